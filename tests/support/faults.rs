@@ -142,6 +142,11 @@ impl Cluster {
         self.namespace(host).set_cable(false);
     }
 
+    /// Limits the bandwidth towards the host, in Mbit/s. `None` removes the limit.
+    pub(crate) fn throttle(&self, host: &str, megabits: Option<u32>) {
+        self.namespace(host).throttle(megabits);
+    }
+
     /// Undoes every cut of the host.
     pub(crate) fn heal(&self, host: &str) {
         self.namespace(host).heal();

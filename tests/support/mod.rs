@@ -71,7 +71,7 @@ pub(crate) use probe::{Probed, ReadOnlyProbe, Span};
 pub(crate) use process::resident_kb;
 pub(crate) use program::Program;
 pub(crate) use router::Router;
-pub(crate) use stage::{Stage, repository, run, run_kept};
+pub(crate) use stage::{Stage, repository, run, run_kept, run_on_disk};
 pub(crate) use systemd::Systemd;
 pub(crate) use tree::Tree;
 pub(crate) use unread::Unread;

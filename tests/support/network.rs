@@ -124,6 +124,12 @@ impl Namespace {
         within(self.hub, &["ip", "link", "set", &self.cable, if plugged { "up" } else { "down" }]);
     }
 
+    /// Limits the bandwidth towards the host, in Mbit/s. `None` removes the limit.
+    pub(crate) fn throttle(&self, megabits: Option<u32>) {
+        let queue = megabits.map_or("pfifo".into(), |rate| format!("tbf rate {rate}mbit burst 64kb latency 50ms"));
+        within(self.hub, &["sh", "-c", &format!("tc qdisc replace dev {} root {queue}", self.cable)]);
+    }
+
     /// Drops the packets that go `way` between the host and `peer` (or everyone) of connections to `port` on `end`.
     pub(crate) fn drop_packets(&self, way: Way, peer: Option<Ipv4Addr>, end: End, port: u16) {
         let (peer, port) = (peer.map(|peer| peer.to_string()), port.to_string());

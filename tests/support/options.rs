@@ -79,6 +79,13 @@ impl ClusterOptions {
         Self { standalone: true, ..self }
     }
 
+    /// Uses the product's default timeouts instead of the short ones that most tests run with.
+    pub(crate) fn default_timing(mut self) -> Self {
+        let shortened = Self::default().settings;
+        self.settings.retain(|setting| setting.1.starts_with("failover.") || !shortened.contains(setting));
+        self
+    }
+
     /// Sets a key of the agents' configuration (contract, section 1) on `host`, or on all by `*`.
     pub(crate) fn set(mut self, host: &str, key: &str, value: impl Into<Value>) -> Self {
         self.settings.push((host.into(), key.into(), value.into()));

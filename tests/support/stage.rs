@@ -24,17 +24,22 @@ struct Inner {
 /// the same test runs again). `cargo test --test … -- --test-threads=2`: more clusters at once are too much for a
 /// small machine.
 pub(crate) fn run<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
-    run_bound(name, Bond::Bound, body)
+    run_bound(name, "target/live", Bond::Bound, body)
+}
+
+/// Like [`run`], but on a real disk: `tests/run` mounts a tmpfs over the usual directory.
+pub(crate) fn run_on_disk<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
+    run_bound(name, "target/live-disk", Bond::Bound, body)
 }
 
 /// Like [`run`], but all that was started stays, with its files, unless the body panics.
 pub(crate) fn run_kept<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
-    run_bound(name, Bond::Free, body)
+    run_bound(name, "target/live", Bond::Free, body)
 }
 
-fn run_bound<T: Send>(name: &str, bond: Bond, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
+fn run_bound<T: Send>(name: &str, parent: &str, bond: Bond, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
     let perform = move || {
-        let stage = Stage::new(name, bond);
+        let stage = Stage::new(name, parent, bond);
         // Before any other thread is started from here: threads inherit the namespace, and sockets are made in that of
         // the thread that makes them.
         stage.network().enter();
@@ -60,9 +65,9 @@ fn run_bound<T: Send>(name: &str, bond: Bond, body: impl AsyncFnOnce(Stage) -> T
 }
 
 impl Stage {
-    fn new(name: &str, bond: Bond) -> Self {
+    fn new(name: &str, parent: &str, bond: Bond) -> Self {
         command(&[&repository().join("tests/servers").display().to_string()]);
-        let live = repository().join("target/live");
+        let live = repository().join(parent);
         sweep(&live, name);
         let folder = live.join(format!("{name}-{}", std::process::id()));
         // Numbered: tests of one program may run side by side.
