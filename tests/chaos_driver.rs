@@ -15,6 +15,7 @@ mod chaos_driver {
     pub(crate) mod report;
     pub(crate) mod run;
     pub(crate) mod strike;
+    pub(crate) mod workload;
 }
 #[allow(dead_code, reason = "the tests' way to begin and end is not that of a long run")]
 mod scene;
@@ -41,17 +42,20 @@ struct Options {
     /// How many hosts: 3 or 5.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=5))]
     hosts: u8,
+    /// Runs only the workload, and fails on any role change, kill or failed write.
+    #[arg(long)]
+    no_faults: bool,
 }
 
 fn main() {
     let options = Options::parse();
-    let Options { minutes, seed, hosts } = options;
+    let Options { minutes, seed, hosts, no_faults } = options;
     let interrupt = Interrupt::listen();
     let (story, mut places) = (Story::default(), Vec::new());
     println!("chaos: seed {seed}, {hosts} hosts, {minutes} min");
-    let order = Order { length: Duration::from_secs(60 * minutes), seed, hosts };
+    let order = Order { length: Duration::from_secs(60 * minutes), seed, hosts, no_faults };
     let outcome = catch_unwind(AssertUnwindSafe(|| {
-        support::run(&format!("chaos_{seed}"), async |stage| {
+        support::run_on_disk(&format!("chaos_{seed}"), async |stage| {
             places.extend([stage.folder().to_owned(), stage.sockets().to_owned()]);
             if !stage.can_partition() {
                 eprintln!("tests/chaos: the network cannot be cut with loopback addresses; run it as root");
@@ -73,7 +77,8 @@ fn main() {
     std::process::exit(outcome.unwrap_or_else(|_| {
         eprintln!("\nchaos failed. What was done until then:");
         story.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(|line| eprintln!("{line}"));
-        eprintln!("\nRepeat it: tests/chaos --minutes {minutes} --seed {seed} --hosts {hosts}");
+        let mode = if no_faults { " --no-faults" } else { "" };
+        eprintln!("\nRepeat it: tests/chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}");
         1
     }));
 }

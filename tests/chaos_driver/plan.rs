@@ -7,6 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::chance::Chance;
+use super::workload::Job;
 use crate::support::{Kind, Way};
 
 /// What is done.
@@ -135,10 +136,10 @@ pub(crate) struct Fault {
 }
 
 impl Fault {
-    /// Whether it keeps the primary away for much longer than its lease lasts (3 s): another has to take over meanwhile.
+    /// Whether it keeps the primary away for much longer than its lease lasts (10 s): another has to take over meanwhile.
     pub(crate) fn outlasts_the_lease(&self) -> bool {
         let away = matches!(self.what, What::Kill(Kind::Mysqld) | What::KillHost | What::FreezeHost | What::CutHost);
-        away && self.place == Place::Primary && self.length > Duration::from_secs(6)
+        away && self.place == Place::Primary && self.length > Duration::from_secs(16)
     }
 }
 
@@ -164,7 +165,7 @@ pub(crate) fn may_change_a_role(faults: &[Fault]) -> bool {
 }
 
 /// How long a pause may take to be in force: nothing else strikes before.
-const IN_FORCE: Duration = Duration::from_millis(1500);
+const IN_FORCE: Duration = Duration::from_secs(3);
 
 /// The plan of a seed, round by round.
 pub(crate) struct Plan {
@@ -200,6 +201,11 @@ impl Plan {
         round
     }
 
+    /// The next round's job, and how long it runs before the faults begin.
+    pub(crate) fn job(&mut self) -> (Job, Duration) {
+        (Job::random(&mut self.chance), Duration::from_millis(self.chance.between(0, 3000)))
+    }
+
     fn fault(&mut self, first: bool) -> Fault {
         let what = self.what();
         let at_primary = match what {
@@ -216,13 +222,13 @@ impl Plan {
             false => Place::Host(1 + self.small(self.hosts)),
         };
         let after = if first || what == What::Pause { 0 } else { self.chance.between(0, 4000) };
-        // Shorter than a session's timeout, about as long, and much longer (it is 3 s).
+        // Shorter than a session's timeout, about as long, and much longer (it is 10 s).
         let length = match self.chance.between(0, 3) {
             // So long that without it others would take over meanwhile.
-            _ if what == What::Pause => self.chance.between(8000, 12_000),
-            0 => self.chance.between(100, 2000),
-            1 => self.chance.between(2000, 5000),
-            _ => self.chance.between(5000, 10_000),
+            _ if what == What::Pause => self.chance.between(20_000, 30_000),
+            0 => self.chance.between(100, 6000),
+            1 => self.chance.between(6000, 14_000),
+            _ => self.chance.between(14_000, 25_000),
         };
         let ms = Duration::from_millis;
         Fault { what, place, peer: 1 + self.small(self.hosts - 1), after: ms(after), length: ms(length) }

@@ -25,6 +25,8 @@ pub(crate) struct Figures {
     pub(crate) refused: u32,
     /// Pauses that were in force while something failed.
     pub(crate) pauses: u32,
+    /// Transactions that sysbench committed.
+    pub(crate) sysbench_transactions: u64,
     /// Writes that a server said OK to.
     pub(crate) acknowledged: usize,
     /// Of those, the ones that are missing.
@@ -60,7 +62,7 @@ impl fmt::Display for Figures {
         let ms = |length: Duration| length.as_millis();
         write!(
             out,
-            "{} rounds, {} faults ({}); {} failovers ({} to another server, {} unprovoked: in rounds without a fault that may change a role), {} planned switches ({} more refused or undone), {} pauses; {} acknowledged writes, \
+            "{} rounds, {} faults ({}); {} failovers ({} to another server, {} unprovoked: in rounds without a fault that may change a role), {} planned switches ({} more refused or undone), {} pauses; {} sysbench transactions; {} acknowledged writes, \
              {} lost; {} ms with two writers ({} ms of thawed hosts within their second, {} ms of servers whose agent \
              and guard were gone at once); {} servers rebuilt for transactions of their own; {} times ZooKeeper stood still and its leader was restarted; {} times one of its members held other data than the others and was emptied; longest healing {:.1} s; {} unhealed",
             self.rounds,
@@ -72,6 +74,7 @@ impl fmt::Display for Figures {
             self.switches,
             self.refused,
             self.pauses,
+            self.sysbench_transactions,
             self.acknowledged,
             self.lost,
             ms(self.two_writers),

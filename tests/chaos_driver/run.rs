@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::plan::{Fault, Plan, Round, What, may_change_a_role};
 use super::report::Figures;
 use super::strike::{Strike, Struck, Why, host_of, room, supervise};
+use super::workload::{self, Job, Sysbench};
 use super::{ensemble, password};
 use crate::scene::{at_rest, in_sync_set, lossless};
 use crate::support::{
@@ -25,9 +26,16 @@ const ROOM: Duration = Duration::from_secs(60);
 const WRITERS: usize = 3;
 const WORKERS: u32 = 2;
 const RATE: u32 = 60;
-/// Each server has its data on a disk of its own, in memory, of so many MB: 130 are taken from the start, and each hour of writes adds
-/// 25 in rows. Its binary log would add 190, so it is purged ([`purged`]), and it and the relay logs take less than 70.
-const DISK: u32 = 512;
+/// The size of each server's ext4 image in MB. It holds the data, the relay logs and ten minutes of binary logs.
+const DISK: u32 = 6000;
+/// Binary logs are kept longer than any server can be down.
+const MYSQLD: [&str; 5] = [
+    "--max-binlog-size=64M",
+    "--binlog-expire-logs-seconds=600",
+    "--innodb-buffer-pool-size=256M",
+    "--innodb-log-buffer-size=16M",
+    "--loose-innodb-redo-log-capacity=100M",
+];
 
 /// What was asked for.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +46,8 @@ pub(crate) struct Order {
     pub(crate) seed: u64,
     /// 3 or 5.
     pub(crate) hosts: u8,
+    /// Whether only the workload runs.
+    pub(crate) no_faults: bool,
 }
 
 /// What has happened so far: for the report of a failure, which comes out of a panic.
@@ -68,8 +78,9 @@ pub(crate) async fn run(stage: &Stage, order: Order, story: &Story) -> Figures {
         name: "chaos".into(),
         hosts: order.hosts,
         small_disks: Some(DISK),
-        mysqld: purged(),
-        ..lossless()
+        ext4: true,
+        mysqld: MYSQLD.map(String::from).into(),
+        ..lossless().default_timing()
     };
     // With five hosts the loss of one replica and the primary must leave a quorum: |S| - k + 1 = 3 of 4.
     let options = options.set("*", "failover.sync_replicas", if order.hosts > 3 { 2 } else { 1 });
@@ -77,7 +88,7 @@ pub(crate) async fn run(stage: &Stage, order: Order, story: &Story) -> Figures {
         .map(|host| format!("db{host}"))
         .fold(options, |options, host| options.set(&host, "zone", room(&host, usize::from(order.hosts))));
     let cluster = Cluster::start(stage, options).await;
-    let _kept = Kept(&cluster);
+    workload::prepare(cluster.host("db1")).await;
     cluster.start_agents();
     at_rest(&cluster, "db1").await;
     cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
@@ -93,33 +104,42 @@ pub(crate) async fn run(stage: &Stage, order: Order, story: &Story) -> Figures {
         started: Instant::now(),
     };
     let rounds = async {
+        let mut sysbench = Sysbench::default();
         while run.started.elapsed() < order.length {
-            run.round(&plan.round()).await;
+            let faults = if order.no_faults { Round::new() } else { plan.round() };
+            tokio::select! {
+                () = run.round(&faults, plan.job()) => {}
+                never = sysbench.run(&cluster) => never,
+            }
         }
+        run.figures.sysbench_transactions = sysbench.stop();
         run.everywhere().await;
+        workload::assert_equal_checksums(&cluster, HEALED).await;
+        run.tell("table checksums are equal on all servers".into());
         run.roles_passed_on();
     };
     tokio::select! {
         () = rounds => {}
-        fault = supervise(&cluster, &struck) => panic!("{fault}"),
+        fault = disturbance(&cluster), if order.no_faults => panic!("{fault}"),
+        fault = supervise(&cluster, &struck), if !order.no_faults => panic!("{fault}"),
         fault = epochs_grow(&cluster) => panic!("{fault}"),
     }
     run.figures
 }
 
-/// No binary log is kept for longer than any server can have been away.
-fn purged() -> Vec<String> {
-    ["--max-binlog-size=8M", "--binlog-expire-logs-seconds=600"].map(String::from).into()
-}
-
-/// After a failure the data is kept with the logs, though its disks are in memory.
-struct Kept<'a>(&'a Cluster);
-
-impl Drop for Kept<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.0.keep_data();
+/// Returns when any process has exited or the primary has changed. Without faults, neither may happen.
+async fn disturbance(cluster: &Cluster) -> String {
+    let topology = cluster.tree.follow_topology();
+    loop {
+        for host in &cluster.hosts {
+            if let Some(kind) = Kind::ALL.into_iter().find(|kind| !host.is_running(*kind)) {
+                return format!("{kind:?} on {} exited without a fault: {:?}", host.name, host.exit_status(kind));
+            }
         }
+        if let Some(now) = topology.borrow().as_ref().filter(|now| now["primary"] != "db1" || now["epoch"] != 1) {
+            return format!("a role changed without a fault: {now}");
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -147,37 +167,47 @@ impl Run<'_> {
     }
 
     /// One round, from rest to rest.
-    async fn round(&mut self, faults: &Round) {
+    async fn round(&mut self, faults: &Round, (job, head_start): (Job, Duration)) {
         let number = self.figures.rounds + 1;
         let at = self.started.elapsed().as_secs();
-        self.tell(format!("round {number} ({}:{:02})", at / 60, at % 60));
+        self.tell(format!("round {number} ({}:{:02}): {job:?}", at / 60, at % 60));
         let probe = ReadOnlyProbe::start(self.cluster);
         let options = WriterOptions {
             workers: WORKERS,
             rate: Some(RATE),
-            timeout: Duration::from_secs(10),
+            // Without faults every write must be answered, even behind a large commit.
+            timeout: if faults.is_empty() { HEALED } else { Duration::from_secs(10) },
             ..WriterOptions::default()
         };
         let writers: Vec<Writer> = (0..WRITERS).map(|_| Writer::start(self.cluster, options.clone())).collect();
         join_all(writers.iter().map(|writer| writer.wait_for_acknowledged(10))).await;
 
-        join_all(faults.iter().map(|fault| self.strike(fault))).await;
+        let strikes = async {
+            tokio::time::sleep(head_start).await;
+            join_all(faults.iter().map(|fault| self.strike(fault))).await;
+        };
+        if let (Err(error), ()) = tokio::join!(job.run(self.cluster), strikes) {
+            assert!(!faults.is_empty(), "the job failed without a fault: {error}");
+            self.tell(format!("  the job was interrupted: {error}"));
+        }
         let paused = faults.iter().any(|fault| fault.what == What::Pause);
         for fault in faults {
             *self.figures.faults.entry(fault.what.name()).or_default() += 1;
             self.figures.outlasting += u32::from(fault.outlasts_the_lease() && !paused);
         }
         let was_full = faults.iter().any(|fault| fault.what == What::FillDisk);
-        self.heal(if was_full { HEALED + ROOM } else { HEALED }).await;
+        let primary = self.heal(if was_full { HEALED + ROOM } else { HEALED }).await;
         // The clients get on again, all of them.
         join_all(writers.iter().map(|writer| writer.wait_for_acknowledged(10))).await;
 
         for written in join_all(writers.into_iter().map(Writer::stop)).await {
+            let (_, failed, unknown) = written.counts();
+            assert!(!faults.is_empty() || failed + unknown == 0, "{failed} writes failed, {unknown} had no answer");
             self.acknowledged.extend(written.acknowledged_ids());
         }
         self.figures.acknowledged = self.acknowledged.len();
         self.one_writer(probe.stop().await);
-        self.nothing_lost().await;
+        self.nothing_lost(primary).await;
         self.paused_means_no_role_change().await;
         self.count_role_changes(faults).await;
         self.figures.rounds += 1;
@@ -340,13 +370,13 @@ impl Run<'_> {
 
     /// The primary has every acknowledged write. It may be lost once more before it can be asked: on a machine whose disk stands
     /// still for seconds a server is rightly given up that no fault has struck. Then its successor is asked.
-    async fn nothing_lost(&mut self) {
-        let (primary, missing) = loop {
-            let primary = self.heal(HEALED).await;
+    async fn nothing_lost(&mut self, mut primary: String) {
+        let missing = loop {
             match missing(self.cluster.host(&primary), &self.acknowledged).await {
-                Ok(missing) => break (primary, missing),
+                Ok(missing) => break missing,
                 Err(failure) => self.tell(format!("  {primary} was lost again: {failure}")),
             }
+            primary = self.heal(HEALED).await;
         };
         self.figures.lost += missing.len();
         if !missing.is_empty() {

@@ -4,7 +4,6 @@
 //! asks `Stage::can_partition` first.
 
 use std::path::Path;
-use std::process::Command;
 
 use super::cluster::Cluster;
 use super::host::{Host, Kind};
@@ -71,7 +70,10 @@ impl Cluster {
     pub(super) fn mount_data_disk(&self, host: &str, megabytes: u32) {
         let place = self.host(host).data_directory();
         std::fs::create_dir_all(&place).unwrap_or_else(|error| panic!("cannot make {}: {error}", place.display()));
-        self.namespace(host).mount_small_disk(&place, megabytes);
+        match self.options.ext4 {
+            true => self.namespace(host).mount_file_system(&place, &place.with_extension("image"), megabytes),
+            false => self.namespace(host).mount_small_disk(&place, megabytes),
+        }
     }
 
     /// Gives the agent's `state_dir` a small disk of its own, before the agent starts.
@@ -82,8 +84,11 @@ impl Cluster {
     /// The same, and the disk can be made to hang.
     pub(crate) fn mount_state_file_system(&self, host: &str) {
         let host = self.host(host);
-        self.namespace(&host.name)
-            .mount_file_system(&host.state_directory(), &host.state_directory().with_extension("image"));
+        self.namespace(&host.name).mount_file_system(
+            &host.state_directory(),
+            &host.state_directory().with_extension("image"),
+            16,
+        );
     }
 
     /// The disk under the agent's `state_dir` hangs, until what is returned is dropped.
@@ -123,18 +128,6 @@ impl Cluster {
     pub(crate) fn empty_disk(&self, host: &str) {
         let host = self.host(host);
         host.run(&["rm", "-f", &format!("{}/ballast", host.data_directory().display())]);
-    }
-
-    /// Copies the data from the disks of `small_disks`, which are gone with their hosts, to where it would stand without them. For who
-    /// looks into a failure: whatever goes wrong here must not hide that one.
-    pub(crate) fn keep_data(&self) {
-        for host in &self.hosts {
-            let Some(namespace) = &host.namespace else { continue };
-            let place = host.data_directory();
-            // As the host sees it. Here the same path is the empty folder below the mount.
-            let disk = format!("/proc/{}/root{}/.", namespace.pid(), place.display());
-            let _ = Command::new("cp").args(["-a", "--sparse=always", &disk]).arg(&place).output();
-        }
     }
 
     /// Pulls the host's cable out. What runs on it goes on.
@@ -177,8 +170,11 @@ impl Cluster {
 }
 
 fn fill(host: &Host, place: &Path) {
-    // `dd` says that there is no space left, as it should.
-    let script =
-        format!("dd if=/dev/zero of='{0}/ballast' bs=64k 2> /dev/null; test -s '{0}/ballast'", place.display());
+    // `fallocate` takes most of the space at once; `dd` takes the rest and is expected to fail.
+    let script = format!(
+        "cd '{}' && fallocate -l $(($(stat -f -c '%a * %S' .) * 99 / 100)) ballast; \
+         dd if=/dev/zero bs=4k >> ballast; test -s ballast",
+        place.display()
+    );
     host.run(&["sh", "-c", &script]);
 }

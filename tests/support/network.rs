@@ -163,12 +163,15 @@ impl Namespace {
     }
 
     /// The same as a real file system, which [`Namespace::freeze_disk`] can hold.
-    pub(crate) fn mount_file_system(&self, place: &Path, image: &Path) {
+    pub(crate) fn mount_file_system(&self, place: &Path, image: &Path, megabytes: u32) {
         let (place, image) = (place.display(), image.display());
         self.run(&[
             "sh",
             "-c",
-            &format!("truncate -s 16M '{image}' && mkfs.ext4 -q '{image}' && mount -o loop '{image}' '{place}'"),
+            &format!(
+                "truncate -s {megabytes}M '{image}' && mkfs.ext4 -q -m 0 '{image}' && \
+                 mount -o loop '{image}' '{place}' && rmdir '{place}/lost+found'"
+            ),
         ]);
     }
 

@@ -35,6 +35,8 @@ pub(crate) struct ClusterOptions {
     pub(crate) tick_ms: u32,
     /// Gives every mysqld a disk of its own of so many MB for its data directory; needs namespaces.
     pub(crate) small_disks: Option<u32>,
+    /// Whether those disks are ext4 images in the test's directory instead of a tmpfs.
+    pub(crate) ext4: bool,
     /// More options for every mysqld; a later one beats an earlier.
     pub(crate) mysqld: Vec<String>,
     /// Changes to the agents' configuration, in order ([`ClusterOptions::set`]): host (`*` for all), key with dots, value.
@@ -66,6 +68,7 @@ impl Default for ClusterOptions {
             standalone: false,
             tick_ms: 200,
             small_disks: None,
+            ext4: false,
             mysqld: Vec::new(),
             settings: settings.into_iter().map(|(key, value)| ("*".into(), key.into(), value)).collect(),
         }
