@@ -4,7 +4,7 @@
 pub(crate) const QUICK: [&str; 11] = [
     "--innodb-buffer-pool-size=32M",
     // The data template's redo log is as large: another size would have it made anew. The log's buffer is filled at the start, too.
-    "--innodb-redo-log-capacity=8M",
+    "--loose-innodb-redo-log-capacity=8M",
     "--innodb-log-buffer-size=1M",
     "--mysqlx=OFF",
     "--skip-name-resolve",

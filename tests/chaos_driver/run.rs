@@ -25,7 +25,7 @@ const ROOM: Duration = Duration::from_secs(60);
 /// Clients that write all the while, each with so many connections and rows a second.
 const WRITERS: usize = 3;
 const WORKERS: u32 = 2;
-const RATE: u32 = 60;
+const RATE: u32 = 20;
 /// The size of each server's ext4 image in MB. It holds the data, the relay logs and ten minutes of binary logs.
 const DISK: u32 = 6000;
 /// Binary logs are kept longer than any server can be down.

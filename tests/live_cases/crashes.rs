@@ -40,7 +40,10 @@ fn m1_mysqld_killed_and_back_as_a_replica() {
         }
         // With a tag, as some number their batches: it is received, voted with and counted like any other.
         let tagged = ["SET gtid_next='AUTOMATIC:nightly'", "INSERT INTO app.t (id) VALUES (1000000000)"];
-        scene.cluster.host("db1").execute(&tagged).await;
+        let has_tags = !scene.cluster.host("db1").is_mysql_8_0().await;
+        if has_tags {
+            scene.cluster.host("db1").execute(&tagged).await;
+        }
         // Between two commits, of the client and of the agent: one in flight may come back as a transaction of the old
         // primary's own, and then it rightly stays out.
         next_heartbeat(scene.cluster.host("db1")).await;
@@ -58,7 +61,11 @@ fn m1_mysqld_killed_and_back_as_a_replica() {
         })
         .await;
         assert_eq!((&history["cause"], &history["from"]), (&"mysql_down".into(), &"db1".into()), "{history}");
-        assert!(history["executed"].to_string().contains(":nightly:1"), "without the tagged transaction: {history}");
+        assert_eq!(
+            history["executed"].to_string().contains(":nightly:1"),
+            has_tags,
+            "the tagged transaction: {history}"
+        );
         std::fs::write(&own_file, OF_A_PRIMARY).expect("it can be written");
         scene.cluster.start_mysqld("db1").await;
         assert!(!scene.cluster.host("db1").is_writable().await.expect("db1 answers"), "a restart came up writable");

@@ -69,7 +69,7 @@ fn a_lost_topology_is_made_anew() {
             says(cluster, &host.name, "no_writable_server").await;
         }
         let had: String = db1.value("SELECT @@global.gtid_executed").await;
-        db1.execute(&["RESET BINARY LOGS AND GTIDS"]).await;
+        db1.reset_binary_logs().await;
         wait_for("its agent has seen that its data were replaced", LIMIT, async || {
             let agent = cluster.tree.get("agents/db1").await?.ok_or("it has no agent")?;
             let life = agent["server"]["incarnation"].as_str().unwrap_or_default();

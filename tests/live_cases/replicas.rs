@@ -310,7 +310,8 @@ fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
         let db2 = cluster.host("db2");
         let stopped = db2.stop(Kind::Agent).await;
         assert!(stopped.success(), "{stopped}");
-        db2.execute(&["STOP REPLICA", "RESET REPLICA ALL", "RESET BINARY LOGS AND GTIDS"]).await;
+        db2.execute(&["STOP REPLICA", "RESET REPLICA ALL"]).await;
+        db2.reset_binary_logs().await;
         for host in ["db1", "db3"] {
             purge_binary_logs(cluster, host).await;
         }
