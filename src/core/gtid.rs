@@ -4,6 +4,8 @@
 //! (`uuid:1-3:tag:1-5` lists both kinds in one entry). File names and offsets are never compared:
 //! they differ between servers that hold the same transactions.
 
+mod packed;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -67,7 +69,7 @@ impl GtidSet {
     pub fn includes(&self, uuid: &str, number: u64) -> bool {
         let origin = Origin { uuid: uuid.to_ascii_lowercase(), tag: String::new() };
         let intervals = self.origins.get(&origin).map_or(&[][..], Vec::as_slice);
-        intervals.iter().any(|(from, to)| (*from..=*to).contains(&number))
+        intervals.get(intervals.partition_point(|(_, to)| *to < number)).is_some_and(|(from, _)| *from <= number)
     }
 
     /// How many transactions the set holds.
@@ -93,8 +95,7 @@ impl GtidSet {
     pub fn contains(&self, other: &Self) -> bool {
         other.origins.iter().all(|(origin, wanted)| {
             let have = self.origins.get(origin).map_or(&[][..], Vec::as_slice);
-            // Normalised intervals: a wanted one is covered only by a single one of ours.
-            wanted.iter().all(|(from, to)| have.iter().any(|(a, b)| a <= from && to <= b))
+            subtract_intervals(wanted, have).is_empty()
         })
     }
 
@@ -104,8 +105,11 @@ impl GtidSet {
         let mut all = self.clone();
         for (origin, intervals) in &other.origins {
             let entry = all.origins.entry(origin.clone()).or_default();
-            entry.extend_from_slice(intervals);
-            normalise(entry);
+            let new = subtract_intervals(intervals, entry);
+            if !new.is_empty() {
+                entry.extend(new);
+                normalise(entry);
+            }
         }
         all
     }
@@ -131,16 +135,22 @@ impl GtidSet {
         Self { origins: others.map(|(origin, intervals)| (origin.clone(), intervals.clone())).collect() }
     }
 
-    fn add(&mut self, origin: Origin, interval: Interval) {
-        let entry = self.origins.entry(origin).or_default();
-        entry.push(interval);
-        normalise(entry);
+    /// Returns the subset that consists of the first `limit` intervals.
+    #[must_use]
+    pub fn first_intervals(&self, mut limit: usize) -> Self {
+        let origins = self.origins.iter().map_while(|(origin, intervals)| {
+            let taken = limit.min(intervals.len());
+            limit -= taken;
+            (taken > 0).then(|| (origin.clone(), intervals[..taken].to_vec()))
+        });
+        Self { origins: origins.collect() }
     }
 }
 
 /// Sorts and merges overlapping and adjacent intervals.
 fn normalise(intervals: &mut Vec<Interval>) {
-    intervals.sort_unstable();
+    // The stable sort merges already sorted runs in linear time.
+    intervals.sort();
     let mut merged: Vec<Interval> = Vec::with_capacity(intervals.len());
     for &(from, to) in intervals.iter() {
         match merged.last_mut() {
@@ -151,15 +161,23 @@ fn normalise(intervals: &mut Vec<Interval>) {
     *intervals = merged;
 }
 
-fn subtract_intervals(from: &[Interval], removed: &[Interval]) -> Vec<Interval> {
+/// Subtracts one normalised list from another in a single pass over both.
+fn subtract_intervals(from: &[Interval], mut removed: &[Interval]) -> Vec<Interval> {
     let mut left = Vec::new();
     for &(start, end) in from {
         let mut next = start;
-        for &(a, b) in removed.iter().filter(|(a, b)| *b >= start && *a <= end) {
-            if a > next {
-                left.push((next, a - 1));
+        while let [(a, b), rest @ ..] = removed
+            && *a <= end
+        {
+            if *a > next {
+                left.push((next, *a - 1));
             }
             next = next.max(b.saturating_add(1));
+            if *b > end {
+                // It may overlap the next interval too.
+                break;
+            }
+            removed = rest;
         }
         if next <= end {
             left.push((next, end));
@@ -180,16 +198,17 @@ impl FromStr for GtidSet {
             if !is_uuid(&uuid) {
                 return Err(fail("an entry starts with a UUID"));
             }
-            let mut tag = String::new();
+            let mut current = set.origins.entry(Origin { uuid: uuid.clone(), tag: String::new() }).or_default();
             let mut intervals = 0;
             for token in tokens {
                 if token.starts_with(|c: char| c.is_ascii_digit()) {
                     let interval =
                         parse_interval(token).ok_or_else(|| fail("an interval is 'n' or 'n-m' with 1 ≤ n ≤ m"))?;
-                    set.add(Origin { uuid: uuid.clone(), tag: tag.clone() }, interval);
+                    current.push(interval);
                     intervals += 1;
                 } else if is_tag(token) {
-                    tag = token.to_ascii_lowercase();
+                    let origin = Origin { uuid: uuid.clone(), tag: token.to_ascii_lowercase() };
+                    current = set.origins.entry(origin).or_default();
                 } else {
                     return Err(fail("neither an interval nor a tag"));
                 }
@@ -198,6 +217,8 @@ impl FromStr for GtidSet {
                 return Err(fail("an entry has at least one interval"));
             }
         }
+        set.origins.retain(|_, intervals| !intervals.is_empty());
+        set.origins.values_mut().for_each(normalise);
         Ok(set)
     }
 }
@@ -248,7 +269,11 @@ impl Serialize for GtidSet {
 
 impl<'de> Deserialize<'de> for GtidSet {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+        let text = String::deserialize(deserializer)?;
+        match text.strip_prefix(packed::PREFIX) {
+            Some(entries) => packed::parse(entries).ok_or_else(|| serde::de::Error::custom("invalid packed GTID set")),
+            None => text.parse().map_err(serde::de::Error::custom),
+        }
     }
 }
 
@@ -299,13 +324,46 @@ mod tests {
         proptest::collection::vec((0..2usize, 0..2usize, 1..40u64, 0..6u64), 0..8).prop_map(|parts| {
             let mut all = GtidSet::new();
             for (uuid, tag, from, length) in parts {
-                all.add(Origin { uuid: [A, B][uuid].into(), tag: ["", "t"][tag].into() }, (from, from + length));
+                all = all.union(&set(&format!("{}{}:{from}-{}", ["A", "B"][uuid], ["", ":t"][tag], from + length)));
             }
             all
         })
     }
 
+    #[test]
+    fn handles_50_000_intervals() {
+        let every_other =
+            |first: u64| set(&(0..50_000).fold("A".to_owned(), |text, n| text + &format!(":{}", first + 2 * n)));
+        let (odd, even, all) = (every_other(1), every_other(2), set("A:1-100000"));
+        assert_eq!(odd.union(&even), all);
+        assert_eq!(all.subtract(&odd), even);
+        assert_eq!(odd.subtract(&even), odd);
+        assert!(odd.contains(&odd) && !odd.contains(&even));
+        assert_eq!(odd.union(&set("B:1")).first_intervals(2), set("A:1:3"));
+    }
+
     proptest! {
+        #[test]
+        fn operations_match_those_on_single_gtids(a in any_set(), b in any_set()) {
+            let each = |set: &GtidSet| set.each().collect::<std::collections::BTreeSet<_>>();
+            prop_assert_eq!(each(&a.subtract(&b)), &each(&a) - &each(&b));
+            prop_assert_eq!(each(&a.union(&b)), &each(&a) | &each(&b));
+        }
+
+        #[test]
+        fn packing_round_trips(a in any_set(), large in 1..i64::MAX) {
+            for a in [a.union(&set(&format!("A:{large}"))), a] {
+                prop_assert_eq!(packed::parse(&a.to_packed()[packed::PREFIX.len()..]), Some(a));
+            }
+        }
+
+        #[test]
+        fn unpacking_garbage_gives_a_valid_set_or_none(digits in "[0-9A-Za-z+/ ]{0,9}/{0,14}[0-9A-F]{0,3}") {
+            if let Some(set) = packed::parse(&format!("{A}::{digits}")) {
+                prop_assert_eq!(set.to_string().parse(), Ok(set));
+            }
+        }
+
         #[test]
         fn algebra_of_sets(a in any_set(), b in any_set()) {
             let union = a.union(&b);

@@ -30,6 +30,9 @@ const BEFORE_CLOSING: Duration = Duration::from_millis(500);
 /// How long the applier's own progress is waited for before its state is looked at.
 const LOOK: Duration = Duration::from_millis(250);
 
+/// The largest GTID set to put into a statement. MySQL needs quadratic time for it: 4 s for 50,000 intervals on 9.7.
+pub(crate) const MAX_INTERVALS_IN_SQL: usize = 1000;
+
 /// What an action needs to know besides its own fields.
 #[derive(Clone)]
 pub struct Settings {
@@ -417,15 +420,17 @@ impl Control {
     /// Waits in slices: the server's own wait would go on to its end over an applier that has stopped.
     pub(crate) async fn wait_applied(&mut self, set: &GtidSet, limit: Duration) -> Result<Done, ControlError> {
         let deadline = Instant::now() + limit;
+        let mut wanted = set.clone();
         loop {
             let slice = LOOK.min(deadline.saturating_duration_since(Instant::now()));
+            let part = wanted.first_intervals(MAX_INTERVALS_IN_SQL);
             let sql = format!(
                 "SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {}) AS timed_out",
-                literal(&set.to_string()),
+                literal(&part.to_string()),
                 slice.as_secs_f64().max(0.001)
             );
             let row = self.line.row(&sql, slice + STEP).await.doing("waiting for the applier")?;
-            if row.number("timed_out") == Some(0) {
+            if row.number("timed_out") == Some(0) && part == wanted {
                 return Ok(Done::Done);
             }
             let position = self.position().await?;
@@ -439,6 +444,7 @@ impl Control {
             if Instant::now() >= deadline {
                 return Ok(Done::NotYet { missing });
             }
+            wanted = missing;
         }
     }
 

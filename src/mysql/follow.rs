@@ -13,7 +13,7 @@ use crate::core::gtid::GtidSet;
 use crate::core::view::IoThread;
 
 use super::connect::{Connection, Line, Place, Row, literal};
-use super::control::{Control, ControlError, Doing, Done, STEP, applier_error};
+use super::control::{Control, ControlError, Doing, Done, MAX_INTERVALS_IN_SQL, STEP, applier_error};
 use super::facts;
 use super::fault::{Fault, code};
 
@@ -115,7 +115,8 @@ async fn extra_here(mut primary: Connection, address: &str, own: &GtidSet) -> Re
         return Ok(extra);
     }
     // Others may have passed a transaction on to us that is in the primary's commit at this moment.
-    let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {IN_COMMIT})", literal(&extra.to_string()));
+    let part = extra.first_intervals(MAX_INTERVALS_IN_SQL);
+    let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {IN_COMMIT})", literal(&part.to_string()));
     primary.rows(&wait, STEP).await.doing("waiting for the primary's commits")?;
     // What still is waits for an acknowledgement, perhaps for ours.
     let (executed, committing) = executed_there(&mut primary, address).await?;

@@ -1,9 +1,11 @@
 //! Where each record stands and how it is written down: node paths and JSON, in both directions.
 
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::core::action::{Path, Record};
+use crate::core::gtid::GtidSet;
 use crate::core::records::Topology;
 
 pub(super) const AGENTS: &str = "agents";
@@ -14,6 +16,12 @@ const CONTROL: &str = "control";
 
 const LOCK_PREFIX: &str = "election/lock-";
 const INCIDENT_PREFIX: &str = "incidents/incident-";
+
+/// Records above this size, in bytes, are shrunk. ZooKeeper closes the connection on a request above 1 MB
+/// (`jute.maxbuffer`), and one request carries several records.
+const LARGE_RECORD: usize = 128 << 10;
+/// In a large record, strings above this size, in bytes, are packed or truncated.
+const LONG_STRING: usize = 4096;
 
 /// The tree of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -138,17 +146,42 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 #[must_use]
 pub fn encode(record: &Record) -> Vec<u8> {
     match record {
-        Record::Topology(record) => serde_json::to_vec(record),
-        Record::Master(record) => serde_json::to_vec(record),
-        Record::Lease(record) => serde_json::to_vec(record),
-        Record::Agent(record) => serde_json::to_vec(record),
-        Record::Vote(record) => serde_json::to_vec(record),
-        Record::Incident(record) => serde_json::to_vec(record),
-        Record::History(record) => serde_json::to_vec(record),
-        Record::Switchover(record) => serde_json::to_vec(record),
-        Record::Pause(record) => serde_json::to_vec(record),
+        Record::Topology(record) => to_json(record),
+        Record::Master(record) => to_json(record),
+        Record::Lease(record) => to_json(record),
+        Record::Agent(record) => to_json(record),
+        Record::Vote(record) => to_json(record),
+        Record::Incident(record) => to_json(record),
+        Record::History(record) => to_json(record),
+        Record::Switchover(record) => to_json(record),
+        Record::Pause(record) => to_json(record),
     }
     .expect("records are plain data with text keys, which JSON can always express")
+}
+
+fn to_json(record: &impl Serialize) -> serde_json::Result<Vec<u8>> {
+    let bytes = serde_json::to_vec(record)?;
+    if bytes.len() <= LARGE_RECORD {
+        return Ok(bytes);
+    }
+    let mut value = serde_json::from_slice(&bytes)?;
+    shrink(&mut value);
+    serde_json::to_vec(&value)
+}
+
+/// Packs long GTID sets without loss, and truncates long messages, which may quote such sets.
+fn shrink(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(shrink),
+        Value::Array(items) => items.iter_mut().for_each(shrink),
+        Value::String(text) if text.len() > LONG_STRING => {
+            *text = match text.parse::<GtidSet>() {
+                Ok(set) => set.to_packed(),
+                Err(_) => text.chars().take(LONG_STRING).chain(['…']).collect(),
+            };
+        }
+        _ => {}
+    }
 }
 
 #[cfg(test)]
@@ -176,6 +209,22 @@ mod tests {
         assert_eq!(tree().topology(&bytes).unwrap(), topology);
         let as_written: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
         assert_eq!(as_written, serde_json::from_str::<serde_json::Value>(TOPOLOGY).unwrap());
+    }
+
+    #[test]
+    fn a_set_of_50_000_intervals_fits_into_a_request_several_times() {
+        let mut topology = tree().topology(TOPOLOGY.as_bytes()).unwrap();
+        let uuid = &topology.members["db1"].server_uuid;
+        let intervals = (1_000_000..1_050_000).map(|n| (uuid.clone(), n * 1000, n * 1000 + 500));
+        topology.durability.floor = GtidSet::of_intervals(intervals).unwrap();
+        assert!(topology.durability.floor.to_string().len() > 1 << 20);
+        let bytes = encode(&Record::Topology(Box::new(topology.clone())));
+        assert!(bytes.len() < 1 << 18, "{} bytes", bytes.len());
+        assert_eq!(tree().topology(&bytes).unwrap(), topology);
+
+        let mut message = Value::from(format!("errant transactions: {}", topology.durability.floor));
+        shrink(&mut message);
+        assert!(message.to_string().len() < 2 * LONG_STRING);
     }
 
     #[test]
