@@ -16,6 +16,8 @@ mod fences;
 mod fitness;
 #[path = "decisions/hooks.rs"]
 mod hooks;
+#[path = "decisions/large_transactions.rs"]
+mod large_transactions;
 #[path = "decisions/operator.rs"]
 mod operator;
 #[path = "decisions/plugins.rs"]

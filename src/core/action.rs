@@ -53,7 +53,8 @@ pub enum MysqlAction {
     /// the IO thread is stopped.
     LiftDelay,
     /// Get `set` from a server that is not the primary: point the IO thread there with the applier running
-    /// (interleaving 15), wait until it is received, stop the IO thread.
+    /// (interleaving 15), wait until it is received, stop the IO thread. If `limit` expires first, the transfer
+    /// continues until another `Fetch` completes it or `StopIo` cancels it.
     Fetch {
         /// `host:port` of the candidate that has it.
         from: String,

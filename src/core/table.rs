@@ -103,7 +103,7 @@ pub static TABLE: &[Row] = &[
     row("R8", "no primary: vote", race::vote),
     row("R9", "no primary, another leads: wait, and apply what was received", race::another_leads),
     row("R10", "leads: wait for enough votes", lead::quorum),
-    row("R11", "leads with a broken applier, out of time, or without what cannot be fetched: give way", lead::give_way),
+    row("R11", "leads, but is behind another voter or cannot apply or fetch: yield", lead::give_way),
     row("R12", "leads: apply what was received", lead::catch_up),
     row("R13", "leads: fetch what another has received more", lead::fetch),
     row("R17", "leads with everything, its hook pre_promote has not agreed: wait, or give way", lead::permitted),

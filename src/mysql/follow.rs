@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::core::gtid::GtidSet;
-use crate::core::view::IoThread;
+use crate::core::view::{Channel, IoThread};
 
 use super::connect::{Connection, Line, Place, Row, literal};
 use super::control::{Control, ControlError, Doing, Done, MAX_INTERVALS_IN_SQL, STEP, applier_error};
@@ -367,35 +367,46 @@ fn change_source(transport: &Transport, account: &Account, host: &str, port: u16
     )
 }
 
-/// See [`crate::core::action::MysqlAction::Fetch`]. The IO thread is stopped at the end, whatever happened.
+/// See [`crate::core::action::MysqlAction::Fetch`].
 pub(crate) async fn fetch(
     control: &mut Control,
     from: &str,
     set: &GtidSet,
     limit: Duration,
 ) -> Result<Done, ControlError> {
-    if control.position().await?.received().contains(set) {
-        return control.stop_io().await;
+    let mut deadline = Instant::now() + limit;
+    let position = control.position().await?;
+    let connected = |channel: &Channel| channel.source == from && channel.io == IoThread::Yes;
+    if !position.received().contains(set) && !position.channel.as_ref().is_some_and(connected) {
+        start_fetch(control, from, limit).await?;
+        deadline = deadline.max(Instant::now() + CONNECTS);
     }
-    let outcome = receive(control, from, set, limit).await;
-    control.stop_io().await?;
-    outcome
+    finish_fetch(control, from, set, deadline).await
 }
 
-async fn receive(control: &mut Control, from: &str, set: &GtidSet, limit: Duration) -> Result<Done, ControlError> {
-    let deadline = Instant::now() + limit;
+async fn start_fetch(control: &mut Control, from: &str, limit: Duration) -> Result<(), ControlError> {
+    super::semisync::set_replica(&mut control.line, false).await?;
     // Half of it at the most: what comes long after it was asked for may come after our claim (row R14).
     let account = account_for_fetching(control, from, limit / 2).await?;
     // An old primary's applier would wait for ever for an acknowledgement of what it applies.
     super::semisync::stop_waiting(&mut control.line).await?;
     repoint(control, from, &account).await?;
     control.line.run("START REPLICA", STEP).await.doing("starting replication")?;
-    let deadline = deadline.max(Instant::now() + CONNECTS);
+    Ok(())
+}
+
+/// Waits for `set` to arrive. MySQL detects a stalled transfer itself, and reconnects after `replica_net_timeout`.
+async fn finish_fetch(
+    control: &mut Control,
+    from: &str,
+    set: &GtidSet,
+    deadline: Instant,
+) -> Result<Done, ControlError> {
     loop {
         let position = control.position().await?;
         let missing = set.subtract(&position.received());
         if missing.is_empty() {
-            return Ok(Done::Done);
+            return control.stop_io().await;
         }
         if Instant::now() >= deadline {
             return match position.channel {

@@ -441,10 +441,15 @@ fn lives(case: Add<'_>) {
         vacant().lock(1, "db2", 9).with(unsynced)
     });
     case("R13", "fetching", "Fetch", "a vote from another life has received more: fetched from all the same", {
-        vacant().lock(1, "db2", 9).lock(2, "db3", 11).with(another(2)).with(|w| w.lease().name = "db2".into())
+        vacant()
+            .lock(1, "db2", 9)
+            .lock(2, "db3", 11)
+            .only_candidate()
+            .with(another(2))
+            .with(|w| w.lease().name = "db2".into())
     });
     let fetches = || {
-        vacant().lock(1, "db2", 9).lock(2, "db3", 11).with(|w| {
+        vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate().with(|w| {
             w.step();
             w.vote(2).received = gtids(9);
             w.now = NOW + Duration::from_millis(100);

@@ -209,7 +209,7 @@ fn too_far_behind(case: Add<'_>) {
         })
     };
     case("R13", "fetching", "Fetch", "async, behind, and another candidate has more", {
-        behind(vacant().lock(1, "db2", 9).lock(2, "db3", 11))
+        behind(vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate())
     });
     case("R12", "catching_up", "WaitApplied", "async, behind by what is not applied yet", {
         behind(voted()).with(|w| w.facts().executed = gtids(7))

@@ -475,7 +475,7 @@ fn a_restarted_agent_goes_on_with_what_is_left_of_the_pause() {
 fn nothing_is_fetched_beside_a_claim_on_its_way() {
     let mut world = voted();
     assert_eq!(names(&world.step()), ["Claim"]);
-    world = world.lock(3, "db3", 12).with(|w| {
+    world = world.lock(3, "db3", 12).only_candidate().with(|w| {
         w.view.ensemble.locks.remove(&2);
         w.now = NOW + Duration::from_millis(100);
     });

@@ -992,7 +992,7 @@ fn race(case: Add<'_>) {
         "fetching",
         "Fetch",
         "async and of unknown age, and the last writer is back with everything behind it in the queue",
-        vacant().lock(1, "db2", 9).lock(2, "db3", 9).lock(3, "db1", 12).with(|w| {
+        vacant().lock(1, "db2", 9).lock(2, "db3", 9).lock(3, "db1", 12).only_candidate().with(|w| {
             w.topology().durability.mode = mysql_ha_agent::core::records::DurabilityMode::Async;
             w.lease().watermark = gtids(12);
             w.facts().heartbeat_age = None;
@@ -1024,13 +1024,13 @@ fn race(case: Add<'_>) {
         })
     });
     case("R13", "fetching", "Fetch", "the same, and it has given way already", {
-        voted().with(far_behind).with(|w| {
+        voted().with(far_behind).after_both_yielded().with(|w| {
             w.step();
             w.memory.race.as_mut().unwrap().requeued = Some((0, NOW));
         })
     });
     case("R11", "catching_up", "Withdraw", "the same, long ago: whoever led instead has voted anew behind us", {
-        voted().with(far_behind).with(|w| {
+        voted().with(far_behind).after_both_yielded().with(|w| {
             w.step();
             let (race, long_ago) = (w.memory.race.as_mut().unwrap(), NOW - Duration::from_secs(10));
             (race.requeued, race.led) = (Some((0, long_ago)), Some(long_ago));
@@ -1075,7 +1075,7 @@ fn race(case: Add<'_>) {
         "fetching",
         "Withdraw",
         "what another has more cannot be fetched: who has everything takes over",
-        unfetched(vacant().lock(1, "db2", 9).lock(2, "db3", 11)),
+        unfetched(vacant().lock(1, "db2", 9).lock(2, "db3", 11).after_both_yielded()),
     );
     case(
         "R13",
@@ -1108,7 +1108,13 @@ fn race(case: Add<'_>) {
         "enough votes, and another that lives may have more (interleaving 11)",
         vacant().lock(1, "db2", 9).with(|w| w.topology().durability.sync = vec!["db2".into()]),
     );
-    case("R13", "fetching", "Fetch", "another has received more", vacant().lock(1, "db2", 9).lock(2, "db3", 11));
+    case(
+        "R13",
+        "fetching",
+        "Fetch",
+        "an ineligible voter has received more",
+        vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate(),
+    );
     case("R14", "mysql_down", "Claim", "everything is here", voted());
     case(
         "R14",

@@ -457,6 +457,21 @@ impl World {
         self
     }
 
+    /// Makes the other voters ineligible, so that we must fetch from them instead of yielding.
+    pub(crate) fn only_candidate(mut self) -> Self {
+        let others = self.view.ensemble.locks.values_mut().filter(|lock| lock.record.name != self.view.own.name);
+        others.for_each(|lock| lock.record.priority = 0);
+        self
+    }
+
+    /// Yields to db3, which yields back.
+    pub(crate) fn after_both_yielded(mut self) -> Self {
+        assert_eq!(names(&self.step()), ["Withdraw"]);
+        let locks = std::mem::take(&mut self.view.ensemble.locks);
+        self.view.ensemble.locks = locks.into_iter().map(|(sequence, lock)| (sequence + 2, lock)).collect();
+        self
+    }
+
     /// A vote that stands there.
     pub(crate) fn vote(&mut self, sequence: i64) -> &mut Vote {
         &mut self.view.ensemble.locks.get_mut(&sequence).unwrap().record

@@ -90,6 +90,9 @@ fn received(scope: &Scope, world: &World) -> Writes {
 }
 
 /// Rows R12 and R13: what the counted votes have, applied here; fetched from candidates that answer.
+///
+/// A fetch of any length is one step: it acknowledges nothing, and it is stopped before the claim
+/// (`lead::is_fetching`).
 pub(crate) fn prepare(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let counted = counted(scope, world);
@@ -126,7 +129,8 @@ fn quorum(scope: &Scope, world: &World, counted: Servers) -> bool {
     size > 0 && have >= needed
 }
 
-/// Rows R10 and R14: any member with enough votes, not the lowest lock alone.
+/// Rows R10 and R14: any member with enough votes, not the lowest lock alone. This covers every order that
+/// yielding (row R11) can produce.
 pub(crate) fn claim(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let counted = counted(scope, world);

@@ -161,7 +161,6 @@ pub(super) async fn votes_first_with_less(scene: &Scene, primary: &str, behind: 
     cluster.host(behind).pause(Kind::Agent);
     cluster.host(behind).execute(&["STOP REPLICA IO_THREAD"]).await;
     drop(paused);
-    // Few: who lacks hundreds gives way instead (row R11).
     scene.writer.wait_for_acknowledged(5).await;
     let paused = scene.writer.pause_between_writes().await;
     cluster.host(ahead).pause(Kind::Agent);
@@ -180,11 +179,11 @@ pub(super) async fn votes(cluster: &Cluster, host: &str) {
     .await;
 }
 
-/// A lower lock that has received less fetches the rest from the other candidate before it promotes.
+/// A lower lock that has received less fetches the rest from an ineligible voter before it promotes.
 #[test]
 fn a_lower_lock_that_has_received_less_fetches_the_rest() {
     run("lower_lock_fetches", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = Scene::start(&stage, lossless().standalone().set("db3", "failover.priority", 0)).await;
         votes_first_with_less(&scene, "db1", "db2", "db3").await;
         scene.cluster.host("db3").resume(Kind::Agent);
         assert_eq!(scene.failed_over_from("db1").await, "db2");

@@ -140,9 +140,9 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
         }
         let (before, others) = (epoch(cluster).await, others(&primary));
         votes_first_with_less(&scene, &primary, others[0], others[1]).await;
-        let fetches = kill_at(cluster, &others[..1], "row=\"R13\"");
-        let (dead, ()) = tokio::join!(fetches, async { cluster.host(others[1]).resume(Kind::Agent) });
-        goes_on(&scene, &others, before, &dead, "it fetches what another has").await;
+        let yields = kill_at(cluster, &others[..1], "row=\"R11\"");
+        let (dead, ()) = tokio::join!(yields, async { cluster.host(others[1]).resume(Kind::Agent) });
+        goes_on(&scene, &others, before, &dead, "it yields to a voter with more").await;
         // Nothing wrong, and nothing to be mended.
         let clean = |status: &str| {
             !status.lines().any(|line| line.starts_with(['!', '~'])) && status.contains("failover ready")

@@ -251,7 +251,7 @@ async fn what_another_candidate_has_received_more_is_fetched() {
     let nobody_has: GtidSet = "11111111-1111-1111-1111-111111111111:1".parse().unwrap();
     let not_there = fetch(&behind, &ahead, &nobody_has, SHORT).await.unwrap();
     assert_eq!(not_there, Done::NotYet { missing: nobody_has });
-    assert_eq!(status(&behind, "Replica_IO_Running").await, "No");
+    assert_eq!(status(&behind, "Replica_IO_Running").await, "Yes", "an unfinished fetch continues");
 }
 
 #[tokio::test]

@@ -99,8 +99,10 @@ impl World {
             MysqlAction::Fetch { from, set, limit } => {
                 let late = over(*limit);
                 let received = self.servers[i].received().contains(set);
-                if received || late {
+                if received {
                     self.stop_io(i);
+                }
+                if received || late {
                     return Done::Yes;
                 }
                 let source = host_of(from);
@@ -112,7 +114,9 @@ impl World {
                     // The agents' own account where ours is locked.
                     let own = self.servers[i].user.clone();
                     let locked = self.servers[source].locked.contains_key(&own);
+                    self.servers[i].replica_enabled = false;
                     self.servers[i].point_at(source, if locked { "agent" } else { &own });
+                    self.servers[i].channel.as_mut().unwrap().first_arrival = self.t + self.fetch_time;
                 }
                 Done::NotYet
             }

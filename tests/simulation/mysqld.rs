@@ -67,6 +67,8 @@ pub(crate) struct Replication {
     pub(crate) acknowledges: bool,
     /// How much of the source's log has been asked for.
     pub(crate) position: usize,
+    /// No transaction arrives before this time: a large one is in transit.
+    pub(crate) first_arrival: u64,
     /// The life of the source that has let it in: the connection stands, also while either is frozen or cut off for a while.
     pub(crate) let_in: Option<u32>,
     /// By which account.
@@ -120,6 +122,7 @@ impl Mysqld {
             connected: true,
             acknowledges: acknowledgements > 0,
             position: 0,
+            first_arrival: 0,
             let_in: Some(1),
             user: user.clone(),
         });
@@ -284,6 +287,7 @@ impl Mysqld {
             connected: false,
             acknowledges,
             position,
+            first_arrival: 0,
             let_in: None,
             user: user.to_owned(),
         });

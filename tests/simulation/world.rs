@@ -60,6 +60,8 @@ pub(crate) struct World {
     pub(crate) calm: bool,
     /// Nothing can be fetched from this server.
     pub(crate) purged: Option<usize>,
+    /// How long a fetch must run without interruption to deliver anything, in milliseconds.
+    pub(crate) fetch_time: u64,
     pub(crate) servers: Vec<Mysqld>,
     pub(crate) hosts: Vec<Host>,
     pub(crate) agents: Vec<Agent>,
@@ -111,6 +113,7 @@ impl World {
             outages: Outages::new(seed, story == Story::Calm, plan.hosts),
             rooms: Rooms::new(seed, story == Story::Rooms),
             purged: purged(seed, plan.hosts),
+            fetch_time: if seed.is_multiple_of(3) { 3000 } else { 0 },
             power: (story == Story::Power).then(|| Power::new(seed)),
             calm: story == Story::Calm,
             servers: ids.clone().map(|id| Mysqld::new(id, plan.acknowledgements(), plan.account(id))).collect(),
@@ -243,7 +246,12 @@ impl World {
             if self.chance.percent(10) {
                 continue; // a moment's delay on the way
             }
-            let from = self.servers[i].channel.as_ref().unwrap().position;
+            let channel = self.servers[i].channel.as_mut().unwrap();
+            if self.t < channel.first_arrival {
+                channel.connected = true;
+                continue;
+            }
+            let from = channel.position;
             let news: Vec<Tx> = self.servers[source].log.iter().skip(from).take(20).copied().collect();
             let upto = from + news.len();
             let mut received = None;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::adoption::{own_master, write_lease};
 use super::operator;
 use super::primary::claim_lease;
-use super::race::{SLICE, counted, enter, is_candidate, vacancy, vote_ops, votes_missing};
+use super::race::{SLICE, counted, enter, holds_unapplied_alone, is_candidate, vacancy, vote_ops, votes_missing};
 use super::repair::data_differ;
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::core::case::Case;
@@ -21,7 +21,7 @@ use crate::core::permission::{self, ASK_AGAIN, Permission};
 use crate::core::reason::Reason;
 use crate::core::records::{DurabilityMode, Role, Vote};
 use crate::core::time::Moment;
-use crate::core::view::Channel;
+use crate::core::view::{Channel, IoThread};
 
 /// How long the leader waits for votes it does not need for safety, so that the most advanced is known.
 const VOTE_PATIENCE: Duration = Duration::from_millis(500);
@@ -108,10 +108,15 @@ fn too_far_behind(case: &Case<'_>, race: &Race, counted: &[Lock<'_>], mode: Dura
 /// A broken applier cannot catch up: another candidate goes on. If all are broken, nobody gains by it: not more often than each [`ASK_AGAIN`].
 pub fn give_way(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
+    let last_received = memory.growth.grew().unwrap_or(Moment(0));
     let race = enter(case, memory, cause)?;
     let facts = case.facts()?;
     let (counted, _) = counted(case)?;
-    if let Some((name, behind)) = far_ahead(case, &counted).filter(|_| !has_given_way(case, race, &counted)) {
+    if let Some(name) = next_superset(case, race, &counted) {
+        return to_the_end(case, memory, Reason::CatchingUp, &format!("{name} has received more transactions"));
+    }
+    let may_yield = !has_given_way(case, race, &counted) && !is_fetching(case, race);
+    if let Some((name, behind)) = far_ahead(case, &counted).filter(|_| may_yield) {
         let why = format!("{behind} transactions are to be fetched or applied here, and far fewer on {name}");
         return gives_way(case, memory, Reason::CatchingUp, &why);
     }
@@ -120,7 +125,9 @@ pub fn give_way(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let channel = facts.channel.as_ref()?;
     let broken = !channel.sql_running && !channel.sql_error.is_empty();
-    let spent = race.led.is_some_and(|led| case.now.since(led) > case.view.own.catch_up_timeout);
+    // Time spent fetching does not count. Yielding gains nothing if the next leader needs our applier to finish.
+    let spent = race.led.is_some_and(|led| case.now.since(led.max(last_received)) > case.view.own.catch_up_timeout)
+        && !holds_unapplied_alone(case, &counted);
     if !broken && !spent {
         return None;
     }
@@ -138,6 +145,41 @@ pub fn give_way(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     // Out of time with nobody better: it goes on without a limit and says so. A broken applier cannot.
     broken.then(|| Outcome::wait(Role::Replica, reason, format!("{why}; no other candidate can take over")).urgent())
+}
+
+/// Returns an eligible voter that has received a strict superset of our transactions, and records that we yield to it.
+///
+/// We yield to each voter only once. If we lead again, that voter could not be promoted (its hook refused, for
+/// example), and yielding again would interrupt the fetch that ends the election.
+fn next_superset<'a>(case: &Case<'_>, race: &mut Race, counted: &[Lock<'a>]) -> Option<&'a str> {
+    let received = case.facts().filter(|_| consent::told(case).is_none())?.received();
+    let lock = own_lock(case)?;
+    let mut found = None;
+    for vote in rivals(case, counted).filter(|vote| vote.received != received && vote.received.contains(&received)) {
+        // While we still hold the recorded lock, the withdrawal has not taken effect.
+        if *race.yielded_to.entry(vote.name.clone()).or_insert(lock) == lock {
+            found = found.or(Some(vote.name.as_str()));
+        }
+    }
+    found
+}
+
+/// Returns true if the IO thread runs for a fetch that we, as the leader, still need. Otherwise row R7 stops it.
+///
+/// MySQL resumes only at transaction boundaries, so stopping the thread discards the transaction in transit. Our vote
+/// stays valid meanwhile: the source is a read-only voter, and we acknowledge nothing.
+pub(super) fn is_fetching(case: &Case<'_>, race: &Race) -> bool {
+    let needed = || {
+        race.fetching?;
+        let facts = case.facts().filter(|facts| !facts.semi_sync.may_acknowledge())?;
+        let channel = facts.channel.as_ref().filter(|channel| channel.io != IoThread::No)?;
+        let (counted, topology) = counted(case)?;
+        election::leader(&counted).filter(|(_, lock)| lock.record.name == case.me())?;
+        let missing = election::received(&counted).subtract(&facts.received());
+        let (_, source) = election::best_source(&counted, case.me(), &missing)?;
+        Some(topology.record.members.get(&source.record.name)?.address == channel.source)
+    };
+    needed().unwrap_or(false)
 }
 
 /// Another candidate that has much less to do before it can take writes, and how much there is here. The delay by rank is short, and a server that

@@ -1,10 +1,11 @@
 //! Nobody takes writes: the race, from stopping the IO thread to the vote; whoever leads goes on in [`super::lead`]
 //! (design section 2, "Race"). Each row leaves a state from which any other agent can go on.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::adoption::master_of;
-use super::lead::{claim, held_up, starts_again};
+use super::lead::{claim, held_up, is_fetching, starts_again};
 use super::{incident, replica, restart};
 use crate::core::action::{Action, MysqlAction, Op, Path, Purpose, Record};
 use crate::core::case::Case;
@@ -102,6 +103,7 @@ pub(super) fn enter<'m>(case: &Case<'_>, memory: &'m mut Memory, cause: Reason) 
         proven: false,
         requeued: None,
         rivals: 0,
+        yielded_to: BTreeMap::new(),
         closing: None,
     });
     Some(race)
@@ -330,7 +332,8 @@ pub fn freeze(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     // An action that is to acknowledge, still under way, starts the IO thread last: that it stands still now proves nothing. It went on to
     // acknowledge what the old primary's commits waited for, after it had voted without them (interleaving 4).
     let settled = case.view.server.enabling == Enabling::No;
-    if stopped && settled && case.facts_at()? >= noticed && case.read_since_fence() {
+    let fetching = memory.race.as_ref().is_some_and(|race| is_fetching(case, race));
+    if (stopped || fetching) && settled && case.facts_at()? >= noticed && case.read_since_fence() {
         return None;
     }
     Some(
@@ -485,11 +488,16 @@ pub fn another_leads(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 /// Our server applies with a delay, and nobody else has all that it has received. Whoever leads fetches it from our binary log, where it
 /// would be after that delay: writes would stop for an hour.
 fn holds_alone_with_delay(case: &Case<'_>, counted: &[Lock<'_>]) -> bool {
+    let channel = case.facts().and_then(|facts| facts.channel.as_ref());
+    channel.is_some_and(|channel| !channel.delay.is_zero()) && holds_unapplied_alone(case, counted)
+}
+
+/// Returns true if our relay log holds unapplied transactions that no other voter has received.
+pub(super) fn holds_unapplied_alone(case: &Case<'_>, counted: &[Lock<'_>]) -> bool {
     let Some(facts) = case.facts() else { return false };
-    let delayed = facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero());
     let others = counted.iter().filter(|(_, lock)| lock.record.name != case.me());
     let elsewhere = others.fold(facts.executed.clone(), |all, (_, lock)| all.union(&lock.record.received));
-    delayed && !elsewhere.contains(&facts.received())
+    !elsewhere.contains(&facts.received())
 }
 
 /// Something received is not applied, and the applier has stopped: where the data differ that needs a person.

@@ -37,6 +37,13 @@ pub(super) fn primary<'a>(case: &Case<'a>) -> Option<&'a Master> {
 /// receive, and so acknowledge, again (interleaving 3).
 pub fn withdraw(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     primary(case)?;
+    // A fetch may use the agent's own account, and it never compared GTID sets. It must not become regular replication.
+    let channel = case.facts().filter(|_| case.healthy()).and_then(|facts| facts.channel.as_ref());
+    let fetched = memory.race.as_ref().is_some_and(|race| race.fetching.is_some());
+    if fetched && channel.is_some_and(|channel| channel.io != IoThread::No) {
+        let outcome = Outcome::wait(Role::Replica, Reason::Repointing, "the election is over; stopping the fetch");
+        return Some(outcome.mysql(MysqlAction::StopIo).urgent());
+    }
     memory.race = None;
     memory.promotion = None;
     if let Some(outcome) = end_clients(case, memory) {
