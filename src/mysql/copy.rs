@@ -94,6 +94,10 @@ pub(crate) async fn begin(control: &mut Control, address: &str, server_uuid: &st
     control.persist_read_only().await?;
     let mut donor = follow::connect_to(control, address, server_uuid, STEP).await?;
     load_at(&mut donor).await?;
+    if control.position().await?.unapplied().is_empty() {
+        // Its metadata locks would block the clone from dropping tables.
+        super::partial_transaction::ensure_rolled_back(control).await?;
+    }
     let begun = lifted(control, address).await;
     // Whatever came of it; CLONE goes on under it.
     let closed =

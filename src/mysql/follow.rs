@@ -294,6 +294,7 @@ async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: Gtid
             control.start_applier().await?;
             return Err(ControlError::Unapplied { what: WHAT, missing });
         }
+        super::partial_transaction::ensure_rolled_back(control).await?;
         return control.line.run("STOP REPLICA", STEP).await.doing("stopping replication");
     }
     if missing.is_empty() {

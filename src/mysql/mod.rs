@@ -43,6 +43,7 @@ pub mod grants;
 mod heartbeats;
 pub mod leave;
 pub mod open;
+mod partial_transaction;
 pub mod probe;
 mod semisync;
 mod spared;

@@ -3,7 +3,8 @@
 //! What clients wait for is only this: nothing more can be received, everything received is executed, and the variables
 //! are set. Ending the applier and forgetting the source (`STOP REPLICA; RESET REPLICA ALL`) take longer than all the
 //! rest together, since they write and sync InnoDB tables and delete relay logs; with the IO thread stopped the applier
-//! has nothing to apply, so both come afterwards (`forget_source`).
+//! has nothing to apply, so both come afterwards (`forget_source`). The exception is a partly received transaction,
+//! whose locks would block clients ([`partial_transaction`]).
 //!
 //! The last statement carries the lease's end, so that a copy of it that reaches the server late (a frozen agent that
 //! thaws, a full socket) leaves the server read-only (interleaving 14). The end is given on the *server's* clock: one
@@ -18,7 +19,7 @@ use crate::host::clock;
 
 use super::connect::{Line, literal};
 use super::control::{Control, ControlError, Doing, Done, STEP};
-use super::{binlog, events};
+use super::{binlog, events, partial_transaction};
 
 /// See [`crate::core::action::MysqlAction::Open`].
 pub(crate) async fn open(
@@ -27,6 +28,8 @@ pub(crate) async fn open(
     acknowledgements: u32,
 ) -> Result<Done, ControlError> {
     end_receiving(control).await?;
+    // A long rollback blocks only the rows it changed. Writes to other rows need not wait for it.
+    partial_transaction::roll_back(control).await?;
     if acknowledgements > 0 {
         super::semisync::await_acknowledgements(&mut control.line, acknowledgements).await?;
     }
@@ -62,6 +65,7 @@ async fn end_receiving(control: &mut Control) -> Result<(), ControlError> {
 pub(crate) async fn forget_source(control: &mut Control) -> Result<Done, ControlError> {
     // Looked at once more: `RESET REPLICA ALL` throws away what is not executed.
     end_receiving(control).await?;
+    partial_transaction::ensure_rolled_back(control).await?;
     if control.channel().await?.is_some() {
         control.line.run("STOP REPLICA", STEP).await.doing("stopping replication")?;
         control.line.run("RESET REPLICA ALL", STEP).await.doing("ending replication")?;
