@@ -97,6 +97,9 @@ pub struct Progress {
     read: Option<Moment>,
     /// How much was received and executed.
     had: (u64, u64),
+    /// The last values of the counters that advance within one large transaction.
+    read_position: u64,
+    row_operations: u64,
     /// Since when nothing was applied though there was something to apply, and the applier ran.
     applies_nothing: Option<Moment>,
     /// Since when nothing was received though the primary had more, and the IO thread ran.
@@ -122,8 +125,12 @@ impl Progress {
             .filter(|lease| lease.record.name != case.me() && !received.contains(&lease.record.watermark))
             .is_some();
         let receives = channel.is_some_and(|channel| channel.io == IoThread::Yes) && more;
-        self.applies_nothing = since(applies && has.1 < has.0 && has.1 == had.1, self.applies_nothing);
-        self.receives_nothing = since(receives && has.0 == had.0, self.receives_nothing);
+        let (position, rows) = channel.map_or((0, 0), |channel| (channel.read_position, channel.row_operations));
+        let applier_idle = has.1 == had.1 && rows == self.row_operations;
+        let receiver_idle = has.0 == had.0 && position == self.read_position;
+        (self.read_position, self.row_operations) = (position, rows);
+        self.applies_nothing = since(applies && has.1 < has.0 && applier_idle, self.applies_nothing);
+        self.receives_nothing = since(receives && receiver_idle, self.receives_nothing);
     }
 }
 
@@ -272,7 +279,7 @@ fn no_progress(case: &Case<'_>, memory: &Memory) -> Option<Unfit> {
     let progress = &memory.progress;
     let why = match (for_long(progress.applies_nothing), for_long(progress.receives_nothing)) {
         (Some(seconds), _) => format!(
-            "its applier runs and has finished nothing for {seconds} s: one long transaction, a lock, or a full disk (look at the server's \
+            "its applier runs and has finished nothing for {seconds} s: long-running DDL, a lock, or a full disk (look at the server's \
              error log and at SHOW PROCESSLIST)"
         ),
         (_, Some(seconds)) => format!(

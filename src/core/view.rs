@@ -703,6 +703,10 @@ pub struct Channel {
     pub sql_running: bool,
     /// `Retrieved_Gtid_Set`.
     pub retrieved: GtidSet,
+    /// `Read_Source_Log_Pos`, in bytes. Unlike `retrieved`, it advances within a transaction.
+    pub read_position: u64,
+    /// Rows that the applier threads have read or written. 0 if unknown, or if there is nothing to apply.
+    pub row_operations: u64,
     /// `Auto_Position`.
     pub auto_position: bool,
     /// `SQL_Delay` (`SOURCE_DELAY`).

@@ -168,6 +168,10 @@ impl Reader {
             true => connection.row(UPTIME, limit).await?.number("uptime").map(Duration::from_secs),
             false => None,
         };
+        let executed = set(&globals.text_or_empty("executed"), connection.at())?;
+        if let Some(channel) = channel.as_mut().filter(|channel| !executed.contains(&channel.retrieved)) {
+            channel.row_operations = applier_row_operations(connection, limit).await?;
+        }
         let facts = ServerFacts {
             server_uuid,
             server_id: globals.number("server_id").and_then(|id| u32::try_from(id).ok()).unwrap_or(0),
@@ -178,7 +182,7 @@ impl Reader {
             offline_mode: globals.is_on("offline_mode"),
             uptime,
             persisted_read_only: settings.persisted_read_only,
-            executed: set(&globals.text_or_empty("executed"), connection.at())?,
+            executed,
             committing: owned(&globals.text_or_empty("owned"), connection.at())?,
             channel,
             channels: others,
@@ -389,6 +393,8 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, Fault> {
         },
         sql_running: row.text_or_empty("Replica_SQL_Running") == "Yes",
         retrieved: set(&row.text_or_empty("Retrieved_Gtid_Set"), at)?,
+        read_position: row.number("Read_Source_Log_Pos").unwrap_or(0),
+        row_operations: 0,
         auto_position: row.is_on("Auto_Position"),
         delay: Duration::from_secs(row.number("SQL_Delay").unwrap_or(0)),
         filters: set_ones(row, &FILTERS),
@@ -396,6 +402,19 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, Fault> {
         sql_error: row.text_or_empty("Last_SQL_Error"),
         sql_errno: row.number("Last_SQL_Errno").and_then(|code| u32::try_from(code).ok()).unwrap_or(0),
     })
+}
+
+/// Reads [`Channel::row_operations`] from the table I/O instrument, which is enabled by default.
+async fn applier_row_operations(connection: &mut Connection, limit: Duration) -> Result<u64, Fault> {
+    const SQL: &str = "SELECT STRAIGHT_JOIN SUM(COUNT_STAR) AS operations \
+         FROM performance_schema.replication_applier_status_by_worker \
+         JOIN performance_schema.events_waits_summary_by_thread_by_event_name USING (THREAD_ID) \
+         WHERE EVENT_NAME = 'wait/io/table/sql/handler'";
+    match connection.row(SQL, limit).await {
+        Ok(row) => Ok(row.number("operations").unwrap_or(0)),
+        Err(Fault::Server { .. }) => Ok(0),
+        Err(fault) => Err(fault),
+    }
 }
 
 /// A GTID set as the server printed it.

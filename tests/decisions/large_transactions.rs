@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::view::{IoThread, Node, SemiSyncReplica};
 
-use super::world::{World, address, gtids, master, names, seen, vacant};
+use super::world::{World, address, gtids, master, names, replica, seen, vacant};
 
 /// db2 leads, and db3 has received more.
 fn behind() -> World {
@@ -83,4 +83,22 @@ fn leader_with_the_only_copy_keeps_applying() {
     world.step();
     advance(&mut world, 2);
     assert_eq!(world.step().row, "R12");
+}
+
+#[test]
+fn progress_within_a_transaction_is_not_a_stall() {
+    let stalled = |mut world: World, work: fn(&mut World)| {
+        for _ in 0..40 {
+            advance(&mut world, 1);
+            work(&mut world);
+            world.step();
+        }
+        !world.step().unfit.is_empty()
+    };
+    let receiving = replica().with(|w| w.lease().watermark = gtids(10));
+    assert!(stalled(receiving.clone(), |_| {}));
+    assert!(!stalled(receiving, |w| w.channel().read_position += 8192));
+    let applying = replica().with(|w| w.channel().retrieved = gtids(10));
+    assert!(stalled(applying.clone(), |_| {}));
+    assert!(!stalled(applying, |w| w.channel().row_operations += 1));
 }

@@ -315,6 +315,8 @@ fn facts(name: &str) -> ServerFacts {
             io: IoThread::Yes,
             sql_running: true,
             retrieved: gtids(9),
+            read_position: 0,
+            row_operations: 0,
             auto_position: true,
             delay: Duration::ZERO,
             filters: vec![],

@@ -319,6 +319,8 @@ impl Mysqld {
                 io: io(channel),
                 sql_running: channel.sql,
                 retrieved: self.retrieved.gtids(),
+                read_position: 0,
+                row_operations: 0,
                 auto_position: true,
                 delay: Duration::ZERO,
                 filters: vec![],

@@ -463,6 +463,8 @@ mod tests {
             io: IoThread::No,
             sql_running: false,
             retrieved: GtidSet::new(),
+            read_position: 0,
+            row_operations: 0,
             auto_position: true,
             delay: Duration::ZERO,
             filters: Vec::new(),
