@@ -119,11 +119,13 @@ impl Session {
 /// # Errors
 /// See [`Fault`].
 pub async fn sessions(line: &mut Line, limit: Duration) -> Result<Vec<Session>, Fault> {
+    // Each index lookup in performance_schema scans the table, which is quadratic in a join. A hash join is linear.
     let sql = "SELECT p.ID = CONNECTION_ID() AS own, p.ID AS id, p.USER AS user, p.COMMAND AS command, p.STATE AS state, \
          p.TIME AS seconds, LEFT(p.INFO, 120) AS statement, \
-         t.THREAD_ID IN (SELECT l.OWNER_THREAD_ID FROM performance_schema.metadata_locks l \
+         t.THREAD_ID IN (SELECT l.OWNER_THREAD_ID FROM performance_schema.metadata_locks l USE INDEX () \
          WHERE l.LOCK_STATUS = 'GRANTED' AND l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT')) AS holds \
-         FROM performance_schema.processlist p JOIN performance_schema.threads t ON t.PROCESSLIST_ID = p.ID";
+         FROM performance_schema.processlist p USE INDEX () \
+         JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID";
     let (own, others): (Vec<Row>, Vec<Row>) =
         line.rows(sql, limit).await?.into_iter().partition(|row| row.is_on("own"));
     // Taken for a list of nobody, commits that wait would be answered with an unearned OK (interleavings 8 and 10).

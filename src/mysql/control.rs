@@ -530,18 +530,24 @@ impl Control {
         sessions.retain(|session| !spared(session) && !came_since(session) && !session.is_systems());
         let (idle, busy): (Vec<Session>, Vec<Session>) =
             sessions.into_iter().partition(|session| session.command == "Sleep");
-        let [idle, busy] = [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());
-        if !busy.is_empty() {
-            let mut line = Line::new(self.line.target().clone());
-            tokio::spawn(async move {
-                tokio::time::sleep(ANSWERS).await;
-                end_sessions(&mut line, busy).await
-            });
-        }
+        let [mut idle, busy] =
+            [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());
+        let more_idle = idle.split_off(idle.len().min(MAX_INLINE_KILLS));
+        let mut line = Line::new(self.line.target().clone());
+        let drained = Instant::now() + ANSWERS;
+        tokio::spawn(async move {
+            end_sessions(&mut line, more_idle).await?;
+            tokio::time::sleep_until(drained).await;
+            end_sessions(&mut line, busy).await
+        });
         end_sessions(&mut self.line, idle).await.doing("ending client connections")?;
         Ok(Done::Done)
     }
 }
+
+/// Further sessions are killed in the background. Thousands take seconds, and the new primary's commits may be waiting
+/// for this server to start replicating.
+const MAX_INLINE_KILLS: usize = 50;
 
 /// For so long a statement under way may go on after the role has passed on; as long as the router drains by default (`route.drain`).
 const ANSWERS: Duration = Duration::from_secs(5);

@@ -428,7 +428,7 @@ async fn say_until(line: &mut Line, sql: &str, end: Instant) -> bool {
 /// Third rung, one round.
 async fn kill_blockers(hand: &mut Line, user: &str, spare: &[String], end: Instant, report: &mut Report) {
     let left = end.saturating_duration_since(Instant::now());
-    let all = match blockers::sessions(hand, left).await {
+    let mut all = match blockers::sessions(hand, left).await {
         Ok(all) => all,
         Err(fault) => {
             note(report, format!("sessions: {fault}"));
@@ -436,6 +436,8 @@ async fn kill_blockers(hand: &mut Line, user: &str, spare: &[String], end: Insta
         }
     };
     note(report, blockers::in_words(&all));
+    // Lock holders first: killing thousands of idle sessions can take longer than the fencing budget.
+    all.sort_by_key(|session| !session.holds);
     for session in all.iter().filter(|session| is_to_go(session, user, spare)) {
         match hand.run(&format!("KILL {}", session.id), left).await {
             Ok(()) | Err(Fault::Server { code: code::NO_SUCH_THREAD, .. }) => {}
