@@ -16,6 +16,7 @@ mod live_cases {
     pub(crate) mod hooks;
     pub(crate) mod hosts;
     pub(crate) mod http;
+    pub(crate) mod large_data;
     pub(crate) mod leaders;
     pub(crate) mod leaving;
     pub(crate) mod losses;

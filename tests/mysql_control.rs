@@ -17,6 +17,8 @@ mod fence;
 mod fence_budget;
 #[path = "mysql_control/interleavings.rs"]
 mod interleavings;
+#[path = "mysql_control/large_data.rs"]
+mod large_data;
 #[path = "mysql_control/panic.rs"]
 mod panic;
 #[path = "mysql_control/plugins.rs"]
