@@ -365,6 +365,9 @@ impl Start {
             fatal: fatal.clone(),
         };
         let listen = http::start(&config, &shared, sight, renewals.guard.clone(), &viewer, &writer);
+        if let Err(error) = crate::host::memory::lock() {
+            warn!(event = "memory", %error, "cannot protect the agent from swapping; set LimitMEMLOCK=infinity");
+        }
         tokio::spawn(renewals.run());
         if config.failover.mode != Mode::Observe {
             tokio::spawn(acquaint(config.clone(), viewer.view()));

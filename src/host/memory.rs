@@ -25,6 +25,7 @@
 use std::io;
 
 use rustix::mm::{Advice, MlockAllFlags, madvise, mlockall, munlockall};
+use rustix::process::{Resource, getrlimit};
 
 /// Gives back what only the start (or a reload) needed, and locks what is there and what is touched from now on in
 /// the mappings of this moment.
@@ -46,6 +47,18 @@ pub fn settle() -> io::Result<()> {
     // that fences, and those that speak to the log and to systemd.
     mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT)?;
     Ok(())
+}
+
+/// Keeps the agent's pages in memory once they are used. An agent that is swapped out misses its lease renewals, and
+/// the guard then fences a healthy server.
+///
+/// # Errors
+/// `RLIMIT_MEMLOCK` is too low and the process lacks `CAP_IPC_LOCK`.
+pub fn lock() -> io::Result<()> {
+    let mut flags = MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT;
+    // Under a finite limit, locking future mappings would make allocations fail.
+    flags.set(MlockAllFlags::FUTURE, getrlimit(Resource::Memlock).current.is_none());
+    Ok(mlockall(flags)?)
 }
 
 #[cfg(target_env = "gnu")]
