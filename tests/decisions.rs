@@ -6,6 +6,8 @@
 mod bootstrap;
 #[path = "decisions/details.rs"]
 mod details;
+#[path = "decisions/detector.rs"]
+mod detector;
 #[path = "decisions/durability.rs"]
 mod durability;
 #[path = "decisions/failsafe.rs"]

@@ -129,6 +129,7 @@ impl Fencer {
         let ms = in_ms(now().since(started));
         match &report.fenced {
             Fenced::ReadOnly => info!(event = "fenced", %reason, ms, rung, "the server is read-only"),
+            Fenced::Dead if report.killed.is_none() => info!(event = "fenced", %reason, ms, "mysqld is down"),
             Fenced::Dead => {
                 warn!(event = "fenced", %reason, ms, "mysqld did not become read-only in time and was killed")
             }

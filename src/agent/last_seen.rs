@@ -20,7 +20,7 @@ use crate::config::HostPort;
 use crate::config::sections::Endpoint;
 use crate::core::records::{DurabilityMode, Role, Topology};
 use crate::core::rewind::{FileId, LastSeen, Wrote};
-use crate::core::view::{Ensemble, Health, Server, ServerFacts};
+use crate::core::view::{Ensemble, Server, ServerFacts};
 use crate::host::datadir::{self, DatadirError};
 use crate::host::process::{FindError, Mysqld};
 use crate::host::rewind;
@@ -113,7 +113,7 @@ const END: Duration = Duration::from_millis(300);
 
 /// Whether nothing tells of an orderly end of mysqld: that one answers what waits for an acknowledgement, and ends its connections.
 fn answers(server: &Server) -> bool {
-    matches!(server.health, Health::Healthy | Health::Blocked { .. }) && !server.wavering
+    server.health.is_up() && !server.is_down() && !server.wavering
 }
 
 /// What tells this life from others.

@@ -6,15 +6,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::shared::ServerCell;
 use crate::core::rewind::ServerFiles;
-use crate::core::view::Room;
+use crate::core::view::{Health, Room};
 use crate::host::datadir;
 
 /// How often it is looked at.
 const LOOK: Duration = Duration::from_secs(10);
+/// The interval while the server is slow. The failure detector then needs to know whether the disk is full.
+const WHILE_SLOW: Duration = Duration::from_millis(500);
 
 /// Looks again and again.
 pub async fn watch_room(server: ServerCell) {
@@ -30,7 +32,9 @@ pub async fn watch_room(server: ServerCell) {
         if server.look(|server| server.room != room) {
             server.change(|server| server.room = room);
         }
-        sleep(LOOK).await;
+        sleep(WHILE_SLOW).await;
+        let mut changes = server.changes();
+        let _ = timeout(LOOK, changes.wait_for(|server| matches!(server.health, Health::Slow { .. }))).await;
     }
 }
 

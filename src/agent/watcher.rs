@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 
 use super::run::{account, own_target, tcp};
@@ -16,6 +16,7 @@ use crate::core::gtid::GtidSet;
 use crate::core::health::{self, Judge, Next, Outcome};
 use crate::core::view::{Health, Own, ServerFacts};
 use crate::host::process::{FindError, Mysqld};
+use crate::host::shutdown::{self, Shutdown};
 use crate::mysql::control::{Control, Settings};
 use crate::mysql::facts::{Reading, UNKNOWN};
 use crate::mysql::fence::Fence;
@@ -27,6 +28,8 @@ const LOOK: Duration = Duration::from_millis(100);
 const NOT_TOLD: Duration = Duration::from_secs(2);
 /// A primary's heartbeats do not come closer together for `degrade.check_period`.
 const SHORTEST: Duration = Duration::from_millis(100);
+/// A disk with fewer free bytes is full: InnoDB grows its files by extents of this size.
+const DISK_FULL: u64 = 1 << 20;
 /// One reading's limit after an action.
 const READ: Duration = Duration::from_secs(2);
 
@@ -218,6 +221,7 @@ impl Watcher {
             retries: config.heartbeat.retries,
             recover_after: config.heartbeat.recover_after,
             exit_grace: config.heartbeat.exit_grace,
+            stall_timeout: config.heartbeat.stall_timeout,
         });
         let prober = Prober::new(target, admin, config.heartbeat.schema.clone());
         Self { prober, judge, config: config.clone(), shared: shared.clone(), mysqld, watermarks }
@@ -228,8 +232,9 @@ impl Watcher {
         let mut decisions = self.shared.decision.clone();
         let mut writes = false;
         loop {
-            let due = Instant::now() + self.pause();
+            let started = Instant::now();
             self.once().await;
+            let due = self.next_probe(started, Instant::now());
             loop {
                 let exit = self.mysqld.borrow().clone();
                 let wake = self.judge.wake_at().map(|at| at.until(now()));
@@ -262,11 +267,12 @@ impl Watcher {
         }
     }
 
-    fn pause(&self) -> Duration {
+    /// Regular probes keep a fixed rate. A retry waits from the end of the failed probe.
+    fn next_probe(&self, started: Instant, ended: Instant) -> Instant {
         match self.judge.next() {
-            Next::Interval if self.writes_heartbeats() => between_heartbeats(&self.shared.own.borrow()),
-            Next::Interval => self.config.heartbeat.interval,
-            Next::Retry => self.config.heartbeat.retry_interval,
+            Next::Interval if self.writes_heartbeats() => started + between_heartbeats(&self.shared.own.borrow()),
+            Next::Interval => started + self.config.heartbeat.interval,
+            Next::Retry => ended + self.config.heartbeat.retry_interval,
         }
     }
 
@@ -316,7 +322,34 @@ impl Watcher {
                 server.unsupported = tried.unsupported;
             }
         });
-        self.judged(tried.outcome);
+        let outcome = self.with_host_evidence(tried.outcome).await;
+        self.judged(outcome);
+    }
+
+    /// Refines an outcome with what only the host can see: a full disk or a clean shutdown.
+    async fn with_host_evidence(&self, outcome: Outcome) -> Outcome {
+        match &outcome {
+            Outcome::Slow { why } | Outcome::Stalled { why } => {
+                match self.shared.server.look(|server| server.room.clone()) {
+                    Some(disk) if disk.total > 0 && disk.free < DISK_FULL => {
+                        Outcome::Failure { why: format!("the disk under {} is full: {why}", disk.path) }
+                    }
+                    _ => outcome,
+                }
+            }
+            Outcome::Failure { .. } => match self.shutdown_phase().await {
+                Some(Shutdown::Draining) => Outcome::ShuttingDown,
+                Some(Shutdown::Disconnected) => Outcome::Exited,
+                None => outcome,
+            },
+            _ => outcome,
+        }
+    }
+
+    async fn shutdown_phase(&self) -> Option<Shutdown> {
+        let pid = self.mysqld.borrow().as_ref().filter(|mysqld| !mysqld.has_exited())?.pid();
+        let phase = tokio::task::spawn_blocking(move || shutdown::phase(pid));
+        timeout(self.config.heartbeat.timeout, phase).await.ok()?.ok()?
     }
 
     fn judged(&mut self, outcome: Outcome) {
@@ -328,6 +361,7 @@ impl Watcher {
             match &after {
                 Health::Healthy => info!(event = "healthy", "the server answers"),
                 Health::Unknown => {}
+                Health::Slow { why } => warn!(event = "slow", %why, "the server is slow"),
                 Health::Blocked { by } => warn!(event = "blocked", %by, "a write does not finish; the server lives"),
                 Health::Unreachable { why } => warn!(event = "unreachable", %why, "the server does not let us in"),
                 Health::Failed { why, .. } => warn!(event = "failed", %why, "the server has failed"),
@@ -341,6 +375,7 @@ impl Watcher {
         let wavering = self.judge.next() == Next::Retry;
         self.shared.server.change(|server| {
             server.wavering = wavering;
+            server.recovering = self.judge.is_recovering();
             server.health = health;
             server.process = process;
         });
@@ -422,10 +457,14 @@ mod tests {
             guard: GuardsFile::new("/nowhere".into(), "boot"),
             tally: Arc::default(),
         };
-        let watcher = Watcher::new(&start, &shared, watch::channel(None).1, watch::channel(GtidSet::new()).0);
+        let started = Instant::now();
+        let ended = started + Duration::from_secs(1);
+        let mut watcher = Watcher::new(&start, &shared, watch::channel(None).1, watch::channel(GtidSet::new()).0);
         for (period, ms) in [("2s", 1000), ("300ms", 300), ("1ms", 100), ("0", 1000)] {
             reload.send_replace(in_force(&start.reloaded(&with_period(period))));
-            assert_eq!(watcher.pause(), Duration::from_millis(ms), "{period}");
+            assert_eq!(watcher.next_probe(started, ended), started + Duration::from_millis(ms), "{period}");
         }
+        watcher.judged(Outcome::Failure { why: "timeout".into() });
+        assert_eq!(watcher.next_probe(started, ended), ended + start.heartbeat.retry_interval);
     }
 }

@@ -25,6 +25,7 @@ pub(super) fn build(values: Values) -> Config {
             timeout: v.duration("heartbeat.timeout"),
             retries: v.number("heartbeat.retries"),
             retry_interval: v.duration("heartbeat.retry_interval"),
+            stall_timeout: v.duration("heartbeat.stall_timeout"),
             exit_grace: v.duration("heartbeat.exit_grace"),
             recover_after: v.number("heartbeat.recover_after"),
             schema: v.text("heartbeat.schema"),

@@ -111,6 +111,7 @@ pub static KEYS: &[Key] = &[
     key("heartbeat.timeout", Duration(50, 5 * MINUTE), Is("1s"), NeedsRestart, "one probe's limit"),
     key("heartbeat.retries", Integer(0, 100), Is("3"), NeedsRestart, "further tries before a probe counts as failed"),
     key("heartbeat.retry_interval", Duration(0, MINUTE), Is("300ms"), NeedsRestart, "between those tries"),
+    key("heartbeat.stall_timeout", Duration(50, HOUR), Is("30s"), NeedsRestart, "time allowed without progress"),
     key("heartbeat.exit_grace", Duration(0, HOUR), Is("0s"), NeedsRestart, "how long a mysqld that has exited may take to be back"),
     key("heartbeat.recover_after", Integer(1, 1000), Is("3"), NeedsRestart, "successes in a row before a failed server is healthy"),
     key("heartbeat.schema", Text(rule::schema), Is("mysql_ha"), NeedsRestart, "the schema of the heartbeat table"),

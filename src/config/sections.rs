@@ -110,6 +110,8 @@ pub struct Heartbeat {
     pub retries: u32,
     /// Between those tries.
     pub retry_interval: Duration,
+    /// How long a server may answer without making progress.
+    pub stall_timeout: Duration,
     /// How long a mysqld that has exited may take to be back.
     pub exit_grace: Duration,
     /// Successes in a row before a failed server counts as healthy, at least 1.

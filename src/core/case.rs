@@ -7,7 +7,7 @@ use super::gtid::GtidSet;
 use super::memory::Memory;
 use super::records::{AgentRecord, Durability, Lease, Master, Member, Topology};
 use super::time::Moment;
-use super::view::{Health, Held, Process, Seen, ServerFacts, Session, View};
+use super::view::{Held, Process, Seen, ServerFacts, Session, View};
 
 /// A view at a moment, with the questions that rows ask.
 #[derive(Debug, Clone, Copy)]
@@ -122,9 +122,7 @@ impl<'a> Case<'a> {
     /// Our server answers.
     #[must_use]
     pub fn healthy(&self) -> bool {
-        matches!(self.view.server.health, Health::Healthy | Health::Blocked { .. })
-            && self.facts().is_some()
-            && !self.unread()
+        self.view.server.health.is_up() && self.facts().is_some() && !self.unread()
     }
 
     /// Our lease, while it can still be used: from `until − fencing.budget` on the server is being fenced.
@@ -276,14 +274,5 @@ impl<'a> Case<'a> {
             .iter()
             .filter(move |(_, lock)| lock.record.name == me)
             .map(|(sequence, lock)| (*sequence, lock))
-    }
-
-    /// Whether another agent's healthy replica could take over.
-    #[must_use]
-    pub fn somebody_could_take_over(&self) -> bool {
-        self.others().any(|agent| {
-            super::consent::is_candidate(agent)
-                && agent.server.as_ref().is_some_and(|server| server.healthy && server.errant.is_empty())
-        })
     }
 }

@@ -2,8 +2,10 @@
 //!
 //! | what a try showed | effect |
 //! | --- | --- |
-//! | success | healthy; a failed server only after `recover_after` in a row |
-//! | failure while the process lives | failed after `retries` further failures in a row |
+//! | success | healthy; a failed server only after `recover_after` successful, slow or blocked probes in a row |
+//! | no answer, or a full disk | failed after `retries` further failures in a row |
+//! | slow (the probe waits, the server makes progress) | reported, no failure |
+//! | stalled (the probe waits, no progress), or closing connections for a shutdown | failed after `stall_timeout` |
 //! | blocked (the server lives, the write waits for something that is not its fault) | reported, no failure |
 //! | refused (password, all connections taken) | reported, no failure |
 //! | the process has exited | failed at once, or after `exit_grace` if none is back |
@@ -26,6 +28,8 @@ pub struct Config {
     pub recover_after: u32,
     /// `heartbeat.exit_grace`: how long an exited mysqld may take to be back.
     pub exit_grace: Duration,
+    /// `heartbeat.stall_timeout`: how long a server may answer without making progress.
+    pub stall_timeout: Duration,
 }
 
 /// What one try, or the watch on the process, showed.
@@ -33,11 +37,23 @@ pub struct Config {
 pub enum Outcome {
     /// The probe's statement came to its end.
     Success,
-    /// It did not, and nothing excuses it.
+    /// The server did not answer, or its storage is full or broken.
     Failure {
         /// What happened, in words.
         why: String,
     },
+    /// The probe did not finish, but the server makes progress.
+    Slow {
+        /// What did not finish.
+        why: String,
+    },
+    /// The server answers, but the probe did not finish and there is no sign of progress.
+    Stalled {
+        /// What did not finish.
+        why: String,
+    },
+    /// mysqld has closed its listeners and still has connections.
+    ShuttingDown,
     /// The server lives; the write waits for something that is not its fault.
     Blocked {
         /// For what, in words.
@@ -48,7 +64,7 @@ pub enum Outcome {
         /// Why, in words.
         why: String,
     },
-    /// The process that we watched has exited.
+    /// The process that we watched has exited, or has closed all its sockets in order to exit.
     Exited,
     /// A process was found behind the socket that we had not seen before.
     NewProcess,
@@ -72,6 +88,8 @@ pub struct Judge {
     /// Failures in a row, and when the first of them came.
     failures: u32,
     failing_since: Option<Moment>,
+    /// The first stalled probe since the last sign of progress.
+    stalled_since: Option<Moment>,
     /// Successes in a row since it failed.
     successes: u32,
 }
@@ -86,6 +104,7 @@ impl Judge {
             process: Process::Unknown,
             failures: 0,
             failing_since: None,
+            stalled_since: None,
             successes: 0,
         }
     }
@@ -110,10 +129,17 @@ impl Judge {
     /// Takes in what was seen at `now`.
     pub fn observe(&mut self, outcome: Outcome, now: Moment) {
         match outcome {
-            Outcome::Success => self.succeeded(),
+            Outcome::Success => self.responded(Health::Healthy),
+            // These may come without facts, so a restarted server stays `Process::Started`.
+            Outcome::Slow { why } => self.progressed(Health::Slow { why }),
+            Outcome::Stalled { why } => self.stalled(Health::Slow { why: why.clone() }, &why, now),
+            Outcome::ShuttingDown => {
+                let why = "mysqld is shutting down";
+                self.stalled(Health::Unreachable { why: why.into() }, why, now);
+            }
             Outcome::Failure { why } => self.failed(why, now),
-            Outcome::Blocked { by } => self.excused(Health::Blocked { by }),
-            Outcome::Refused { why } => self.excused(Health::Unreachable { why }),
+            Outcome::Blocked { by } => self.responded(Health::Blocked { by }),
+            Outcome::Refused { why } => self.refused(why),
             Outcome::Exited => self.exited(now),
             // The first one that is found is not another.
             Outcome::NewProcess if self.process == Process::Unknown => self.process = Process::Alive,
@@ -147,6 +173,12 @@ impl Judge {
         if counting { Next::Retry } else { Next::Interval }
     }
 
+    /// Whether the server counts as failed only because it has not yet passed `recover_after` probes.
+    #[must_use]
+    pub fn is_recovering(&self) -> bool {
+        self.is_failed() && self.successes > 0
+    }
+
     fn is_failed(&self) -> bool {
         matches!(self.health, Health::Failed { .. })
     }
@@ -155,27 +187,42 @@ impl Judge {
         matches!(self.process, Process::Exited { .. })
     }
 
-    fn succeeded(&mut self) {
+    fn responded(&mut self, health: Health) {
         self.answered();
+        self.progressed(health);
+    }
+
+    fn progressed(&mut self, health: Health) {
+        (self.failures, self.failing_since, self.stalled_since) = (0, None, None);
         self.successes = self.successes.saturating_add(1);
         if !self.is_failed() || self.successes >= self.config.recover_after {
-            self.health = Health::Healthy;
+            self.health = health;
         }
     }
 
-    /// An answer that is no success. A failed server stays failed: it is back only after `recover_after` successes.
-    fn excused(&mut self, health: Health) {
+    fn stalled(&mut self, health: Health, why: &str, now: Moment) {
+        (self.failures, self.failing_since) = (0, None);
+        let since = *self.stalled_since.get_or_insert(now);
+        if now.since(since) >= self.config.stall_timeout {
+            self.successes = 0;
+            self.fail(since, format!("no progress within heartbeat.stall_timeout: {why}"));
+        } else if !self.is_failed() {
+            self.health = health;
+        }
+    }
+
+    /// A refusal does not show that the server works, so a failed server stays failed.
+    fn refused(&mut self, why: String) {
         self.answered();
+        (self.failures, self.failing_since, self.stalled_since) = (0, None, None);
         self.successes = 0;
         if !self.is_failed() {
-            self.health = health;
+            self.health = Health::Unreachable { why };
         }
     }
 
     /// Whoever answers is alive, also where the watch on the process has not found the new one yet.
     fn answered(&mut self) {
-        self.failures = 0;
-        self.failing_since = None;
         if self.is_gone() || self.process == Process::Started {
             self.process = Process::Alive;
         }
@@ -197,6 +244,7 @@ impl Judge {
     }
 
     fn exited(&mut self, now: Moment) {
+        self.stalled_since = None;
         self.successes = 0;
         if !self.is_gone() {
             self.process = Process::Exited { at: now };
@@ -218,7 +266,8 @@ impl Judge {
 mod tests {
     use super::*;
 
-    const CONFIG: Config = Config { retries: 3, recover_after: 3, exit_grace: Duration::ZERO };
+    const CONFIG: Config =
+        Config { retries: 3, recover_after: 3, exit_grace: Duration::ZERO, stall_timeout: Duration::from_secs(30) };
 
     fn at(seconds: u64) -> Moment {
         Moment(seconds * 1_000_000_000)
@@ -246,6 +295,34 @@ mod tests {
         judge.observe(failure(), at(4));
         assert_eq!(judge.health(), &Health::Failed { since: at(1), why: "no answer".into() });
         assert_eq!(judge.next(), Next::Interval);
+    }
+
+    #[test]
+    fn the_stall_timeout_runs_from_the_last_progress() {
+        let mut judge = healthy(CONFIG);
+        let why = || "waiting".to_owned();
+        for second in 1..=130 {
+            let progress = second <= 100 && second % 20 == 0;
+            judge.observe(
+                if progress { Outcome::Slow { why: why() } } else { Outcome::Stalled { why: why() } },
+                at(second),
+            );
+            assert_eq!(judge.health(), &Health::Slow { why: why() });
+        }
+        judge.observe(failure(), at(130));
+        judge.observe(Outcome::Stalled { why: why() }, at(131));
+        assert!(judge.is_failed() && !judge.is_recovering());
+    }
+
+    #[test]
+    fn a_failed_server_recovers_without_acknowledgements() {
+        let mut judge = healthy(Config { retries: 0, ..CONFIG });
+        judge.observe(failure(), at(1));
+        for recovering in [true, true, false] {
+            judge.observe(Outcome::Blocked { by: "semi-sync".into() }, at(2));
+            assert_eq!(judge.is_recovering(), recovering);
+        }
+        assert!(judge.health().is_up());
     }
 
     #[test]

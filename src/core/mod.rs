@@ -45,3 +45,4 @@ pub mod time;
 pub mod timing;
 pub mod unit;
 pub mod view;
+pub mod write_progress;

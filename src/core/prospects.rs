@@ -3,6 +3,8 @@
 //!
 //! A forecast, judged by what the agents have published. The race itself goes by votes.
 
+use std::time::Duration;
+
 use serde::Serialize;
 
 use super::case::Case;
@@ -12,6 +14,7 @@ use super::gtid::GtidSet;
 use super::records::{AgentRecord, DurabilityMode, HistoryRecord, Limits, Mode, Topology};
 use super::rows::switchover::unfit_to_lead;
 use super::status::Ages;
+use super::time::Moment;
 
 /// What a failover would come to now. The codes are labels of a metric and never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,6 +100,10 @@ pub fn failover(case: &Case<'_>, cooling: bool) -> Prospect {
     }
     let Some(topology) = case.topology().map(|seen| &seen.record) else { return Prospect::NotAdopted };
     let Some(primary) = &topology.primary else { return Prospect::NoPrimary };
+    failover_from(case, topology, primary, cooling)
+}
+
+fn failover_from(case: &Case<'_>, topology: &Topology, primary: &str, cooling: bool) -> Prospect {
     if consent::paused_lease(case) {
         return Prospect::Paused;
     }
@@ -119,6 +126,48 @@ pub fn failover(case: &Case<'_>, cooling: bool) -> Prospect {
         return Prospect::TooFarBehind;
     }
     if cooling { Prospect::Cooldown } else { Prospect::Ready }
+}
+
+/// Returns why fencing the local primary, which has been failing `since`, would not lead to a timely failover.
+#[must_use]
+pub fn failover_obstacle(case: &Case<'_>, since: Moment, cooling: bool) -> Option<String> {
+    let own = &case.view.own;
+    let mut view = case.view.clone();
+    // Agents publish once per renewal interval. The record of a dead host remains until its session expires.
+    view.ensemble.agents.retain(|_, seen| case.now.since(seen.first_seen) <= own.renew_interval * 2 + own.op_timeout);
+    // A failed primary writes no heartbeats, so the published lag grows even on a replica that has everything.
+    let last_heartbeat = case.view.server.heartbeat.as_ref().map_or(since, |heartbeat| heartbeat.sent);
+    let watermark = case.lease_node().map(|lease| &lease.record.watermark).filter(|set| !set.is_empty());
+    for seen in view.ensemble.agents.values_mut() {
+        let Some(server) = &mut seen.record.server else { continue };
+        let silence = u64::try_from(seen.first_seen.since(last_heartbeat).as_millis()).unwrap_or(u64::MAX);
+        let caught_up = watermark.is_some_and(|set| server.executed.contains(set));
+        server.lag_ms = if caught_up { Some(0) } else { server.lag_ms.map(|lag| lag.saturating_sub(silence)) };
+    }
+    let case = &Case { view: &view, now: case.now };
+    let topology = &case.topology()?.record;
+    match failover_from(case, topology, case.me(), cooling) {
+        Prospect::Ready => {}
+        // During a promotion the recorded sync set is still the previous primary's, and includes this server.
+        Prospect::NoQuorum if topology.durability.sync.iter().any(|name| name == case.me()) => {}
+        prospect => return Some(in_words(case, prospect, None)),
+    }
+    // Replicas apply their backlog whether or not the primary is fenced. Give the primary as long to recover.
+    let backlog = takers(case, topology, case.me()).into_iter().map(|agent| applier_backlog(case, agent)).min()?;
+    (backlog > case.now.since(since))
+        .then(|| format!("the best candidate has an applier backlog of about {} s", backlog.as_secs()))
+}
+
+/// Estimates how long a candidate needs to apply its relay log.
+fn applier_backlog(case: &Case<'_>, agent: &AgentRecord) -> Duration {
+    let behind = agent.server.as_ref().filter(|server| !server.executed.contains(&server.retrieved));
+    let Some(server) = behind else { return Duration::ZERO };
+    let timeout = case.view.own.catch_up_timeout;
+    let lag = server.lag_ms.map_or(timeout, Duration::from_millis);
+    let applying = server.source.as_ref().is_some_and(|source| source.sql_running)
+        && !server.unfit.iter().any(|unfit| unfit.fault == fitness::Fault::NoProgress);
+    // Waiting does not help a stopped or blocked applier. An election restarts it and kills its blockers.
+    if applying { lag } else { lag.min(timeout) }
 }
 
 /// Whether `failover.cooldown` is not over, by the wall clocks of two hosts: for whoever has not watched the cluster since then. An

@@ -86,7 +86,7 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
 
 fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: bool) -> ServerRecord {
     let exited = matches!(server.process, Process::Exited { .. });
-    let healthy = matches!(server.health, Health::Healthy | Health::Blocked { .. });
+    let healthy = server.health.is_up();
     ServerRecord {
         server_uuid: facts.server_uuid.clone(),
         server_id: facts.server_id,
@@ -102,6 +102,7 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: b
         lag_ms: lag(facts, age),
         replicas: facts.replicas.clone(),
         blocked: match &server.health {
+            Health::Slow { why } => Some(format!("the server is slow: {why}")),
             Health::Blocked { by } => Some(by.clone()),
             Health::Unreachable { why } | Health::Failed { why, .. } => Some(why.clone()),
             Health::Healthy | Health::Unknown => None,

@@ -88,7 +88,9 @@ impl<'a> Question<'a> {
         }
         let (facts, asked) = self.server.facts.as_ref().ok_or("the server has not been seen yet")?;
         let age = self.now.since(*asked);
-        if age > window(self.own()) {
+        // A slow server may delay the facts while it answers the liveness query. It must stay in the load balancer.
+        let slow = matches!(self.server.health, Health::Slow { .. }) && !self.server.wavering;
+        if age > window(self.own()) && !slow {
             return Err(format!("the server was last seen {} ago", written(age)));
         }
         Ok(facts)
@@ -102,6 +104,7 @@ impl<'a> Question<'a> {
         self.just_seen()?;
         match &self.server.health {
             Health::Healthy => Ok("the server answers".to_owned()),
+            Health::Slow { why } => Ok(format!("the server answers, but is slow: {why}")),
             Health::Blocked { by } => Ok(format!("the server answers; a write waits: {by}")),
             Health::Unknown => Err("the server has not answered yet".to_owned()),
             Health::Unreachable { why } | Health::Failed { why, .. } => Err(why.clone()),

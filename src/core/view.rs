@@ -270,6 +270,8 @@ pub struct Server {
     pub login_refused: Option<String>,
     /// The last try of a probe failed, though its process lived; what comes of it is for `health` to say.
     pub wavering: bool,
+    /// `health` is still failed, but the server has started to pass its probes again.
+    pub recovering: bool,
     /// A server this agent cannot manage, in words (MariaDB, Group Replication, `gtid_mode` not ON).
     pub unsupported: Option<String>,
     /// We made it read-only (this process, its predecessor or the guard), and the statement has returned; without this a
@@ -501,6 +503,11 @@ pub enum Health {
     Unknown,
     /// Answers.
     Healthy,
+    /// Answers, but the probe does not finish in time. The server keeps its role.
+    Slow {
+        /// What does not finish.
+        why: String,
+    },
     /// Lives, but a write does not finish for a reason that is not its fault.
     Blocked {
         /// Which, in words.
@@ -520,6 +527,14 @@ pub enum Health {
     },
 }
 
+impl Health {
+    /// Whether the server answers the agent and has not failed.
+    #[must_use]
+    pub fn is_up(&self) -> bool {
+        matches!(self, Self::Healthy | Self::Slow { .. } | Self::Blocked { .. })
+    }
+}
+
 /// The mysqld process behind the socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Process {
@@ -530,7 +545,7 @@ pub enum Process {
     Alive,
     /// Another process than before, which has not answered yet: what was read last is of a former life.
     Started,
-    /// Certainly gone: the process has exited and no other has answered since.
+    /// Certainly gone: the process has exited or closed all its sockets, and no other has answered since.
     Exited {
         /// Since when.
         at: Moment,

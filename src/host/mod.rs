@@ -24,5 +24,6 @@ pub mod private;
 pub mod process;
 pub mod queue;
 pub mod rewind;
+pub mod shutdown;
 pub mod state_dir;
 pub mod systemctl;

@@ -46,10 +46,12 @@ const ACCOUNT_STATEMENTS: [&str; 10] = [
 ];
 
 /// How a write of ours can hang without the server being at fault.
-const EXCUSES: [(&str, &str); 5] = [
+const EXCUSES: [(&str, &str); 7] = [
     ("Waiting for semi-sync ACK", NO_ACKNOWLEDGEMENT),
     ("Waiting for global read lock", "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)"),
     ("Waiting for commit lock", "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)"),
+    ("Waiting for table flush", "FLUSH TABLES (a backup)"),
+    ("Waiting for schema metadata lock", "DDL on the heartbeat schema"),
     ("Waiting for backup lock", "LOCK INSTANCE FOR BACKUP"),
     ("Waiting for table metadata lock", "a lock on the heartbeat table (LOCK TABLES, or DDL on it)"),
 ];

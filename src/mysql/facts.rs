@@ -69,6 +69,7 @@ pub struct Reader {
 #[derive(Debug, Clone)]
 struct Settings {
     incarnation: String,
+    connection: u32,
     read: Instant,
     persisted_read_only: bool,
     group_member: bool,
@@ -115,8 +116,19 @@ impl Reader {
         incarnation: &str,
         limit: Duration,
     ) -> Result<Reading, Fault> {
+        self.read_with_lock_wait(connection, incarnation, limit, limit / 4).await
+    }
+
+    /// Like [`Reader::read`]. The lag is reported as unknown if the heartbeat table cannot be read within `lock_wait`.
+    pub(super) async fn read_with_lock_wait(
+        &mut self,
+        connection: &mut Connection,
+        incarnation: &str,
+        limit: Duration,
+        lock_wait: Duration,
+    ) -> Result<Reading, Fault> {
         let at = connection.at().to_owned();
-        super::connect::within(limit, &at, self.read_all(connection, incarnation, limit)).await
+        super::connect::within(limit, &at, self.read_all(connection, incarnation, limit, lock_wait)).await
     }
 
     async fn read_all(
@@ -124,6 +136,7 @@ impl Reader {
         connection: &mut Connection,
         incarnation: &str,
         limit: Duration,
+        lock_wait: Duration,
     ) -> Result<Reading, Fault> {
         let status = match connection.rows("SHOW REPLICA STATUS", limit).await {
             // The server copies what was received before it looks at the threads: one that has stopped in between had received, and
@@ -143,7 +156,7 @@ impl Reader {
         };
         let mut settings = match self.settings.clone().filter(|settings| settings.holds(incarnation)) {
             Some(settings) => settings,
-            None => read_settings(connection, incarnation, limit).await?,
+            None => read_settings(connection, incarnation, self.settings.as_ref(), limit).await?,
         };
         let (mut channel, others) = channels(&status, connection.at())?;
         if let Some(channel) = &mut channel {
@@ -156,14 +169,14 @@ impl Reader {
         let semi_sync = match semi_sync(connection, &settings, limit).await {
             // A plugin that was there is not any more.
             Err(Fault::Server { code: code::UNKNOWN_VARIABLE, .. }) => {
-                settings = read_settings(connection, incarnation, limit).await?;
+                settings = read_settings(connection, incarnation, self.settings.as_ref(), limit).await?;
                 semi_sync(connection, &settings, limit).await?
             }
             answer => answer?,
         };
         let server_uuid = globals.text_or_empty("server_uuid");
         let writer = channel.as_ref().map_or(&server_uuid, |channel| &channel.source_uuid);
-        let beat = heartbeat(connection, &self.schema, writer, limit).await?;
+        let beat = heartbeat(connection, &self.schema, writer, limit, lock_wait).await?;
         let uptime = match incarnation.ends_with(UNKNOWN) {
             true => connection.row(UPTIME, limit).await?.number("uptime").map(Duration::from_secs),
             false => None,
@@ -263,7 +276,19 @@ fn replica_columns(generation: Generation) -> String {
     format!("@@global.{}_enabled AS replica_enabled", generation.replica())
 }
 
-async fn read_settings(connection: &mut Connection, incarnation: &str, limit: Duration) -> Result<Settings, Fault> {
+async fn read_settings(
+    connection: &mut Connection,
+    incarnation: &str,
+    previous: Option<&Settings>,
+    limit: Duration,
+) -> Result<Settings, Fault> {
+    // Binlog filters change only with a restart. Reading them takes the binary log's lock, which a large commit holds.
+    let log_filters = match previous
+        .filter(|previous| previous.incarnation == incarnation && previous.connection == connection.id())
+    {
+        Some(previous) => previous.log_filters.clone(),
+        None => log_filters(connection, limit).await?,
+    };
     let row = connection.row(SETTINGS, limit).await?;
     let number = |column| row.number(column).unwrap_or(0);
     let plugins = row.text_or_empty("semi_sync");
@@ -273,13 +298,14 @@ async fn read_settings(connection: &mut Connection, incarnation: &str, limit: Du
     };
     Ok(Settings {
         incarnation: incarnation.to_owned(),
+        connection: connection.id(),
         read: Instant::now(),
         persisted_read_only: row.is_on("restarts_closed"),
         group_member: number("group_members") > 0,
         relay_log_recovery: row.is_on("relay_log_recovery"),
         synced_commits: row.is_on("synced"),
         files: files(&row),
-        log_filters: log_filters(connection, limit).await?,
+        log_filters,
         source_side: loaded(Generation::source),
         replica_side: loaded(Generation::replica),
     })
@@ -463,11 +489,12 @@ async fn heartbeat(
     schema: &str,
     writer: &str,
     limit: Duration,
+    lock_wait: Duration,
 ) -> Result<Option<Beat>, Fault> {
     // Whoever locks the table keeps its readers waiting, too, and so does DDL that waits behind an open transaction. That is no fault of
     // the server's: the rest of the reading has to get its turn, and the write after it, which tells what is waited for. The server ends
     // the wait itself, so that the connection stays usable (0 would be without end).
-    let wait = (limit / 4).as_millis().max(1);
+    let wait = lock_wait.as_millis().max(1);
     let sql = format!(
         "SELECT /*+ MAX_EXECUTION_TIME({wait}) */ \
          GREATEST(TIMESTAMPDIFF(MICROSECOND, written_at, UTC_TIMESTAMP(6)), 0) AS age FROM {}.heartbeat \

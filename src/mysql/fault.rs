@@ -147,8 +147,8 @@ impl Fault {
             // Denied, denied without password, host not allowed, blocked for connections that were broken off, must change password, expired,
             // locked.
             1045 | 1698 | 1130 | 1129 | 1820 | 1862 | 3118 => Self::RefusedPassword { at, message },
-            // The server's limit, the account's two limits.
-            1040 | 1203 | 1226 => Self::TooManyConnections { at, message },
+            // The server's limit, the account's two limits, the operating system's limit on threads.
+            1040 | 1203 | 1226 | 1135 => Self::TooManyConnections { at, message },
             // 1290 is said for every option that forbids a statement; only read-only is meant here.
             1290 if message.contains("read-only") || message.contains("read_only") => Self::ReadOnly { at, message },
             1792 | 1836 => Self::ReadOnly { at, message },
@@ -204,6 +204,7 @@ mod tests {
     fn a_refusal_is_told_from_a_dead_server() {
         assert!(matches!(server(1045, "Access denied"), Fault::RefusedPassword { .. }));
         assert!(matches!(server(1040, "Too many connections"), Fault::TooManyConnections { .. }));
+        assert!(matches!(server(1135, "Can't create a new thread"), Fault::TooManyConnections { .. }));
         let io = |kind, connecting| Fault::of(Error::Io(IoError::Io(io::Error::from(kind))), "db1:3306", connecting);
         assert!(matches!(io(io::ErrorKind::ConnectionRefused, true), Fault::Refused { .. }));
         assert!(matches!(io(io::ErrorKind::ConnectionReset, false), Fault::Lost { .. }));

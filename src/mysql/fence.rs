@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::core::fencing::{Rung, Step, ladder};
 use crate::host::command;
 use crate::host::process::{Life, Mysqld};
+use crate::host::shutdown::{self, Shutdown};
 
 use super::blockers::{self, Session};
 use super::connect::{Line, Place, Target, literal};
@@ -45,7 +46,7 @@ pub enum Fenced {
     /// Alive, and `super_read_only` was read back.
     ReadOnly,
     /// The process was seen to have exited, or was sent SIGKILL: it executes nothing of its own any more, though one that waits for a disk is gone
-    /// only when that answers.
+    /// only when that answers. Also a process that is shutting down and has closed all its sockets.
     Dead,
     /// Neither is certain. **The server may take writes.**
     Failed(String),
@@ -214,7 +215,7 @@ impl Fence {
         match seen {
             Ok((true, _)) => return Report { fenced: Fenced::ReadOnly, harmless: Some(start.elapsed()), ..report },
             // Another that the watch does not see may take writes there: it is closed as one whose process is not known.
-            Err(Fault::Refused { .. }) if exited => {
+            Err(Fault::Refused { .. }) if exited || mysqld.is_some_and(is_disconnected) => {
                 return Report { fenced: Fenced::Dead, harmless: Some(Duration::ZERO), ..report };
             }
             _ => {}
@@ -376,6 +377,11 @@ impl Fence {
             }
         }
     }
+}
+
+/// Whether mysqld is finishing a clean shutdown. It can answer no client, so a kill would only force crash recovery.
+fn is_disconnected(mysqld: &Mysqld) -> bool {
+    shutdown::phase(mysqld.pid()) == Some(Shutdown::Disconnected)
 }
 
 /// Waiting clients lose their connection before anything can make their commits return.

@@ -6,6 +6,7 @@
 //! | [`wording`] | what differs between versions; servers that are not for us |
 //! | [`facts`] | one complete reading of a server; changes nothing |
 //! | [`probe`] | the heartbeat: single tries and what each showed |
+//! | `job`, `activity` | statements that outlast a probe; what a slow server is doing |
 //! | [`blockers`] | who holds a statement up, in words |
 //! | [`control`] | executes the decisions' actions ([`follow`], [`open`], [`close`], [`events`], `heartbeats` hold the larger ones) |
 //! | [`accounts`] | shuts a member out by its replication account, and lets it in again |
@@ -26,6 +27,7 @@
 //! rung of the ladder.
 
 pub mod accounts;
+mod activity;
 mod binlog;
 pub mod blockers;
 pub mod close;
@@ -41,6 +43,7 @@ pub mod fence;
 pub mod follow;
 pub mod grants;
 mod heartbeats;
+mod job;
 pub mod leave;
 pub mod open;
 mod partial_transaction;

@@ -1,38 +1,41 @@
-//! The heartbeat: single tries on our own server, and what each showed.
+//! Probes the local server. See `docs/failure-detection.md`.
 //!
-//! A primary writes its row of `<schema>.heartbeat`, a replica only reads the server. The write waits for the semi-sync
-//! acknowledgement and for backup locks like any commit, so one that hangs says nothing of the server by itself: it is
-//! left waiting (one at a time, never a second), and the server is judged by other means meanwhile:
+//! Each probe sends a liveness query, reads the facts and samples the server's activity, concurrently and on separate
+//! connections. Any answer proves that the server is alive. A primary then writes its heartbeat row. If that write
+//! does not finish, the process list decides:
 //!
 //! | what the process list shows | outcome |
 //! | --- | --- |
 //! | the heartbeat waits for a lock | blocked |
-//! | the heartbeat, *or any commit*, waits for an acknowledgement, and an unlogged write finishes | blocked |
-//! | the same, and the unlogged write waits for a lock | blocked |
-//! | the same, and the unlogged write does not finish, or fails for want of space | failure |
-//! | anything else (the binary log, the disk) | failure |
+//! | any commit waits for an acknowledgement, and an unlogged write finishes or waits for a lock | blocked |
+//! | anything else | slow or stalled, see [`WriteProgress`] |
 //!
-//! Any commit, since one that waits for its acknowledgement holds up all behind it, and those show no more than
-//! `waiting for handler commit`: under load that is what the heartbeat shows.
+//! Any commit counts, because those queued behind it only show `waiting for handler commit`.
 
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
-use tokio::time::timeout;
-
+use super::activity::{self, Activity, Diagnosis};
 use super::blockers::{self, Session, excuse};
 use super::connect::{Line, Target, identifier, literal};
 use super::facts::{self, Reading};
 use super::fault::{Fault, code};
 use super::heartbeats;
+use super::job::Job;
 use crate::core::gtid::GtidSet;
 use crate::core::health::Outcome;
 use crate::core::time::Moment;
 use crate::core::view::{Heartbeat, ServerFacts};
+use crate::core::write_progress::WriteProgress;
 use crate::host::clock;
 
 /// How long a write may wait for whatever it waits for: until it comes or its connection is killed.
 const WITHOUT_END: Duration = Duration::from_secs(365 * 24 * 3600);
+/// How long a read may stay in flight before its connection is replaced.
+const READ_LIMIT: Duration = Duration::from_secs(60);
+/// How many probes may wait for the same login. A login that races with `offline_mode` can hang for good.
+const LOGIN_PROBES: u32 = 3;
+/// The liveness query. It opens no table and takes no lock.
+const PING: &str = "DO 1";
 /// What holds a write up that came back for want of a lock.
 const ROW_LOCK: &str = "a lock on the heartbeat's row or table";
 
@@ -60,50 +63,67 @@ pub struct Try {
     pub heartbeat: Option<Heartbeat>,
 }
 
+impl From<Outcome> for Try {
+    fn from(outcome: Outcome) -> Self {
+        Self { outcome, facts: None, unsupported: None, unacknowledged: None, heartbeat: None }
+    }
+}
+
 /// Probes our own server on connections of its own.
 #[derive(Debug)]
 pub struct Prober {
     target: Target,
     admin: Option<Target>,
     schema: String,
-    reader: Line,
-    facts: facts::Reader,
-    /// Looks at the process list while a write hangs.
-    side: Line,
-    heartbeat: Writer,
-    /// The heartbeat on its way. What it says of acknowledgements is how many commits waited for when it was sent.
-    before: Heartbeat,
+    /// The mysqld process that the fields below refer to.
+    incarnation: String,
+    liveness: Job<Line, Result<(), Fault>>,
+    reader: Job<FactReader, Result<(Reading, Moment), Fault>>,
+    monitor: Job<Line, Result<Activity, Fault>>,
+    heartbeat: Job<Line, Result<(), Fault>>,
     /// Writes unlogged, to tell a hung engine from a missing acknowledgement.
-    local: Writer,
+    local: Job<Line, Result<(), Fault>>,
+    /// The latest facts and when they were requested.
+    facts: Option<(ServerFacts, Moment)>,
+    /// Received during the current probe.
+    diagnosis: Option<Diagnosis>,
+    progress: WriteProgress,
+    /// The heartbeat in flight, with the ack count that was in force when it was sent.
+    before: Heartbeat,
     sequence: u64,
 }
 
-/// A connection with at most one write on its way, which may outlast a probe.
 #[derive(Debug)]
-enum Writer {
-    Idle(Line),
-    Busy(JoinHandle<(Line, Result<(), Fault>)>),
+struct FactReader {
+    line: Line,
+    admin: Option<Target>,
+    facts: facts::Reader,
 }
 
-impl Writer {
-    /// Sends a write unless one is on its way. `unlogged`: keep it out of the binary log; `login`: how long a new
-    /// connection may take.
-    fn send(self, sql: String, unlogged: bool, login: Duration) -> JoinHandle<(Line, Result<(), Fault>)> {
-        let mut line = match self {
-            Self::Busy(task) => return task,
-            Self::Idle(line) => line,
-        };
-        tokio::spawn(async move {
-            let result = match unlogged {
-                true => write_unlogged(&mut line, &sql, login).await,
-                false => write_logged(&mut line, &sql, login).await,
-            };
-            (line, result)
-        })
+impl FactReader {
+    async fn read(&mut self, incarnation: &str, limit: Duration) -> Result<(Reading, Moment), Fault> {
+        let asked = clock::now();
+        let was_open = self.line.id().is_some();
+        let mut reading = self.read_once(incarnation, limit).await;
+        // A killed idle connection says nothing about the server (seed condition a2).
+        if was_open && matches!(reading, Err(Fault::Lost { .. })) {
+            reading = self.read_once(incarnation, limit).await;
+        }
+        if let (Err(Fault::TooManyConnections { .. }), Some(admin)) = (&reading, &self.admin) {
+            self.line = Line::new(admin.clone());
+            reading = self.read_once(incarnation, limit).await;
+        }
+        Ok((reading?, asked))
     }
 
-    fn is_busy(&self) -> bool {
-        matches!(self, Self::Busy(_))
+    async fn read_once(&mut self, incarnation: &str, limit: Duration) -> Result<Reading, Fault> {
+        let connection = self.line.open(limit * LOGIN_PROBES).await?;
+        self.facts.read_with_lock_wait(connection, incarnation, READ_LIMIT.max(limit), limit / 4).await
+    }
+
+    /// Returns the number of acknowledgements that every commit waits for, if that is known.
+    async fn ack_count(&mut self, limit: Duration) -> Option<u32> {
+        self.facts.semi_sync(self.line.open(limit).await.ok()?, limit).await?.waits_for_any()
     }
 }
 
@@ -129,150 +149,164 @@ impl Prober {
     /// Opens nothing yet. `admin`: the server's `admin_address`, tried when it has no connection left.
     #[must_use]
     pub fn new(target: Target, admin: Option<Target>, schema: String) -> Self {
-        let (reader, side) = (Line::new(target.clone()), Line::new(target.clone()));
-        let [heartbeat, local] = [(); 2].map(|()| Writer::Idle(Line::patient(target.clone())));
-        let facts = facts::Reader::new(&schema);
+        let line = || Line::new(target.clone());
         Self {
+            incarnation: String::new(),
+            liveness: Job::new(line()),
+            reader: Job::new(FactReader { line: line(), admin: admin.clone(), facts: facts::Reader::new(&schema) }),
+            monitor: Job::new(line()),
+            heartbeat: Job::new(Line::patient(target.clone())),
+            local: Job::new(Line::patient(target.clone())),
+            facts: None,
+            diagnosis: None,
+            progress: WriteProgress::default(),
+            before: Heartbeat { sent: Moment(0), executed: GtidSet::new(), epoch: 0, acknowledged_by: None },
+            sequence: 0,
             target,
             admin,
             schema,
-            reader,
-            facts,
-            side,
-            heartbeat,
-            before: Heartbeat { sent: Moment(0), executed: GtidSet::new(), epoch: 0, acknowledged_by: None },
-            local,
-            sequence: 0,
         }
     }
 
-    /// One try within `limit`; with `beat` the heartbeat is written too.
+    /// Probes once, waiting up to `limit` for each step. Writes the heartbeat if `beat` is given.
     pub async fn probe(&mut self, beat: Option<&Beat>, incarnation: &str, limit: Duration) -> Try {
-        let asked = clock::now();
-        let reading = match self.read(incarnation, limit).await {
-            Err(Fault::TooManyConnections { .. }) if self.admin.is_some() => {
-                self.reader = Line::new(self.admin.clone().unwrap_or_else(|| self.target.clone()));
-                self.read(incarnation, limit).await
-            }
-            other => other,
+        if self.incarnation != incarnation {
+            let fresh = Self::new(self.target.clone(), self.admin.clone(), self.schema.clone());
+            *self = Self { incarnation: incarnation.to_owned(), sequence: self.sequence, ..fresh };
+        }
+        let started = clock::now();
+        let (facts, fault) = match self.read(limit).await {
+            Err(silence) => return Outcome::Failure { why: silence.to_string() }.into(),
+            Ok(Ok((Reading::Unsupported(why), _))) => return Try { unsupported: Some(why), ..Outcome::Success.into() },
+            Ok(Ok((Reading::Facts(facts), asked))) => (Some((*facts, asked)), None),
+            Ok(Err(fault)) => match refusal(&fault) {
+                Some(refused) => return refused.into(),
+                None => (None, Some(fault)),
+            },
         };
-        let facts = match reading {
-            Ok(Reading::Facts(facts)) => *facts,
-            Ok(Reading::Unsupported(why)) => {
-                return Try {
-                    outcome: Outcome::Success,
-                    facts: None,
-                    unsupported: Some(why),
-                    unacknowledged: None,
-                    heartbeat: None,
-                };
-            }
-            Err(fault) => {
-                return Try {
-                    outcome: outcome_of(&fault),
-                    facts: None,
-                    unsupported: None,
-                    unacknowledged: None,
-                    heartbeat: None,
-                };
-            }
+        if let Some((facts, asked)) = &facts {
+            self.progress.record_executed(facts.executed.count());
+            self.facts = Some((facts.clone(), *asked));
+        }
+        if let Some(beat) = beat {
+            self.send_heartbeat(beat, started, limit);
+        }
+        let writes = self.heartbeat.is_pending();
+        let (outcome, heartbeat) = if writes { self.await_heartbeat(limit).await } else { (Outcome::Success, None) };
+        let outcome = match (outcome, fault) {
+            (Outcome::Success, Some(fault)) => self.without_facts(&fault, writes),
+            (outcome, _) => outcome,
         };
-        let (outcome, heartbeat) = self.write(beat, &facts, limit).await;
+        let outcome = self.apply_progress(outcome);
         // A lock of somebody's is no missing acknowledgement.
         let waits = matches!(&outcome, Outcome::Blocked { by } if by.starts_with(blockers::NO_ACKNOWLEDGEMENT));
-        let unacknowledged = waits.then_some(self.before.sent);
-        Try { unacknowledged, outcome, facts: Some((facts, asked)), unsupported: None, heartbeat }
+        Try { unacknowledged: waits.then_some(self.before.sent), outcome, facts, unsupported: None, heartbeat }
     }
 
-    async fn read(&mut self, incarnation: &str, limit: Duration) -> Result<Reading, Fault> {
-        let line = open_one(&mut self.reader, &mut self.side);
-        let was_open = line.id().is_some();
-        let first = match line.open(limit).await {
-            Ok(connection) => self.facts.read(connection, incarnation, limit).await,
-            Err(fault) => Err(fault),
+    /// Runs the three reads and returns the facts. The outer error means that none of them was answered.
+    async fn read(&mut self, limit: Duration) -> Result<Result<(Reading, Moment), Fault>, Fault> {
+        let incarnation = self.incarnation.clone();
+        self.diagnosis = None;
+        self.reader.start(move |mut reader| async move { reader.read(&incarnation, limit).await });
+        self.liveness.start(move |mut line| async move {
+            line.open(limit * LOGIN_PROBES).await?.run(PING, READ_LIMIT.max(limit)).await
+        });
+        self.start_monitor(false, limit);
+        let (ping, reading, activity) =
+            tokio::join!(self.liveness.result(limit), self.reader.result(limit), self.monitor.result(limit));
+        let alive = is_answer(ping.as_ref()) || is_answer(reading.as_ref()) || is_answer(activity.as_ref());
+        if let Some(Ok(activity)) = activity {
+            self.record(activity);
+        }
+        match reading.unwrap_or_else(|| Err(Fault::Timeout { at: self.target.place().to_string(), after: limit })) {
+            Err(fault) if !alive => Err(fault),
+            reading => Ok(reading),
+        }
+    }
+
+    fn start_monitor(&mut self, diagnose: bool, limit: Duration) {
+        self.monitor.start(move |mut line| async move {
+            line.open(limit * LOGIN_PROBES).await?;
+            activity::read(&mut line, diagnose, READ_LIMIT.max(limit)).await
+        });
+    }
+
+    fn record(&mut self, activity: Activity) {
+        self.progress.record_logs(activity.logs, clock::now());
+        self.diagnosis = activity.diagnosis;
+    }
+
+    /// Returns the outcome for a server whose only problem is that its facts are missing.
+    fn without_facts(&self, fault: &Fault, committed: bool) -> Outcome {
+        let why = format!("cannot read the server's state: {fault}");
+        match &self.facts {
+            // Such a server cannot vote, so it must not count as healthy indefinitely.
+            Some((_, asked)) if !committed && clock::now().since(*asked) > READ_LIMIT => Outcome::Refused { why },
+            _ if committed => Outcome::Slow { why },
+            _ => Outcome::Stalled { why },
+        }
+    }
+
+    /// Turns an unexplained wait into a failure if the disk is full, or into slowness if the server makes progress.
+    fn apply_progress(&mut self, outcome: Outcome) -> Outcome {
+        let Outcome::Stalled { why } = outcome else {
+            self.progress.reset();
+            return outcome;
         };
-        match first {
-            // A killed idle connection says nothing of the server: opened again at once (seed condition a2).
-            Err(Fault::Lost { .. }) if was_open => {
-                let connection = line.open(limit).await?;
-                self.facts.read(connection, incarnation, limit).await
-            }
-            other => other,
+        if self.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.disk_full) {
+            Outcome::Failure { why: format!("mysqld reports a full disk: {why}") }
+        } else if self.progress.take(clock::now()) {
+            Outcome::Slow { why }
+        } else {
+            Outcome::Stalled { why }
         }
     }
 
-    /// Writes the heartbeat, or looks after the one that is still on its way.
-    async fn write(
-        &mut self,
-        beat: Option<&Beat>,
-        facts: &ServerFacts,
-        limit: Duration,
-    ) -> (Outcome, Option<Heartbeat>) {
-        let sql = match beat.filter(|_| facts.heartbeat_table && facts.writable()) {
-            _ if self.heartbeat.is_busy() => String::new(),
-            Some(beat) => self.heartbeat_sql(beat, facts),
-            None => return (Outcome::Success, None),
+    /// Sends a heartbeat, unless one is in flight or the server cannot take it. `started` is the start of this probe.
+    fn send_heartbeat(&mut self, beat: &Beat, started: Moment, limit: Duration) {
+        let Some((facts, asked)) = &self.facts else { return };
+        if self.heartbeat.is_pending() || !facts.heartbeat_table || !facts.writable() {
+            return;
+        }
+        self.before = Heartbeat {
+            // `executed` is used as the watermark at `sent`, so a heartbeat based on older facts is backdated.
+            sent: if *asked >= started { clock::now() } else { self.before.sent.max(*asked) },
+            executed: facts.executed.clone(),
+            epoch: beat.epoch,
+            acknowledged_by: facts.semi_sync.waits_for_any(),
         };
-        if !self.heartbeat.is_busy() {
-            self.before = Heartbeat {
-                sent: clock::now(),
-                executed: facts.executed.clone(),
-                epoch: beat.map_or(0, |beat| beat.epoch),
-                acknowledged_by: facts.semi_sync.waits_for_any(),
-            };
-        }
-        let mut task = self.take_heartbeat().send(sql, false, limit);
-        match timeout(limit, &mut task).await {
-            Ok(Ok((line, result))) => {
-                self.heartbeat = Writer::Idle(line);
-                match result {
-                    Ok(()) => {
-                        let heartbeat = self.returned(limit).await;
-                        // A server that has stopped answering since is not waited for once more.
-                        if heartbeat.acknowledged_by == self.before.acknowledged_by {
-                            self.open_early(limit).await;
-                        }
-                        (Outcome::Success, Some(heartbeat))
-                    }
-                    Err(fault) => (after_write(&fault), None),
-                }
-            }
-            Ok(Err(_)) => (Outcome::Failure { why: "the heartbeat's task has ended".to_owned() }, None),
-            Err(_) => {
-                self.heartbeat = Writer::Busy(task);
-                (self.why_it_waits(limit).await, None)
-            }
-        }
-    }
-
-    /// It has come back, which alone says nothing: semi-sync may have given up, or may have been switched off, meanwhile.
-    async fn returned(&mut self, limit: Duration) -> Heartbeat {
-        let mut heartbeat = self.before.clone();
-        if heartbeat.acknowledged_by.is_some() {
-            let now = match open_one(&mut self.reader, &mut self.side).open(limit).await {
-                Ok(connection) => self.facts.semi_sync(connection, limit).await,
-                Err(_) => None,
-            };
-            let waits = now.and_then(|now| now.waits_for_any());
-            heartbeat.acknowledged_by = heartbeat.acknowledged_by.filter(|count| waits == Some(*count));
-        }
-        heartbeat
-    }
-
-    fn take_heartbeat(&mut self) -> Writer {
-        std::mem::replace(&mut self.heartbeat, Writer::Idle(Line::patient(self.target.clone())))
-    }
-
-    fn heartbeat_sql(&mut self, beat: &Beat, facts: &ServerFacts) -> String {
         self.sequence += 1;
-        format!(
+        let sql = format!(
             "{} (server_uuid, name, epoch, sequence, written_at) VALUES ({}, {}, {}, {}, UTC_TIMESTAMP(6))",
             self.replace_into("heartbeat"),
             literal(&facts.server_uuid),
             literal(&beat.name),
             beat.epoch,
             self.sequence
-        )
+        );
+        self.heartbeat.start(move |mut line| async move { write_logged(&mut line, &sql, limit * LOGIN_PROBES).await });
+    }
+
+    async fn await_heartbeat(&mut self, limit: Duration) -> (Outcome, Option<Heartbeat>) {
+        match self.heartbeat.result(limit).await {
+            Some(Ok(())) => (Outcome::Success, self.confirm_heartbeat(limit).await),
+            Some(Err(fault)) => (after_write(&fault), None),
+            None => (self.why_it_waits(limit).await, None),
+        }
+    }
+
+    /// Checks that semi-sync was not switched off while the heartbeat was in flight. `None` if the reader is busy.
+    async fn confirm_heartbeat(&self, limit: Duration) -> Option<Heartbeat> {
+        let mut reader = self.reader.idle()?;
+        let expected = self.before.acknowledged_by;
+        if expected.is_some() && reader.ack_count(limit).await != expected {
+            return Some(Heartbeat { acknowledged_by: None, ..self.before.clone() });
+        }
+        // Connect in advance: logins may hang once commits are waiting (interleaving 16).
+        if let Some(mut line) = self.local.idle() {
+            let _ = line.open(limit).await;
+        }
+        Some(self.before.clone())
     }
 
     /// The beginning of a write, which also finds it in the process list.
@@ -280,30 +314,35 @@ impl Prober {
         format!("REPLACE INTO {}.{table}", identifier(&self.schema))
     }
 
-    /// The connections that a hanging write calls for, while logins still work: under waiting commits they may hang
-    /// (interleaving 16). Whether it comes off is seen when they are used.
-    async fn open_early(&mut self, limit: Duration) {
-        let _ = self.reader.open(limit).await;
-        let _ = self.side.open(limit).await;
-        if let Writer::Idle(line) = &mut self.local {
-            let _ = line.open(limit).await;
+    /// Returns the process list. If it is late, the list that arrived earlier in this probe is used.
+    async fn sessions(&mut self, limit: Duration) -> Result<Vec<Session>, Fault> {
+        self.start_monitor(true, limit);
+        if let Some(activity) = self.monitor.result(limit).await {
+            self.record(activity?);
+        }
+        match &self.diagnosis {
+            Some(diagnosis) => diagnosis.sessions.clone(),
+            None => Err(Fault::Timeout { at: self.target.place().to_string(), after: limit }),
         }
     }
 
-    /// The heartbeat hangs and the server answers reads: whose fault is it? (See the module's table.)
+    /// Explains a heartbeat that has not finished. See the module's table.
     async fn why_it_waits(&mut self, limit: Duration) -> Outcome {
-        let sessions = match blockers::sessions(&mut self.side, limit).await {
+        let sessions = match self.sessions(limit).await {
             Ok(sessions) => sessions,
             // Nobody can be seen to wait: what needs no replica tells whether the engine lives.
             Err(fault @ Fault::Blind { .. }) => {
                 return self.engine_lives(format!("{}; {fault}", blockers::NO_ACKNOWLEDGEMENT), limit).await;
             }
-            Err(fault) => return outcome_of(&fault),
+            Err(fault) => {
+                let why = format!("the heartbeat write is waiting, and the process list is unavailable: {fault}");
+                return refusal(&fault).unwrap_or(Outcome::Stalled { why });
+            }
         };
         match cause(&sessions, &self.replace_into("heartbeat")) {
             Cause::Lock(by) => Outcome::Blocked { by: with_holders(by, &sessions) },
             Cause::Acknowledgement => self.engine_lives(blockers::without_acknowledgement(&sessions), limit).await,
-            Cause::Server(state) => Outcome::Failure { why: format!("a write hangs in the server ({state})") },
+            Cause::Server(state) => Outcome::Stalled { why: format!("the heartbeat write is waiting ({state})") },
         }
     }
 
@@ -312,28 +351,20 @@ impl Prober {
     async fn engine_lives(&mut self, no_acknowledgement: String, limit: Duration) -> Outcome {
         let replace = self.replace_into("local");
         let sql = format!("{replace} (id, written_at) VALUES (1, UTC_TIMESTAMP(6))");
-        let idle = Writer::Idle(Line::patient(self.target.clone()));
-        let mut task = std::mem::replace(&mut self.local, idle).send(sql, true, limit);
-        match timeout(limit, &mut task).await {
-            Ok(Ok((line, result))) => {
-                self.local = Writer::Idle(line);
-                match result {
-                    Err(fault) if is_engines(&fault) => Outcome::Failure { why: format!("writes fail: {fault}") },
-                    // Done; or refused, killed, not let in: no word about the engine, and the cause stands.
-                    _ => Outcome::Blocked { by: no_acknowledgement },
-                }
-            }
-            Ok(Err(_)) => Outcome::Failure { why: "the local write's task has ended".to_owned() },
-            Err(_) => {
-                self.local = Writer::Busy(task);
-                let sessions = match blockers::sessions(&mut self.side, limit).await {
+        self.local.start(move |mut line| async move { write_unlogged(&mut line, &sql, limit).await });
+        match self.local.result(limit).await {
+            Some(Err(fault)) if is_storage_error(&fault) => Outcome::Failure { why: format!("writes fail: {fault}") },
+            // Done; or refused, killed, not let in: no word about the engine, and the cause stands.
+            Some(_) => Outcome::Blocked { by: no_acknowledgement },
+            None => {
+                let sessions = match self.sessions(limit).await {
                     // It may be a backup's lock: no reason to change roles.
                     Err(fault @ Fault::Blind { .. }) => return Outcome::Blocked { by: fault.to_string() },
                     sessions => sessions.unwrap_or_default(),
                 };
                 match cause(&sessions, &replace) {
                     Cause::Lock(by) => Outcome::Blocked { by: with_holders(by, &sessions) },
-                    _ => Outcome::Failure { why: "writes hang, also those that need no replica".to_owned() },
+                    _ => Outcome::Stalled { why: "writes are waiting, even those that need no replica".to_owned() },
                 }
             }
         }
@@ -372,47 +403,45 @@ fn with_holders(by: &str, sessions: &[Session]) -> String {
     }
 }
 
-/// Whether a local write's error speaks against the engine (no space, a damaged file), not against our account, its
-/// connection, or a lock.
-fn is_engines(fault: &Fault) -> bool {
-    matches!(fault, Fault::Server { code, .. } if !fault.is_denied()
-        && !matches!(*code, code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE | code::LOCK_WAIT_TIMEOUT | code::DEADLOCK | code::INTERRUPTED))
+/// Whether the error reports full or broken storage. Other errors, such as a shortage of memory, can be caused by load.
+fn is_storage_error(fault: &Fault) -> bool {
+    // EE_WRITE, ER_DISK_FULL, ER_ERROR_ON_WRITE, ER_GET_ERRNO, ER_RECORD_FILE_FULL, ER_ERROR_DURING_COMMIT,
+    // ER_BINLOG_LOGGING_IMPOSSIBLE, ER_DISK_FULL_NOWAIT.
+    matches!(fault.code(), Some(3 | 1021 | 1026 | 1030 | 1114 | 1180 | 1598 | 3675))
 }
 
-/// The connection to read on: the other one where the reader's was lost, by a mysqld that stood still for a moment. While commits wait for replicas
-/// nobody may be let in (interleaving 16), which would look as if the server were silent.
-fn open_one<'a>(reader: &'a mut Line, side: &'a mut Line) -> &'a mut Line {
-    if reader.id().is_none() && side.id().is_some() { side } else { reader }
+/// Whether the server has answered. An error message is an answer too.
+fn is_answer<T>(result: Option<&Result<T, Fault>>) -> bool {
+    !matches!(result, None | Some(Err(Fault::Lost { .. } | Fault::Timeout { .. } | Fault::Refused { .. })))
 }
 
-/// A read that failed.
-fn outcome_of(fault: &Fault) -> Outcome {
-    match fault {
-        // The server lives and does not let us in, or not at what we need: reported, no reason to switch (seed
-        // condition a2).
-        Fault::RefusedPassword { .. } | Fault::TooManyConnections { .. } | Fault::Tls { .. } => {
-            Outcome::Refused { why: fault.to_string() }
-        }
-        _ if fault.is_denied() => Outcome::Refused { why: format!("{fault}; grant what packaging/grants.sql grants") },
-        _ => Outcome::Failure { why: fault.to_string() },
-    }
+/// Returns the outcome for a server that denies the agent access. That never causes a failover (seed condition a2).
+fn refusal(fault: &Fault) -> Option<Outcome> {
+    let why = match fault {
+        Fault::RefusedPassword { .. } | Fault::TooManyConnections { .. } | Fault::Tls { .. } => fault.to_string(),
+        _ if fault.is_denied() => format!("{fault}; grant what packaging/grants.sql grants"),
+        _ => return None,
+    };
+    Some(Outcome::Refused { why })
 }
 
 /// A heartbeat write that came back with an error.
 fn after_write(fault: &Fault) -> Outcome {
+    let why = format!("the heartbeat cannot be written: {fault}");
     match fault {
         // Became read-only meanwhile: the facts say so, and decisions are made by them.
         Fault::ReadOnly { .. } => Outcome::Success,
         // Its connection was killed twice, and the server answers: the next probe opens another one.
         Fault::Lost { .. } => Outcome::Success,
-        Fault::Server { code, .. } => match *code {
-            // Killed as a query; or the table was dropped since the facts were read, which they will say.
-            code::INTERRUPTED | code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE => Outcome::Success,
-            code::LOCK_WAIT_TIMEOUT | code::DEADLOCK => Outcome::Blocked { by: ROW_LOCK.to_owned() },
-            _ if fault.is_denied() => outcome_of(fault),
-            _ => Outcome::Failure { why: format!("the heartbeat cannot be written: {fault}") },
-        },
-        _ => outcome_of(fault),
+        // Killed as a query; or the table was dropped since the facts were read, which they will say.
+        Fault::Server { code: code::INTERRUPTED | code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. } => {
+            Outcome::Success
+        }
+        Fault::Server { code: code::LOCK_WAIT_TIMEOUT | code::DEADLOCK, .. } => {
+            Outcome::Blocked { by: ROW_LOCK.to_owned() }
+        }
+        _ if is_storage_error(fault) => Outcome::Failure { why },
+        _ => refusal(fault).unwrap_or(Outcome::Stalled { why }),
     }
 }
 
@@ -459,9 +488,13 @@ mod tests {
     #[test]
     fn a_full_disk_speaks_against_the_engine_and_a_missing_privilege_does_not() {
         let server = |code| Fault::Server { at: "s".into(), code, message: "x".into() };
-        assert!(is_engines(&server(1114)) && matches!(after_write(&server(1114)), Outcome::Failure { .. }));
+        assert!(is_storage_error(&server(1114)) && matches!(after_write(&server(1114)), Outcome::Failure { .. }));
+        // Out of memory, too many concurrent transactions.
+        for code in [1041, 1637] {
+            assert!(matches!(after_write(&server(code)), Outcome::Stalled { .. }));
+        }
         for code in [1142, 1227] {
-            assert!(!is_engines(&server(code)) && matches!(after_write(&server(code)), Outcome::Refused { .. }));
+            assert!(!is_storage_error(&server(code)) && matches!(after_write(&server(code)), Outcome::Refused { .. }));
         }
     }
 }

@@ -104,6 +104,7 @@ pub(crate) fn primary() -> World {
         inherited: false,
         proof: Duration::ZERO,
     });
+    world.view.ensemble.agents.values_mut().for_each(|agent| agent.first_seen = NOW - Duration::from_secs(3));
     world.memory.opened_incarnation = Some("db1/1".into());
     world.memory.degrade = Counters::unfailed();
     world

@@ -224,7 +224,7 @@ async fn seen_while_an_account_statement_waits(server: &Server) -> Outcome {
         tokio::task::yield_now().await;
     }
     let shown = outcome(&mut prober, LIMIT).await;
-    // A mysqld that stands still for a moment costs the probes the connection that they read on, and they get no new one.
+    // The probes must keep their connections through a pause, because they cannot log in again.
     server.signal("STOP");
     assert!(matches!(outcome(&mut prober, LIMIT).await, Outcome::Failure { .. }), "it answers while it stands still");
     server.signal("CONT");
@@ -243,7 +243,7 @@ async fn interleaving_16_sessions_with_an_active_role_see_the_account_statement_
     assert!(matches!(&shown, Outcome::Blocked { by } if by.contains("lets nobody log in")), "{shown:?}");
 }
 
-/// Others hang in most statements too: the probes see a server that has failed.
+/// Others hang in most statements too: the probes see a stalled server.
 #[tokio::test]
 async fn interleaving_16_an_account_statement_that_waits_lets_nobody_in_until_mysqld_is_killed() {
     let server = primary().await;
@@ -259,7 +259,7 @@ async fn interleaving_16_an_account_statement_that_waits_lets_nobody_in_until_my
         root.run(sql, LONG).await.unwrap();
     }
     let shown = seen_while_an_account_statement_waits(&server).await;
-    assert!(matches!(shown, Outcome::Failure { .. }), "{shown:?}");
+    assert!(matches!(shown, Outcome::Stalled { .. }), "{shown:?}");
 }
 
 #[tokio::test]

@@ -125,7 +125,12 @@ impl Agent {
             since_work: now,
             own,
             memory: Memory::default(),
-            judge: Judge::new(Config { retries: 2, recover_after: 2, exit_grace: Duration::ZERO }),
+            judge: Judge::new(Config {
+                retries: 2,
+                recover_after: 2,
+                exit_grace: Duration::ZERO,
+                stall_timeout: Duration::from_secs(30),
+            }),
             server: Server::default(),
             ensemble: Ensemble::default(),
             session: None,
@@ -356,6 +361,7 @@ impl World {
         agent.judge.observe(outcome, now);
         agent.judge.tick(now);
         agent.server.health = agent.judge.health().clone();
+        agent.server.recovering = agent.judge.is_recovering();
         agent.server.process = agent.judge.process();
         agent.dirty = true;
     }

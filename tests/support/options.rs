@@ -53,6 +53,7 @@ impl Default for ClusterOptions {
             ("fencing.budget", json!("500ms")),
             ("heartbeat.interval", json!("500ms")),
             ("heartbeat.timeout", json!("500ms")),
+            ("heartbeat.stall_timeout", json!("5s")),
             ("failover.durability", json!("async")),
             // Tests fail over more than once.
             ("failover.cooldown", json!("0s")),

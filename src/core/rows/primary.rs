@@ -14,6 +14,7 @@ use crate::core::failsafe;
 use crate::core::fitness;
 use crate::core::memory::{Memory, Promotion, Reached};
 use crate::core::outcome::Outcome;
+use crate::core::prospects;
 use crate::core::reason::Reason;
 use crate::core::records::{
     DurabilityMode, HistoryRecord, Incident, Lease, Member, MemberState, Phases, Progress, Role, SwitchoverRequest,
@@ -32,8 +33,9 @@ pub fn take_over(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         return None;
     }
     // Its own server refuses it (a password that was changed and is wrong in the file): that is no reason for a change of roles. The
-    // server is the one that the last process on this boot knew.
-    let refused = case.facts().is_none() && matches!(case.view.server.health, Health::Unreachable { .. });
+    // server is the one that the last process on this boot knew. The same applies to a server too slow to be read.
+    let refused =
+        case.facts().is_none() && matches!(case.view.server.health, Health::Unreachable { .. } | Health::Slow { .. });
     let own = match refused {
         true => master_of(&case.view.own, topology.record.epoch, master.record.server_uuid.clone()),
         false => own_master(case, topology.record.epoch)?,
@@ -109,25 +111,24 @@ pub fn mysqld_silent(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         let ops = release_ops(case, topology, Reason::MysqlSilent, case.stays_closed(held))?;
         return Some(Outcome::wait(Role::Replica, Reason::MysqlSilent, text).write(Purpose::Release, ops).urgent());
     }
-    if let Some(nobody) = nobody_may_take_over(case, memory) {
-        let text = format!("{why}; {nobody}, so it is left as it is");
+    if let Some(reason) = reason_not_to_fence(case, memory, *since) {
+        let text = format!("{why}; not fencing: {reason}");
         return Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text));
     }
     let text = format!("{why}: making sure that it takes no writes");
     Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text).act(Action::Fence(Reason::MysqlSilent)).urgent())
 }
 
-/// Why a silent server is not to be killed: writes would stop for a crash recovery, and for nothing. A stall may end by itself.
-fn nobody_may_take_over(case: &Case<'_>, memory: &Memory) -> Option<String> {
-    let durability = &case.topology()?.record.durability;
-    if !case.somebody_could_take_over() {
-        return Some("no other healthy server could take over".to_owned());
+/// Returns why a primary that has been failing `since` is left running. A stall may end, while a fence may force crash
+/// recovery.
+fn reason_not_to_fence(case: &Case<'_>, memory: &Memory, since: Moment) -> Option<String> {
+    if case.view.server.fenced_by_hand || consent::by_hand(case).is_some() {
+        return None;
     }
-    if durability.mode == DurabilityMode::Lossless && durability.degraded {
-        return Some("degraded: nobody may take over without it".to_owned());
+    if case.view.server.recovering {
+        return Some("the server is answering again".to_owned());
     }
-    let left = consent::cooldown_left(case, memory)?;
-    Some(format!("nobody takes over within failover.cooldown (another {:.0} s)", left.as_secs_f64()))
+    prospects::failover_obstacle(case, since, consent::cooldown_left(case, memory).is_some())
 }
 
 /// Gives the role up. `proven` says that this server had opened and is certainly read-only or dead (interleaving 2).
@@ -583,6 +584,7 @@ pub fn steady(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         Health::Blocked { by } => {
             (Reason::Blocked, format!("takes writes, but one does not finish: {by}; roles stay as they are"))
         }
+        Health::Slow { why } => (Reason::Blocked, format!("the primary is slow and keeps its role: {why}")),
         Health::Unreachable { why } => (Reason::Unhealthy, format!("{why}; roles stay as they are")),
         Health::Unknown => (Reason::Starting, "waits for the first answer of this host's server".to_owned()),
         Health::Healthy | Health::Failed { .. } => {

@@ -278,7 +278,7 @@ pub fn unfit(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 fn why_unhealthy<'a>(case: &Case<'a>) -> &'a str {
     match &case.view.server.health {
-        Health::Failed { why, .. } | Health::Unreachable { why } => why,
+        Health::Failed { why, .. } | Health::Unreachable { why } | Health::Slow { why } => why,
         Health::Unknown | Health::Healthy | Health::Blocked { .. } => "not seen yet",
     }
 }

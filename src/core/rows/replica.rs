@@ -75,7 +75,7 @@ pub fn unhealthy(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let text = match &case.view.server.health {
         _ if case.exited() => restart::who_starts(case),
         Health::Failed { why, .. } | Health::Unreachable { why } => why.clone(),
-        Health::Healthy | Health::Blocked { .. } if case.healthy() => return None,
+        _ if case.healthy() => return None,
         _ => "waits for the first answer of this host's server".to_owned(),
     };
     Some(Outcome::wait(Role::Replica, Reason::Unhealthy, text))

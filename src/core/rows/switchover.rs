@@ -259,7 +259,7 @@ fn considered(
         return Some(refuse(memory, request, why));
     }
     // Before anything is said of the target: its newest heartbeat is old because ours is not written.
-    if let Health::Blocked { by } = &case.view.server.health {
+    if let Health::Blocked { by } | Health::Slow { why: by } = &case.view.server.health {
         let why = format!("a write of {} does not finish: {by}", case.me());
         return Some(wait_or_refuse(case, memory, request, why));
     }
