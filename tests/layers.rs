@@ -39,7 +39,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 ];
 
 /// Client crates and the only folders that may name them.
-const ONLY_IN: &[(&str, &[&str])] = &[("zookeeper_client", &["zookeeper"]), ("mysql_async", &["mysql", "datasource"])];
+const ONLY_IN: &[(&str, &[&str])] = &[("zookeeper_client", &["zookeeper"]), ("mysql_async", &["datasource"])];
 
 /// What would make a decision depend on anything but its arguments, or have an effect.
 const NOT_IN_CORE: &[&str] = &[
