@@ -14,6 +14,7 @@ use mysql_async::{BinaryProtocol, Conn, Params, QueryResult, Statement, TextProt
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
+use super::driver::contained;
 use super::error::is_read_only;
 use super::pool::{Maker, give_back};
 use super::reading::Reading;
@@ -110,8 +111,8 @@ impl Opened {
     /// Asks its server for a sign of life, until that is gone.
     pub(super) async fn ping(&mut self) -> mysql_async::Result<()> {
         match &self.origin {
-            Some(origin) => origin.during(self.conn.ping()).await,
-            None => self.conn.ping().await,
+            Some(origin) => origin.during(contained(self.conn.ping())).await,
+            None => contained(self.conn.ping()).await,
         }
     }
 
@@ -280,6 +281,7 @@ impl Connection {
             call(conn).await.map_err(|error| reading.explain(error))
         };
         Box::pin(async move {
+            let call = contained(call);
             let result = match origin {
                 Some(origin) if ends => origin.during(call).await,
                 _ => call.await,
@@ -442,7 +444,7 @@ impl Drop for Connection {
 pub(super) fn close(conn: Conn) {
     // Where a panic is on its way nothing is started any more: the socket is closed without a word.
     if let Some(runtime) = Handle::try_current().ok().filter(|_| !std::thread::panicking()) {
-        runtime.spawn(timeout(CLOSING, conn.disconnect()));
+        runtime.spawn(timeout(CLOSING, contained(conn.disconnect())));
     }
 }
 

@@ -8,10 +8,11 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use mysql_async::{Conn, Opts, OptsBuilder};
+use mysql_async::{Opts, OptsBuilder};
 use tokio::runtime::Handle;
 
 use super::connection::{Connection, Origin};
+use super::driver;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener, Listeners, locked};
 use super::search::{Doubts, Search};
@@ -132,7 +133,7 @@ impl GroupDataSource {
 
     fn connect(&self, account: Opts) -> Connecting<'_> {
         Box::pin(async move {
-            let (conn, origin) = self.find(|address| Conn::new(at(&account, &address))).await?;
+            let (conn, origin) = self.find(|address| driver::connect(at(&account, &address))).await?;
             Ok(Connection::new(conn, Some(origin)))
         })
     }

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use super::connection::{Connection, Opened, close};
+use super::driver::contained;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener};
 use super::routing::outside;
@@ -304,7 +305,8 @@ pub(super) fn give_back(object: Object<Maker>) {
         let Some(object) = &mut returning.0 else { return };
         // Also rolls back, at once and not when somebody needs it next: its locks would be held until then. And unlike a reset it
         // brings the account's own database and character set back.
-        let clean = matches!(timeout(ANSWER, object.conn.change_user(ChangeUserOpts::default())).await, Ok(Ok(())));
+        let reset = contained(object.conn.change_user(ChangeUserOpts::default()));
+        let clean = matches!(timeout(ANSWER, reset).await, Ok(Ok(())));
         if let Some(pool) = Object::pool(object).filter(|_| clean) {
             if object.since.elapsed() >= kept(object.conn.id()) {
                 replace(object, &pool).await;

@@ -7,11 +7,12 @@ use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mysql_async::{Conn, Opts, OptsBuilder};
+use mysql_async::{Opts, OptsBuilder};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
+use super::driver;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener, Listeners};
 use super::search::{Doubts, Search};
@@ -219,7 +220,7 @@ impl ZkStateDataSource {
             let search = Search { watcher: self.watcher(), writes: false, patience, doubts: &self.server.doubts };
             let wanted = || format!("a connection to {} of cluster {}", self.name(), self.watcher().cluster());
             let pick = || self.is_available().then(|| self.clone());
-            let (conn, origin) = search.run(wanted, pick, |address| Conn::new(at(&account, &address))).await?;
+            let (conn, origin) = search.run(wanted, pick, |address| driver::connect(at(&account, &address))).await?;
             Ok(Connection::new(conn, Some(origin)))
         })
     }
