@@ -72,10 +72,10 @@ impl GtidSet {
         intervals.get(intervals.partition_point(|(_, to)| *to < number)).is_some_and(|(from, _)| *from <= number)
     }
 
-    /// How many transactions the set holds.
+    /// Returns the number of transactions, at most `u64::MAX`.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.origins.values().flatten().map(|(from, to)| to - from + 1).sum()
+        self.origins.values().flatten().map(|(from, to)| to - from + 1).fold(0, u64::saturating_add)
     }
 
     /// Its transactions one by one, as `gtid_next` takes them.

@@ -99,6 +99,11 @@ fn is_false(flag: &bool) -> bool {
     !*flag
 }
 
+/// Reads an epoch or sequence number. Values above `i64::MAX` are rejected, so incrementing one cannot overflow.
+fn counter<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    u64::try_from(i64::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+}
+
 /// What a file asks for in `failover.durability` and `failover.sync_replicas`: the holder of `master` takes it into `topology`,
 /// and what stands there is in force.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -274,6 +279,7 @@ pub struct Topology {
     /// The replica set's name.
     pub cluster: String,
     /// Grows by one with every promotion.
+    #[serde(deserialize_with = "counter")]
     pub epoch: u64,
     /// The server that takes writes; none while no server does.
     pub primary: Option<String>,
@@ -323,6 +329,7 @@ pub struct Master {
     /// The agent's name.
     pub name: String,
     /// The epoch it holds.
+    #[serde(deserialize_with = "counter")]
     pub epoch: u64,
     /// Where its server takes writes.
     pub address: String,
@@ -340,8 +347,10 @@ pub struct Lease {
     /// Who holds it.
     pub name: String,
     /// The epoch it holds it for.
+    #[serde(deserialize_with = "counter")]
     pub epoch: u64,
     /// Counts renewals.
+    #[serde(deserialize_with = "counter")]
     pub sequence: u64,
     /// T: how long the others wait after they first saw this version. While paused it is what is left of the pause, if
     /// that is longer. Unit: milliseconds.
@@ -613,6 +622,7 @@ pub struct Incident {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HistoryRecord {
     /// The epoch that began.
+    #[serde(deserialize_with = "counter")]
     pub epoch: u64,
     /// When the new primary took writes.
     pub at: Wall,
@@ -701,6 +711,7 @@ pub struct SwitchoverRequest {
     /// Names this request; a new one for each.
     pub operation: String,
     /// The epoch it is meant for.
+    #[serde(deserialize_with = "counter")]
     pub epoch: u64,
     /// The primary it takes the role from.
     pub from: String,

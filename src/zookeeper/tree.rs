@@ -125,7 +125,8 @@ impl Tree {
         if topology.cluster != self.cluster {
             return Err(format!(
                 "it belongs to cluster \"{}\", not \"{}\": check `cluster` and `zookeeper.root`",
-                topology.cluster, self.cluster
+                excerpt(&topology.cluster),
+                self.cluster
             ));
         }
         Ok(topology)
@@ -138,8 +139,15 @@ impl Tree {
 /// In words: not JSON, or JSON that is no such record, with line and column.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     serde_json::from_slice(bytes).map_err(|error| {
-        if error.is_data() { format!("not such a record: {error}") } else { format!("not JSON: {error}") }
+        let kind = if error.is_data() { "not such a record" } else { "not JSON" };
+        format!("{kind}: {}", excerpt(&error.to_string()))
     })
+}
+
+/// Shortens text that quotes a node. Agents log and publish the error, and ZooKeeper closes a connection that writes
+/// more than 1 MB.
+fn excerpt(text: &str) -> String {
+    text.chars().filter(|character| !character.is_control()).take(300).collect()
 }
 
 /// The bytes of `record`. Field order is that of the types, so equal records are equal bytes.
@@ -245,6 +253,14 @@ mod tests {
         assert!(why("{}").contains("missing field `format`"), "{}", why("{}"));
         assert!(why(r#"{"format": 1}"#).starts_with("not such a record: "));
         assert!(why(&TOPOLOGY.replace("orders", "billing")).contains("cluster \"billing\", not \"orders\""));
+    }
+
+    #[test]
+    fn oversized_values_give_a_short_error() {
+        let long = "x".repeat(100_000);
+        for (from, to) in [("orders", &long), ("READ_WRITE", &long), (": 7,", &format!(": {},", u64::MAX))] {
+            assert!(tree().topology(TOPOLOGY.replace(from, to).as_bytes()).unwrap_err().len() < 500, "{from}");
+        }
     }
 
     #[test]
