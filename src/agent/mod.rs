@@ -28,6 +28,7 @@
 //! Renewal, observation, execution and fencing are tasks of their own, so that a MySQL that hangs stops no renewal and
 //! a ZooKeeper that hangs stops no fence. What may not live here: a decision. Those are in [`crate::core`].
 
+mod acl;
 pub mod acquaint;
 pub mod count;
 pub mod diverged;

@@ -348,6 +348,9 @@ impl Start {
         tokio::spawn(look_for_guard(guard_path, guards));
         if notes_it {
             tokio::spawn(prune(link.clone(), writer.clone()));
+            if config.zookeeper.auth.is_some() {
+                tokio::spawn(super::acl::maintain(config.name.clone(), writer.clone(), viewer.view()));
+            }
         }
         tokio::spawn(watch_timing(link, config.clone(), fatal.clone()));
         tokio::spawn(watch_socket(config.clone(), fatal.clone()));

@@ -216,6 +216,7 @@ async fn examine(config: &Config, path: &Path, report: &mut Report) {
     if let (Some(seen), Some(facts)) = (&seen, &facts) {
         clock::clock(config, report, seen, facts).await;
     }
+    security::peers(config, report);
 }
 
 /// Whether the guard of this host's server runs.

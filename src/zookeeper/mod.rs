@@ -10,6 +10,7 @@
 //! disconnected; a write without an answer is *unknown*, never failed; and nothing is read back without a `sync`
 //! ahead of it, because the member that answers need not be the one that was asked before.
 
+mod acl;
 pub mod archive;
 mod contents;
 mod engine;

@@ -29,7 +29,7 @@ impl Writer {
     }
 }
 
-async fn children(live: &Live, parent: &str) -> Result<Vec<String>, String> {
+pub(super) async fn children(live: &Live, parent: &str) -> Result<Vec<String>, String> {
     match live.limited(live.client.get_children(parent)).await {
         Ok((names, _)) => Ok(names),
         Err(CallError::Zookeeper(Error::NoNode)) => Ok(Vec::new()),

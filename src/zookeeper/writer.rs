@@ -3,12 +3,11 @@
 use std::fmt;
 
 use tracing::{debug, warn};
-use zookeeper_client::{
-    Acl, Acls, AuthId, CreateMode, Error, MultiWriteError, MultiWriteResult, MultiWriter, Permission,
-};
+use zookeeper_client::{CreateMode, Error, MultiWriteError, MultiWriteResult, MultiWriter};
 
-use super::session::{CallError, Link, Live, Options, Readers};
-use super::tree::{HISTORY, Tree, encode};
+use super::acl::Policy;
+use super::session::{CallError, Link, Live};
+use super::tree::{Tree, encode};
 use crate::core::action::{Op, Path, Write};
 
 /// What became of a write.
@@ -100,14 +99,14 @@ impl fmt::Display for Refusal {
 pub struct Writer {
     pub(super) link: Link,
     pub(super) tree: Tree,
-    access: std::sync::Arc<Access>,
+    pub(super) policy: std::sync::Arc<Policy>,
 }
 
 impl Writer {
     /// A writer over `link`.
     #[must_use]
     pub fn new(link: &Link, tree: Tree) -> Self {
-        Writer { link: link.clone(), access: Access::new(link.options()).into(), tree }
+        Writer { link: link.clone(), policy: Policy::new(link.options()).into(), tree }
     }
 
     /// Why there is no connected session, in words; none where there is one.
@@ -124,11 +123,12 @@ impl Writer {
     pub async fn prepare(&self) -> Result<(), String> {
         let live = self.link.live()?;
         let nodes = self.tree.parents();
+        let in_transition = self.policy.in_transition(&live, &self.tree).await?;
         // All are sent before the first answer is awaited; a session's calls are executed in their order.
         let calls: Vec<_> = nodes
             .iter()
             .map(|node| {
-                let acls = self.access.of_directory(node, &self.tree);
+                let acls = self.policy.acl(node, &self.tree, in_transition);
                 live.client.create(node, b"", &CreateMode::Persistent.with_acls(acls))
             })
             .collect();
@@ -166,10 +166,17 @@ impl Writer {
 
     /// Executes `ops` in the session of `live`.
     pub(super) async fn transact(&self, live: &Live, ops: &[Op]) -> Outcome {
+        let mut in_transition = false;
+        if ops.iter().any(|op| matches!(op, Op::Create(..))) {
+            match self.policy.in_transition(live, &self.tree).await {
+                Ok(found) => in_transition = found,
+                Err(why) => return Outcome::NotDone { why },
+            }
+        }
         // A transaction also for a single operation: one way to do it, and one way to read the answer.
         let mut transaction = live.client.new_multi_writer();
         for op in ops {
-            if let Err(error) = self.add(&mut transaction, op) {
+            if let Err(error) = self.add(&mut transaction, op, in_transition) {
                 return Outcome::NotDone { why: format!("{}: {error}", self.tree.node(path_of(op))) };
             }
         }
@@ -181,14 +188,14 @@ impl Writer {
         }
     }
 
-    fn add(&self, transaction: &mut MultiWriter<'_>, op: &Op) -> Result<(), Error> {
+    fn add(&self, transaction: &mut MultiWriter<'_>, op: &Op, in_transition: bool) -> Result<(), Error> {
         let node = self.tree.node(path_of(op));
         match op {
             Op::Check(_, version) => transaction.add_check_version(&node, *version),
             Op::Set(_, record, version) => transaction.add_set_data(&node, &encode(record), Some(*version)),
             Op::Delete(_, version) => transaction.add_delete(&node, Some(*version)),
             Op::Create(path, record) => {
-                let options = mode(path).with_acls(self.access.of(path));
+                let options = mode(path).with_acls(self.policy.acl(&node, &self.tree, in_transition));
                 transaction.add_create(&node, &encode(record), &options)
             }
         }
@@ -244,45 +251,5 @@ fn mode(path: &Path) -> CreateMode {
         Path::NewLock => CreateMode::EphemeralSequential,
         Path::NewIncident => CreateMode::PersistentSequential,
         Path::Topology | Path::Lease | Path::History(_) | Path::Switchover | Path::Pause => CreateMode::Persistent,
-    }
-}
-
-/// Who may do what: everyone everything, or with `zookeeper.auth` the agents everything and its `readers` read
-/// `topology` and `history`.
-#[derive(Debug)]
-struct Access {
-    /// None: open to all.
-    published: Option<Vec<Acl>>,
-}
-
-impl Access {
-    fn new(options: &Options) -> Self {
-        let published = options.auth.as_ref().map(|auth| {
-            let readers = match &auth.readers {
-                Readers::World => vec![AuthId::anyone()],
-                Readers::Digest(users) => users.iter().map(|user| AuthId::new("digest", user)).collect(),
-            };
-            let own = Acl::new(Permission::ALL, AuthId::authed());
-            std::iter::once(own).chain(readers.into_iter().map(|id| Acl::new(Permission::READ, id))).collect()
-        });
-        Access { published }
-    }
-
-    fn published(&self) -> Acls<'_> {
-        self.published.as_deref().map_or(Acls::anyone_all(), Acls::new)
-    }
-
-    fn private(&self) -> Acls<'static> {
-        if self.published.is_some() { Acls::creator_all() } else { Acls::anyone_all() }
-    }
-
-    fn of(&self, path: &Path) -> Acls<'_> {
-        if matches!(path, Path::Topology | Path::History(_)) { self.published() } else { self.private() }
-    }
-
-    fn of_directory(&self, node: &str, tree: &Tree) -> Acls<'_> {
-        // The way down to `topology` and the list of epochs can be read; what agents tell each other cannot.
-        let way_down = tree.base().starts_with(node);
-        if way_down || node == tree.directory(HISTORY) { self.published() } else { self.private() }
     }
 }

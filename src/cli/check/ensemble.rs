@@ -67,6 +67,9 @@ async fn rights(config: &Config, report: &mut Report) {
         found,
         "mend zookeeper.auth.user and its password: the nodes are open to the user alone that the other agents have",
     );
+    if !refused {
+        super::security::acls(config, &tree, report).await;
+    }
 }
 
 /// Asks each member by itself. Nothing is said of a single one: that was connected to already.

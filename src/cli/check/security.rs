@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::{LIMIT, Report};
 use crate::agent::run::{files, trusted_directories};
+use crate::cli::session::Tree;
 use crate::config::{Config, SecretOrigin};
 use crate::mysql::connect::Line;
 
@@ -106,4 +107,44 @@ pub(super) async fn replication(config: &Config, line: &mut Line, report: &mut R
         ),
     };
     report.should(RULE, good, found, mend);
+}
+
+/// Warns if anyone can change the member list, or pose as a member.
+pub(super) fn peers(config: &Config, report: &mut Report) {
+    let authenticated = config.zookeeper.auth.is_some();
+    let found = match authenticated {
+        true => "ZooKeeper authentication is configured",
+        false => "no ZooKeeper authentication: any ZooKeeper client can change the topology",
+    };
+    let hint = "set zookeeper.auth.user and its password on all hosts, and restart the agents one at a time";
+    report.should("zookeeper-auth", authenticated, found, hint);
+
+    let verified = config.mysql.tls.is_some();
+    let found = match verified {
+        true => "MySQL peers are verified by their TLS certificates",
+        false => "MySQL peers are not verified: a host that poses as a member can obtain the MySQL passwords",
+    };
+    report.should("mysql-peers", verified, found, "give each mysqld a TLS certificate, and set mysql.tls.ca_file");
+}
+
+/// Compares the ACLs in ZooKeeper with `zookeeper.auth`.
+pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
+    const RULE: &str = "zookeeper-acl";
+    if config.zookeeper.auth.is_none() {
+        return;
+    }
+    let wrong = match tree.writer.wrong_acls().await {
+        Ok(wrong) => wrong,
+        Err(why) => return report.should(RULE, false, why, "check zookeeper.auth and the connection to ZooKeeper"),
+    };
+    let Some(example) = wrong.iter().find(|node| node.ends_with("/topology")).or(wrong.first()) else {
+        return report.should(RULE, true, "the ACLs match zookeeper.auth", "");
+    };
+    let blockers = tree.writer.acl_blockers(&config.name, &tree.now()).await.unwrap_or_default();
+    let hint = match blockers.join(", ").as_str() {
+        "" => "the primary's agent repairs ACLs within 30 s; otherwise check its zookeeper.auth and its log".to_owned(),
+        names => format!("run the agent with the same zookeeper.auth on {names}, or 'remove' members that are gone"),
+    };
+    let found = format!("{} ACLs are open to everyone or have the wrong readers, such as on {example}", wrong.len());
+    report.should(RULE, false, found, hint);
 }

@@ -1,0 +1,45 @@
+//! Keeps the ACLs in ZooKeeper in line with `zookeeper.auth`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use crate::core::view::Ensemble;
+use crate::zookeeper::writer::Writer;
+
+/// Between two audits of a correct tree.
+const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
+/// Between two attempts otherwise.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Repairs ACLs while the agent `name` runs the primary. Only one agent repairs, so hosts whose
+/// `zookeeper.auth.readers` differ during a rolling change do not undo each other's work.
+pub(super) async fn maintain(name: String, writer: Writer, view: watch::Receiver<Arc<Ensemble>>) {
+    let mut last_problem = None;
+    loop {
+        sleep(RETRY_INTERVAL).await;
+        let view = view.borrow().clone();
+        if !view.is_usable() || view.topology.record().and_then(|topology| topology.primary.as_ref()) != Some(&name) {
+            continue;
+        }
+        let result = repair(&name, &writer, &view).await;
+        match &result {
+            Ok(0) => sleep(AUDIT_INTERVAL - RETRY_INTERVAL).await,
+            Ok(nodes) => info!(event = "acl_repaired", nodes, "repaired ZooKeeper ACLs"),
+            Err(why) if last_problem.as_ref() == Some(why) => {}
+            Err(why) => warn!(event = "acl_not_repaired", why, "cannot repair ZooKeeper ACLs yet"),
+        }
+        last_problem = result.err();
+    }
+}
+
+async fn repair(name: &str, writer: &Writer, view: &Ensemble) -> Result<usize, String> {
+    let blockers = writer.acl_blockers(name, view).await?;
+    if !blockers.is_empty() {
+        return Err(format!("waiting for {} to run with the same zookeeper.auth", blockers.join(", ")));
+    }
+    writer.repair_acls().await
+}
