@@ -25,6 +25,7 @@ mod live_cases {
     pub(crate) mod operator;
     pub(crate) mod outages;
     pub(crate) mod partitions;
+    pub(crate) mod peers;
     pub(crate) mod readme;
     pub(crate) mod rejoin;
     pub(crate) mod repairs;
