@@ -181,8 +181,11 @@ async fn head(stream: &mut TcpStream) -> Option<Result<(String, String), Answer>
     }
 }
 
-/// None where more is to come.
-fn parsed(bytes: &[u8]) -> Result<Option<(String, String)>, Answer> {
+/// Returns the method and target of a request, or `None` if its head is incomplete.
+///
+/// # Errors
+/// The response to a malformed request.
+pub fn parsed(bytes: &[u8]) -> Result<Option<(String, String)>, Answer> {
     let mut lines = [httparse::EMPTY_HEADER; LINES];
     let mut request = httparse::Request::new(&mut lines);
     match request.parse(bytes) {
