@@ -115,7 +115,11 @@ async fn authenticate(
             let mut secret = [password.as_bytes(), &[0]].concat();
             if matches!(transport, Transport::Plain) {
                 packets.write(&[REQUEST_PUBLIC_KEY]).await?;
-                secret = encrypt(&xor(&secret, &challenge.nonce), &packets.read().await?)
+                let (masked, key) = (xor(&secret, &challenge.nonce), packets.read().await?);
+                // AWS-LC seeds its random generator on first use, which takes about 100 ms of CPU time.
+                secret = tokio::task::spawn_blocking(move || encrypt(&masked, &key))
+                    .await
+                    .map_err(io::Error::other)?
                     .ok_or(Error::Protocol("unusable RSA public key; 2048 to 8192 bits are required"))?;
             }
             packets.write(&secret).await?;
