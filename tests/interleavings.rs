@@ -151,7 +151,7 @@ const TABLE: &[Row] = &[
             ("tests/mysql_control/prestart.rs", "definitions_are_taken_back"),
             ("tests/mysql_control/prestart.rs", "other_definitions_and_engines_are_left"),
             ("tests/mysql_control/prestart.rs", "xa_prepare_is_taken_back_and_xa_commit_is_left"),
-            ("tests/mysql_control/prestart.rs", "compressed_transactions_are_left"),
+            ("tests/mysql_control/prestart.rs", "compressed_transactions_are_rewound"),
             ("tests/mysql_control/prestart.rs", "encrypted_files_are_left"),
             ("tests/mysql_control/prestart.rs", "gtids_with_a_tag_are_left"),
             ("tests/mysql_control/prestart.rs", "without_checksums_nothing_is_taken_back"),

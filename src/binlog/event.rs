@@ -4,6 +4,8 @@ use std::io::{self, Read};
 
 use crc32fast::Hasher;
 
+use super::payload;
+
 /// How a file begins.
 pub const MAGIC: [u8; 4] = [0xfe, b'b', b'i', b'n'];
 /// How an encrypted one begins.
@@ -14,6 +16,11 @@ pub const HEADER: usize = 19;
 pub const CHECKSUM: usize = 4;
 /// Of an event's body so much is kept; what is longer is read for its checksum alone.
 pub const KEPT: usize = 1 << 20;
+/// Size limit of a previous-GTIDs event, which is only useful in full. One million intervals fit. Unit: bytes.
+const MAX_PREVIOUS_GTIDS: usize = 16 << 20;
+
+/// Receives the events inside a compressed transaction.
+pub(super) type Visitor<'a> = &'a mut dyn FnMut(&Event) -> Result<(), Fault>;
 
 /// Event types that matter here.
 pub mod kind {
@@ -46,8 +53,8 @@ pub mod kind {
     /// A GTID with a tag, since 8.3.
     pub const GTID_TAGGED: u8 = 42;
     /// What stands between a transaction's beginning and its end: values for the next statement, the statement as text, tables, rows
-    /// (two generations, whole and in part).
-    pub const WITHIN: [u8; 12] = [5, 13, 14, 19, 23, 24, 25, 29, 30, 31, 32, 39];
+    /// (two generations, whole and in part), and the file blocks of a statement-based `LOAD DATA`.
+    pub const WITHIN: [u8; 16] = [5, 9, 11, 13, 14, 17, 18, 19, 23, 24, 25, 29, 30, 31, 32, 39];
 }
 
 /// A file that is not understood.
@@ -168,6 +175,12 @@ impl<R: Read> Events<R> {
     /// # Errors
     /// A header that cannot be, or a wrong checksum. An event that ends behind the file's end is [`Next::Torn`].
     pub fn read_next(&mut self) -> Result<Next, Fault> {
+        self.read_unpacking(None)
+    }
+
+    /// Like [`Self::read_next`], but passes the contents of a compressed transaction to `visit` instead of keeping
+    /// the body. The checksum is verified last, so what `visit` saw is valid only if this returns `Ok`.
+    pub(super) fn read_unpacking(&mut self, visit: Option<Visitor<'_>>) -> Result<Next, Fault> {
         let (at, left) = (self.at, self.length - self.at);
         if left == 0 {
             return Ok(Next::End);
@@ -197,7 +210,19 @@ impl<R: Read> Events<R> {
             header[17] &= !1;
         }
         hasher.update(&header);
-        let (body, long) = self.body(length - frame, &mut hasher)?;
+        let mut reader = Hashing { reader: &mut self.file, hasher: &mut hasher };
+        let (body, long) = match (kind, visit) {
+            (kind::TRANSACTION_PAYLOAD, Some(visit)) => {
+                let mut body = reader.take(length - frame);
+                payload::unpack(&mut body, at, length, visit)?;
+                if body.limit() > 0 {
+                    return Err(malformed("data follows the compressed transaction"));
+                }
+                (Vec::new(), true)
+            }
+            (kind::PREVIOUS_GTIDS, _) => read_body(&mut reader, length - frame, MAX_PREVIOUS_GTIDS)?,
+            _ => read_body(&mut reader, length - frame, KEPT)?,
+        };
         if self.checksums {
             let mut checksum = [0; CHECKSUM];
             self.file.read_exact(&mut checksum)?;
@@ -208,24 +233,33 @@ impl<R: Read> Events<R> {
         self.at += length;
         Ok(Next::Event(Event { at, kind, length, flags, body, long }))
     }
+}
 
-    /// Reads so many bytes, and keeps the first of them.
-    fn body(&mut self, length: u64, hasher: &mut Hasher) -> Result<(Vec<u8>, bool), Fault> {
-        let mut kept = vec![0; usize::try_from(length).unwrap_or(KEPT).min(KEPT)];
-        self.file.read_exact(&mut kept)?;
-        hasher.update(&kept);
-        let mut left = length - kept.len() as u64;
-        let mut chunk = vec![0; if left > 0 { 1 << 16 } else { 0 }];
-        while left > 0 {
-            let part = usize::try_from(left).unwrap_or(chunk.len()).min(chunk.len());
-            self.file.read_exact(&mut chunk[..part])?;
-            hasher.update(&chunk[..part]);
-            left -= part as u64;
-        }
-        Ok((kept, length > KEPT as u64))
+/// Adds every byte that is read to a checksum.
+struct Hashing<'a, R> {
+    reader: &'a mut R,
+    hasher: &'a mut Hasher,
+}
+
+impl<R: Read> Read for Hashing<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.reader.read(buffer)?;
+        self.hasher.update(&buffer[..count]);
+        Ok(count)
     }
 }
 
-fn number32(bytes: &[u8], at: usize) -> u32 {
+/// Consumes `length` bytes. Returns the first `limit` of them, and whether there were more.
+pub(super) fn read_body(reader: &mut impl Read, length: u64, limit: usize) -> io::Result<(Vec<u8>, bool)> {
+    let mut body = vec![0; usize::try_from(length).unwrap_or(limit).min(limit)];
+    reader.read_exact(&mut body)?;
+    let rest = length - body.len() as u64;
+    if rest > 0 && io::copy(&mut reader.take(rest), &mut io::sink())? < rest {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok((body, rest > 0))
+}
+
+pub(super) fn number32(bytes: &[u8], at: usize) -> u32 {
     bytes.get(at..at + 4).and_then(|part| part.try_into().ok()).map_or(0, u32::from_le_bytes)
 }

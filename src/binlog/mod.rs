@@ -9,6 +9,7 @@
 //! | [`extract`] | where wanted transactions stand, and how a file began and ended |
 //! | `heartbeat` | whether a transaction is a heartbeat of an agent |
 //! | `origin` | the GTIDs that events carry |
+//! | `payload` | the events inside a compressed transaction |
 //! | `statement` | the query events: what a statement is and whether the engine carries it |
 //!
 //! What may not live here: writing, decisions ([`crate::core::rewind`]), MySQL's protocol. Everything works on a reader and is tried
@@ -23,6 +24,7 @@ pub mod extract;
 pub mod head;
 mod heartbeat;
 mod origin;
+mod payload;
 mod statement;
 pub mod tail;
 #[cfg(test)]

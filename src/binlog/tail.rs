@@ -29,8 +29,16 @@ pub fn read(file: impl Read, length: u64, executed: &GtidSet, mut late: impl FnM
         head: head.end,
         whole: head.end,
     };
-    while let Next::Event(event) = events.read_next()? {
-        reading.take(&event)?;
+    loop {
+        // Only a transaction that may be cut needs to be decompressed.
+        let unpack = reading.open.as_ref().is_some_and(|open| open.missing && !open.begun);
+        let mut visit = |event: &Event| if late() { Err(Fault::Late) } else { reading.take_compressed(event) };
+        let Next::Event(event) = events.read_unpacking(if unpack { Some(&mut visit) } else { None })? else { break };
+        if !unpack || event.kind != kind::TRANSACTION_PAYLOAD {
+            reading.take(&event)?;
+        } else if reading.open.is_some() {
+            return Err(Fault::Malformed { at: event.at, why: "the compressed transaction is incomplete" });
+        }
         if late() {
             return Err(Fault::Late);
         }
@@ -92,6 +100,14 @@ impl Reading<'_> {
         }
     }
 
+    /// Handles an event inside a compressed transaction. The same rules apply as without compression.
+    fn take_compressed(&mut self, event: &Event) -> Result<(), Fault> {
+        if self.open.is_none() || event.kind == kind::TRANSACTION_PAYLOAD {
+            return Err(Fault::Malformed { at: event.at, why: "the payload holds more than one transaction" });
+        }
+        self.take(event)
+    }
+
     fn begin(&mut self, event: &Event) -> Result<(), Fault> {
         let malformed = Fault::Malformed { at: event.at, why: "its GTID cannot be" };
         let body = &event.body;
@@ -124,6 +140,7 @@ impl Reading<'_> {
             kind::XID => Ending::Xid,
             kind::XA_PREPARE => Ending::XaPrepare,
             kind::TRANSACTION_PAYLOAD if open.begun => return Err(malformed("it stands in another transaction")),
+            // The other server has this transaction, so it is never cut.
             kind::TRANSACTION_PAYLOAD => Ending::Other("compressed (binlog_transaction_compression)".into()),
             _ => {
                 let query = Query::read(&event.body).ok_or(malformed("a statement that is not understood"))?;

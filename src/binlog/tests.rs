@@ -3,7 +3,7 @@
 
 use proptest::prelude::*;
 
-use super::event::Fault;
+use super::event::{Fault, kind, number32};
 use super::{head, tail};
 use crate::core::gtid::GtidSet;
 use crate::core::rewind::{Cut, Ending, FileId, LastSeen, Leave, ServerFiles, Tail, cut};
@@ -95,6 +95,50 @@ fn a_file_without_checksums_or_with_an_unknown_event_is_refused() {
     let mut bytes = FILE.to_vec();
     bytes[0] = 0xfd;
     assert!(matches!(read(&bytes, &set(1..=4)), Err(Fault::Encrypted)));
+}
+
+/// The insert without its GTID event: `BEGIN`, table map, rows and XID, without checksums.
+fn insert_events() -> (usize, Vec<Vec<u8>>) {
+    let length = |at: usize| number32(FILE, at + 9) as usize;
+    let start = ENDS[0] as usize + length(ENDS[0] as usize);
+    let starts = std::iter::successors(Some(start), |at| Some(at + length(*at)));
+    let events = starts.take_while(|at| *at < ENDS[1] as usize).map(|at| {
+        let mut event = FILE[at..at + length(at) - 4].to_vec();
+        event[9..13].copy_from_slice(&(length(at) as u32 - 4).to_le_bytes());
+        event
+    });
+    (start, events.collect())
+}
+
+/// Returns the first `at` bytes of the file, followed by one event.
+fn with_event(at: usize, kind: u8, body: &[u8]) -> Vec<u8> {
+    let length = 19 + body.len() as u32 + 4;
+    let (size, end) = (length.to_le_bytes(), (at as u32 + length).to_le_bytes());
+    let mut bytes = [&FILE[..at], &[0; 4], &[kind], &[0; 4], &size, &end, &[0; 2], body, &[0; 4]].concat();
+    rewrite(&mut bytes, at, |_| {});
+    bytes
+}
+
+#[test]
+fn a_payload_must_hold_exactly_one_intact_transaction() {
+    let (at, events) = insert_events();
+    let file = |events: &[u8]| {
+        let frame = ruzstd::encoding::compress_to_vec(events, ruzstd::encoding::CompressionLevel::Fastest);
+        let size = (events.len() as u16).to_le_bytes();
+        with_event(at, kind::TRANSACTION_PAYLOAD, &[&[2, 1, 0, 3, 3, 252][..], &size, &[0], &frame].concat())
+    };
+    let (complete, executed) = (events.concat(), set(1..=4));
+    let bytes = file(&complete);
+    let cut = decide(&read(&bytes, &executed).unwrap(), &executed).unwrap();
+    assert_eq!((cut.at, cut.whole, cut.gtids), (ENDS[0], bytes.len() as u64, set([5])));
+    for invalid in [events[..events.len() - 1].concat(), events[1..].concat(), complete.repeat(2)] {
+        assert!(matches!(read(&file(&invalid), &executed), Err(Fault::Malformed { .. })));
+    }
+    for (at, bit) in (at..bytes.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
+        let mut corrupt = bytes.clone();
+        corrupt[at] ^= 1 << bit;
+        assert!(read(&corrupt, &executed).is_err(), "bit {bit} of byte {at}");
+    }
 }
 
 /// Changes the event at `at` and makes its checksum right.

@@ -360,10 +360,34 @@ async fn interleaving_11_xa_prepare_is_taken_back_and_xa_commit_is_left() {
 }
 
 #[tokio::test]
-async fn interleaving_11_compressed_transactions_are_left() {
-    let mut bed = Bed::with(&["SET GLOBAL binlog_transaction_compression=ON"]).await;
-    bed.in_flight(&["INSERT INTO app.x VALUES (11)"]).await;
-    bed.left("T6", "binlog_transaction_compression");
+async fn interleaving_11_compressed_transactions_are_rewound() {
+    let mut bed = Bed::with(&[
+        "SET PERSIST binlog_transaction_compression=ON",
+        "CREATE TABLE app.big (id INT PRIMARY KEY, v LONGBLOB)",
+        "CREATE TABLE app.myisam (v TEXT) ENGINE=MyISAM",
+        "SET binlog_transaction_compression=ON",
+        "INSERT INTO app.big VALUES (0, REPEAT('x', 1000))",
+    ])
+    .await;
+    bed.in_flight(&[
+        "INSERT INTO app.x VALUES (11)",
+        // Larger than the parser's buffer before compression, and after compression.
+        "INSERT INTO app.big VALUES (1, REPEAT('x', 20000000))",
+        "INSERT INTO app.big WITH RECURSIVE n(i) AS (SELECT 100 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) \
+         SELECT i, CONCAT(RANDOM_BYTES(1024), RANDOM_BYTES(1024), REPEAT('x', 1000)) FROM n",
+        "CREATE TABLE app.copied AS SELECT REPEAT('x', 1000) AS v",
+    ])
+    .await;
+    let highest_level = ["SET binlog_transaction_compression_level_zstd=22"];
+    bed.waits(&highest_level, "INSERT INTO app.big VALUES (2, REPEAT('x', 300000))").await;
+    let done = bed.taken_back(5).await;
+    assert!(done.cut.whole - done.cut.at < 3_000_000, "not compressed: {done:?}");
+    assert_eq!(bed.rows().await, "1");
+    assert_eq!(bed.server.value("(SELECT COUNT(*) FROM app.big)").await, "1");
+
+    bed.begin().await;
+    bed.in_flight(&["INSERT INTO app.myisam VALUES (REPEAT('x', 1000))"]).await;
+    bed.left("T6", "without transactions");
 }
 
 #[tokio::test]
