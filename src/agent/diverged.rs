@@ -5,7 +5,7 @@
 //! What it comes to stands in [`Server::examined`], for the row that keeps such a server out to tell.
 
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{self, BufReader};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -146,7 +146,10 @@ pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, cli
     let decrypted = Decrypted::new(state_dir, client);
     let scene =
         match files.as_ref().ok_or_else(|| "its variables do not tell where the server keeps its files".to_owned()) {
-            Ok(files) => Scene::read(files, server_uuid, extra, schema, &decrypted, &late),
+            Ok(files) => {
+                let owner = rewind::last_seen(state_dir).ok().flatten().and_then(|seen| seen.files.owner);
+                Scene::read(&ServerFiles { owner, ..files.clone() }, server_uuid, extra, schema, &decrypted, &late)
+            }
             Err(why) => Err(why),
         };
     let scene = match scene {
@@ -219,6 +222,8 @@ struct Log {
     encrypted: bool,
     beginning: Beginning,
     found: Option<Found>,
+    /// The descriptor that `found` was read from.
+    source: Option<Arc<File>>,
 }
 
 /// What the binary log holds of them.
@@ -259,13 +264,16 @@ impl Scene {
             if within.is_empty() {
                 continue;
             }
-            if logs[at].encrypted {
+            let opened = if logs[at].encrypted {
                 let whole = decrypted.file(&logs[at].path, late);
-                logs[at].path = whole.map_err(|why| by_hand(&logs[0].path, extra, &why))?;
-            }
+                File::open(whole.map_err(|why| by_hand(&logs[0].path, extra, &why))?)
+            } else {
+                datadir::open_binary_log(files, &logs[at].path)
+            };
             let log = &mut logs[at];
-            let (file, length) = open(&log.path)?;
-            let read = extract::read(file, length, extra, schema, MOST, late);
+            let (mut file, length) = buffered(&log.path, opened)?;
+            let read = extract::read(&mut file, length, extra, schema, MOST, late);
+            log.source = Some(Arc::new(file.into_inner()));
             log.found = Some(read.map_err(|fault| unreadable(&log.path, &fault))?);
         }
         let (parts, cut) = parts(&logs, extra);
@@ -287,9 +295,9 @@ fn logs(
         if late() {
             return Err(format!("its binary log has too many files to be looked through in {} s", LIMIT.as_secs()));
         }
-        let (beginning, encrypted) = match begin(path)? {
+        let (beginning, encrypted) = match begin(path, datadir::open_binary_log(files, path))? {
             Err(Fault::Encrypted) => {
-                let head = |path: &Path| begin(path)?.map_err(|fault| fault.to_string());
+                let head = |path: &Path| begin(path, File::open(path))?.map_err(|fault| fault.to_string());
                 let read = decrypted.head(path, head, late);
                 (read.map_err(|why| by_hand(&paths[0], extra, &why))?, true)
             }
@@ -297,7 +305,7 @@ fn logs(
         };
         let done = beginning.at_start && extra.subtract(&beginning.previous) == *extra;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        logs.push(Log { path: path.clone(), name, encrypted, beginning, found: None });
+        logs.push(Log { path: path.clone(), name, encrypted, beginning, found: None, source: None });
         if done {
             break;
         }
@@ -307,14 +315,14 @@ fn logs(
 }
 
 /// How a file begins.
-fn begin(path: &Path) -> Result<Result<Beginning, Fault>, String> {
-    let (file, length) = open(path)?;
+fn begin(path: &Path, opened: io::Result<File>) -> Result<Result<Beginning, Fault>, String> {
+    let (file, length) = buffered(path, opened)?;
     Ok(extract::beginning(file, length))
 }
 
 /// A file, and how long it is now.
-fn open(path: &Path) -> Result<(BufReader<File>, u64), String> {
-    let file = File::open(path).map_err(|error| readable(path, &error))?;
+fn buffered(path: &Path, opened: io::Result<File>) -> Result<(BufReader<File>, u64), String> {
+    let file = opened.map_err(|error| readable(path, &error))?;
     let length = file.metadata().map_err(|error| readable(path, &error))?.len();
     Ok((BufReader::with_capacity(BUFFER, file), length))
 }
@@ -345,7 +353,7 @@ fn parts(logs: &[Log], extra: &GtidSet) -> (Vec<Part>, Option<String>) {
     let (mut parts, mut copied, mut bytes) = (Vec::new(), GtidSet::new(), 0);
     let (mut count, mut full) = (0, false);
     for log in logs {
-        let Some(found) = &log.found else { continue };
+        let (Some(found), Some(source)) = (&log.found, &log.source) else { continue };
         full |= found.cut;
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         for one in &found.wanted {
@@ -362,7 +370,7 @@ fn parts(logs: &[Log], extra: &GtidSet) -> (Vec<Part>, Option<String>) {
             }
         }
         if !ranges.is_empty() {
-            parts.push(Part { file: log.path.clone(), head: log.beginning.head, ranges });
+            parts.push(Part { file: log.path.clone(), source: source.clone(), head: log.beginning.head, ranges });
         }
     }
     let missing = extra.subtract(&copied);

@@ -19,7 +19,7 @@ use super::watcher::Watched;
 use crate::config::HostPort;
 use crate::config::sections::Endpoint;
 use crate::core::records::{DurabilityMode, Role, Topology};
-use crate::core::rewind::{FileId, LastSeen, Wrote};
+use crate::core::rewind::{FileId, LastSeen, ServerFiles, Wrote};
 use crate::core::view::{Ensemble, Server, ServerFacts};
 use crate::host::datadir::{self, DatadirError};
 use crate::host::process::{FindError, Mysqld};
@@ -121,6 +121,8 @@ fn answers(server: &Server) -> bool {
 struct Life {
     /// The engine's temporary tablespace.
     file: FileId,
+    /// The uid of the mysqld process.
+    owner: u32,
     /// One of its binary log files; none where the agent cannot read the index.
     log: Option<String>,
     /// [`LastSeen::answers`].
@@ -132,11 +134,12 @@ struct Life {
 /// Looked at first, then at whether the process still lives: what is there after its end may be of a later one.
 async fn life(facts: &ServerFacts, mysqld: Arc<Mysqld>) -> Result<Option<Life>, DatadirError> {
     let Some(files) = facts.files.clone() else { return Ok(None) };
+    let Ok(owner) = mysqld.uid() else { return Ok(None) };
     let looked = spawn_blocking(move || {
         let newest = datadir::newest_binary_log(Path::new(&files.index), Path::new(&files.datadir)).ok();
         let log = newest.and_then(|path| Some(path.file_name()?.to_str()?.to_owned()));
         let file = datadir::file_id(Path::new(&files.temporary));
-        file.map(|file| Life { file, log, answers: true, ending: false })
+        file.map(|file| Life { file, owner, log, answers: true, ending: false })
     });
     match looked.await {
         Ok(looked) if !mysqld.has_exited() => looked.map(Some),
@@ -173,7 +176,7 @@ fn last_seen(
     Some(LastSeen {
         cluster: cluster.to_owned(),
         server_uuid: facts.server_uuid.clone(),
-        files: facts.files.clone()?,
+        files: ServerFiles { owner: Some(life.owner), ..facts.files.clone()? },
         life: life.file,
         synced: facts.synced_commits,
         wrote,
@@ -191,7 +194,7 @@ fn last_seen(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::rewind::{Former, ServerFiles};
+    use crate::core::rewind::Former;
     use crate::core::view::{SemiSync, SemiSyncSource};
 
     fn facts(waits: bool) -> ServerFacts {
@@ -207,7 +210,13 @@ mod tests {
     const FILE: FileId = FileId { inode: 1, born: 1 };
 
     fn life(born: u64) -> Life {
-        Life { file: FileId { born, ..FILE }, log: Some(format!("binlog.{born}")), answers: true, ending: false }
+        Life {
+            file: FileId { born, ..FILE },
+            owner: 27,
+            log: Some(format!("binlog.{born}")),
+            answers: true,
+            ending: false,
+        }
     }
 
     fn noted(wrote: Option<Wrote>) -> LastSeen {

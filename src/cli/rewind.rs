@@ -6,7 +6,7 @@
 //! missing. While this process lives it holds the lock that a starting mysqld waits for.
 
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, Seek};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::binlog::event::Fault;
 use crate::binlog::head::{self, Head};
 use crate::binlog::tail;
 use crate::core::gtid::GtidSet;
-use crate::core::rewind::{Cut, LastSeen, Leave, Site, StartedOn, Wrote, cut, on_this_host};
+use crate::core::rewind::{Cut, LastSeen, Leave, ServerFiles, Site, StartedOn, Wrote, cut, on_this_host};
 use crate::core::view::Ensemble;
 use crate::host::datadir::{self, DatadirError, Stopped};
 use crate::host::rewind::{keep_copy, last_seen, note_started_on, started_on};
@@ -35,8 +35,10 @@ pub struct Scene {
 }
 
 /// A file that may hold what can be taken back.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Open {
+    /// The scan, the copy and the truncation all use this descriptor, because the path can be replaced meanwhile.
+    file: File,
     head: Head,
     length: u64,
     /// What this server wrote last.
@@ -89,7 +91,7 @@ pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
     let refused = |error: DatadirError| {
         Leave::refused(if matches!(error, DatadirError::InUse { .. }) { "L3" } else { "L5" }, error.to_string())
     };
-    let stopped = stopped(Path::new(&seen.files.system)).map_err(refused)?;
+    let stopped = stopped(&seen.files).map_err(refused)?;
     let file =
         datadir::newest_binary_log(Path::new(&seen.files.index), Path::new(&seen.files.datadir)).map_err(refused)?;
     Ok(Scene { seen, file, _stopped: stopped })
@@ -99,10 +101,10 @@ pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
 /// not, and a mysqld that is started on what is in flight diverges (seen 0.3 s after a SIGKILL).
 const GOING: Duration = Duration::from_secs(2);
 
-fn stopped(system: &Path) -> Result<Stopped, DatadirError> {
+fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
     let began = Instant::now();
     loop {
-        match datadir::stopped(system) {
+        match datadir::stopped(files) {
             Err(DatadirError::InUse { .. }) if began.elapsed() < GOING => std::thread::sleep(Duration::from_millis(20)),
             done => return done,
         }
@@ -115,8 +117,10 @@ impl Scene {
     /// # Errors
     /// Why nothing may be taken back here.
     pub fn examine(&self, state_dir: &Path, cluster: &str) -> Result<Open, Leave> {
-        let (reader, length) = self.open()?;
-        let head = head::read(reader, length).map_err(|fault| self.not_understood(&fault))?;
+        let binlog =
+            datadir::open_for_rewind(&self.seen.files, &self.file).map_err(|error| self.not_understood(&error))?;
+        let length = self.seek_to_start(&binlog)?;
+        let head = head::read(&binlog, length).map_err(|fault| self.not_understood(&fault))?;
         let file = self.file.display().to_string();
         let uuid = datadir::server_uuid(Path::new(&self.seen.files.datadir));
         let wrote = on_this_host(&Site {
@@ -130,7 +134,7 @@ impl Scene {
             started_on: started_on(state_dir).as_ref(),
             copied: matches!(state_dir::copy(state_dir), Ok(Some(_))),
         })?;
-        Ok(Open { head, length, wrote })
+        Ok(Open { file: binlog, head, length, wrote })
     }
 
     /// Cuts, or with `dry_run` tells what would be cut. `late`: whether the time is over.
@@ -144,11 +148,12 @@ impl Scene {
         keep: Keep<'_>,
         late: &(dyn Fn() -> bool + Sync),
     ) -> Result<Done, Leave> {
-        let (reader, length) = self.open()?;
+        let length = self.seek_to_start(&open.file)?;
         if length != open.length {
             return Err(Leave::refused("L5", format!("{} has changed while it was looked at", self.file.display())));
         }
         let too_late = || Leave::refused("L14", format!("{} is long, and the time is over", self.file.display()));
+        let reader = BufReader::with_capacity(BUFFER, &open.file);
         let tail = tail::read(reader, length, &successor.executed, late).map_err(|fault| match fault {
             Fault::Late => too_late(),
             fault => self.not_understood(&fault),
@@ -162,14 +167,14 @@ impl Scene {
         }
         let name = self.file.file_name().unwrap_or_default().to_string_lossy();
         let name = format!("{}-{name}-{}", keep.at, cut.at);
-        let copy = keep_copy(keep.state_dir, &name, &self.file, &cut, late).map_err(|error| match late() {
+        let copy = keep_copy(keep.state_dir, &name, &open.file, &cut, late).map_err(|error| match late() {
             true => too_late(),
             false => Leave::refused("L13", format!("no copy can be kept below {}: {error}", keep.state_dir.display())),
         })?;
         if late() {
             return Err(too_late());
         }
-        datadir::cut(&self.file, cut.at, length)
+        datadir::cut(&open.file, cut.at, length)
             .map_err(|error| Leave::refused("L15", format!("{} cannot be cut: {error}", self.file.display())))?;
         Ok(Done { cut, copy: Some(copy) })
     }
@@ -185,10 +190,9 @@ impl Scene {
         })
     }
 
-    fn open(&self) -> Result<(BufReader<File>, u64), Leave> {
-        let opened = File::open(&self.file).and_then(|file| Ok((file.metadata()?.len(), file)));
-        let (length, file) = opened.map_err(|error| self.not_understood(&error))?;
-        Ok((BufReader::with_capacity(BUFFER, file), length))
+    /// Returns the file's length.
+    fn seek_to_start(&self, mut file: &File) -> Result<u64, Leave> {
+        file.rewind().and_then(|()| Ok(file.metadata()?.len())).map_err(|error| self.not_understood(&error))
     }
 
     fn not_understood(&self, why: &dyn std::fmt::Display) -> Leave {

@@ -96,6 +96,12 @@ pub struct ServerFiles {
     pub system: String,
     /// The file of `innodb_temp_data_file_path`.
     pub temporary: String,
+    /// `@@log_bin_basename`. Empty in the state files of older versions.
+    #[serde(default)]
+    pub basename: String,
+    /// The uid of the mysqld process, if known. It comes from the kernel, so the server cannot forge it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<u32>,
 }
 
 /// A file that is this one and no other of the same name.
@@ -156,6 +162,7 @@ impl ServerFiles {
             relay: below(datadir, relay),
             system: first(data_path)?,
             temporary: first(temp_path)?,
+            ..Self::default()
         };
         known.then_some(files)
     }

@@ -1,15 +1,22 @@
 //! The data directory of a stopped mysqld: proof that it is stopped, who it belongs to, its newest binary log file, and the cut.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{FlockOperation, fcntl_lock};
+use rustix::fs::{AtFlags, CWD, FlockOperation, OFlags, fcntl_lock, unlinkat};
 
-use crate::core::rewind::FileId;
+use super::untrusted::{self, RegularFile};
+use crate::core::rewind::{FileId, ServerFiles};
 use crate::core::view::Room;
+
+/// Size limit of `auto.cnf`. Unit: bytes.
+const MAX_AUTO_CNF: u64 = 64 << 10;
+/// Size limit of the binlog index, enough for several hundred thousand files. Unit: bytes.
+const MAX_INDEX: u64 = 16 << 20;
 
 /// Why a data directory cannot be worked on.
 #[derive(Debug, thiserror::Error)]
@@ -58,8 +65,11 @@ pub struct Stopped {
 ///
 /// # Errors
 /// [`DatadirError::InUse`], also for a mysqld that is frozen or has been killed and is not gone yet.
-pub fn stopped(system: &Path) -> Result<Stopped, DatadirError> {
-    let file = OpenOptions::new().read(true).write(true).open(system).map_err(failed(system))?;
+pub fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
+    let system = Path::new(&files.system);
+    // InnoDB accepts a symbolic link here. The file is only locked, so the owner check is enough.
+    let open = || owned_by_mysqld(files, RegularFile::find(CWD, &system.canonicalize()?)?)?.open(OFlags::RDWR);
+    let file = open().map_err(failed(system))?;
     match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(Stopped { _lock: file }),
         Err(rustix::io::Errno::AGAIN | rustix::io::Errno::ACCESS) => {
@@ -69,10 +79,58 @@ pub fn stopped(system: &Path) -> Result<Stopped, DatadirError> {
     }
 }
 
+/// Fails unless `file` belongs to mysqld's user. If that is unknown or root, the data directory's owner counts too.
+fn owned_by_mysqld(files: &ServerFiles, file: RegularFile) -> io::Result<RegularFile> {
+    let uid = files.owner.filter(|uid| *uid != 0 || file.metadata.uid() == 0);
+    file.owned_by(uid.map_or_else(|| fs::metadata(&files.datadir).map(|datadir| datadir.uid()), Ok)?)
+}
+
+/// Looks up an entry of the binlog index, which the mysql user can point anywhere.
+fn find_binary_log(files: &ServerFiles, path: &Path) -> io::Result<RegularFile> {
+    let base = Path::new(&files.datadir).join(if files.basename.is_empty() { &files.index } else { &files.basename });
+    let (Some(expected), Some(listed), Some(name)) = (base.parent(), path.parent(), path.file_name()) else {
+        return Err(io::Error::other("it is not a binary log file"));
+    };
+    let directory = untrusted::directory(expected)?;
+    let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+    if identity(directory.metadata()?) != identity(fs::metadata(listed)?) {
+        return Err(io::Error::other(format!("it is outside the binary log directory {}", expected.display())));
+    }
+    owned_by_mysqld(files, RegularFile::find(directory, name.as_ref())?)
+}
+
+/// Opens an entry of the binlog index for reading.
+///
+/// # Errors
+/// It is not a regular file in the directory of `log_bin_basename`, or does not belong to mysqld's user.
+pub fn open_binary_log(files: &ServerFiles, path: &Path) -> io::Result<File> {
+    find_binary_log(files, path)?.open(OFlags::RDONLY)
+}
+
+/// Opens an entry of the binlog index for reading and for [`cut`].
+///
+/// # Errors
+/// See [`check_rewindable`].
+pub fn open_for_rewind(files: &ServerFiles, path: &Path) -> io::Result<File> {
+    find_binary_log(files, path)?.without_hard_links()?.open(OFlags::RDWR)
+}
+
+/// Makes the checks of [`open_for_rewind`] without opening the file for writing.
+///
+/// # Errors
+/// As for [`open_binary_log`], or the file has another hard link, which would be truncated too.
+pub fn check_rewindable(files: &ServerFiles, path: &Path) -> io::Result<()> {
+    find_binary_log(files, path)?.without_hard_links().map(drop)
+}
+
 /// `server-uuid` of `auto.cnf`; none where it is not there.
 #[must_use]
 pub fn server_uuid(datadir: &Path) -> Option<String> {
-    let text = fs::read_to_string(datadir.join("auto.cnf")).ok()?;
+    uuid_in(&untrusted::directory(datadir).ok()?)
+}
+
+fn uuid_in(datadir: &File) -> Option<String> {
+    let text = RegularFile::find(datadir, "auto.cnf".as_ref()).ok()?.text(MAX_AUTO_CNF).ok()?;
     let values = text.lines().filter_map(|line| line.split_once('='));
     // MySQL takes `-` and `_` alike.
     let mut uuid = values
@@ -87,8 +145,9 @@ pub fn server_uuid(datadir: &Path) -> Option<String> {
 /// # Errors
 /// The file system says no.
 pub fn forget_uuid(datadir: &Path, uuid: &str) -> io::Result<()> {
-    match server_uuid(datadir) {
-        Some(known) if known.eq_ignore_ascii_case(uuid) => fs::remove_file(datadir.join("auto.cnf")),
+    let Ok(datadir) = untrusted::directory(datadir) else { return Ok(()) };
+    match uuid_in(&datadir) {
+        Some(known) if known.eq_ignore_ascii_case(uuid) => Ok(unlinkat(datadir, "auto.cnf", AtFlags::empty())?),
         _ => Ok(()),
     }
 }
@@ -98,7 +157,6 @@ pub fn forget_uuid(datadir: &Path, uuid: &str) -> io::Result<()> {
 /// # Errors
 /// There is none, it may not be looked at, or [`DatadirError::NoBirthTime`].
 pub fn file_id(path: &Path) -> Result<FileId, DatadirError> {
-    use std::os::unix::fs::MetadataExt;
     let found = fs::metadata(path).map_err(failed(path))?;
     let born = found.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
     let born = born.and_then(|born| u64::try_from(born.as_nanos()).ok());
@@ -119,11 +177,20 @@ pub fn room(path: &Path) -> io::Result<Room> {
 /// All binary log files, the oldest first: the lines of the index.
 ///
 /// # Errors
-/// The index cannot be read.
+/// The index cannot be read, is not a regular file, or lists something that is not named like a binary log.
 pub fn binary_logs(index: &Path, datadir: &Path) -> Result<Vec<PathBuf>, DatadirError> {
-    let text = fs::read_to_string(index).map_err(failed(index))?;
+    let text = RegularFile::find(CWD, index).and_then(|file| file.text(MAX_INDEX)).map_err(failed(index))?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    Ok(lines.map(|line| datadir.join(line.strip_prefix("./").unwrap_or(line))).collect())
+    let paths = lines.map(|line| datadir.join(line.strip_prefix("./").unwrap_or(line)));
+    let valid: Option<_> = paths.map(|path| has_binary_log_name(&path).then_some(path)).collect();
+    let why = "it lists an invalid file name; use only letters, digits and . _ - + @ in log_bin";
+    valid.ok_or_else(|| DatadirError::Index { path: index.to_owned(), why })
+}
+
+/// These names become arguments of `mysqlbinlog`, files in `state_dir`, and commands that operators paste.
+fn has_binary_log_name(path: &Path) -> bool {
+    let plain = |name: &str| !name.starts_with('-') && name.chars().all(|c| c.is_alphanumeric() || "._-+@".contains(c));
+    number(path).is_some() && path.file_name().and_then(OsStr::to_str).is_some_and(plain)
 }
 
 /// The newest binary log file: the last line of the index.
@@ -155,14 +222,13 @@ fn number(path: &Path) -> Option<u64> {
 ///
 /// # Errors
 /// It has not the length it was read with, or the file system says no.
-pub fn cut(file: &Path, at: u64, length: u64) -> io::Result<()> {
-    let open = OpenOptions::new().read(true).write(true).open(file)?;
-    if open.metadata()?.len() != length {
+pub fn cut(file: &File, at: u64, length: u64) -> io::Result<()> {
+    if file.metadata()?.len() != length {
         return Err(io::Error::other("it has changed while it was looked at"));
     }
     assert!(at >= 4 && at < length, "a cut that is none");
-    open.set_len(at)?;
-    open.sync_all()
+    file.set_len(at)?;
+    file.sync_all()
 }
 
 /// Where the low byte of the first event's flags stands in a binary log file.
@@ -174,13 +240,14 @@ pub(super) const FLAGS: usize = 4 + 17;
 /// # Errors
 /// The file system says no, or the time is over.
 pub(super) fn excerpt(
-    file: &Path,
+    file: &File,
     head: u64,
     ranges: &[(u64, u64)],
     to: File,
     late: &dyn Fn() -> bool,
 ) -> io::Result<()> {
-    let mut from = BufReader::with_capacity(CHUNK, File::open(file)?);
+    let mut from = BufReader::with_capacity(CHUNK, file);
+    from.rewind()?;
     let mut to = BufWriter::new(to);
     let mut first = Vec::new();
     copy(&mut from, &mut first, head, late)?;
@@ -271,8 +338,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("f");
         fs::write(&path, "0123456789").unwrap();
-        assert!(cut(&path, 5, 9).is_err());
-        cut(&path, 5, 10).unwrap();
+        let file = File::options().write(true).open(&path).unwrap();
+        assert!(cut(&file, 5, 9).is_err());
+        cut(&file, 5, 10).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "01234");
     }
 }

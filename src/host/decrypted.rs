@@ -17,6 +17,10 @@ const POLL: Duration = Duration::from_millis(10);
 /// So much of a file is read for how it begins. The list of what stands in earlier files is the longest of that.
 const HEAD: u64 = 4 << 20;
 
+/// Prefix of downloaded files. `mysqlbinlog --raw` appends a name that the server sends. No directory starts with
+/// this prefix, so a name such as `../x` fails to resolve instead of leaving the folder.
+const PREFIX: &str = "raw-";
+
 /// The client tool, and how it logs in.
 #[derive(Debug, Clone, Copy)]
 pub struct Client<'a> {
@@ -102,21 +106,20 @@ impl<'a> Decrypted<'a> {
         if room(&self.folder).is_ok_and(|room| room.free / 2 < length) {
             return Err(format!("{} has no room for {} MiB", self.folder.display(), length >> 20));
         }
-        let path = self.folder.join(name);
+        let path = self.folder.join(format!("{PREFIX}{}", name.display()));
         // What was left there would pass for what the tool is about to write.
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != io::ErrorKind::NotFound
         {
             return Err(format!("{}: {error}", path.display()));
         }
-        // `--raw` takes this as what the names begin with.
-        let mut to = self.folder.clone().into_os_string();
-        to.push("/");
+        let to = self.folder.join(PREFIX);
         let mut command = Command::new(self.client.tool);
         command.args(["--defaults-file=/dev/stdin", "--read-from-remote-server", "--raw", "--result-file"]).arg(to);
         // It reads ~/.mylogin.cnf all the same, and last: what stands there for all clients would lead it to another server.
         command.env("MYSQL_TEST_LOGIN_FILE", "/dev/null");
-        let started = command.arg(name).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
+        let started =
+            command.arg("--").arg(name).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
         let mut running = started.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => format!("{TOOL} is not on the PATH"),
             _ => error.to_string(),

@@ -11,6 +11,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -50,10 +51,12 @@ pub struct About {
 }
 
 /// What is copied of one binary log file.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Part {
     /// The file.
     pub file: PathBuf,
+    /// The descriptor that was scanned. The path may lead elsewhere by now.
+    pub source: Arc<File>,
     /// What stands ahead of its first transaction ends here.
     pub head: u64,
     /// Beginnings and ends of what is copied.
@@ -132,7 +135,7 @@ fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path, late: &dy
     for part in parts {
         let name = part.file.file_name().ok_or_else(|| io::Error::other("a binary log file without a name"))?;
         let raw = draft.join(name);
-        excerpt(&part.file, part.head, &part.ranges, private_file(&raw)?, late)?;
+        excerpt(&part.source, part.head, &part.ranges, private_file(&raw)?, late)?;
         let mut text = name.to_owned();
         text.push(".txt");
         if about.not_decoded.is_none() {
@@ -151,7 +154,9 @@ fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path, late: &dy
 /// The file system of the copy says no: then the copy is none.
 fn decode(raw: &Path, text: &Path, tool: &Path, late: &dyn Fn() -> bool) -> io::Result<Option<String>> {
     let mut command = Command::new(tool);
-    command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]).arg(raw);
+    command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]);
+    // The tool extracts the files of `LOAD DATA` statements, by default into /tmp.
+    command.arg("--local-load").arg(raw.with_file_name("")).arg("--").arg(raw);
     let started = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
     let mut running = match started {
         Ok(running) => running,
@@ -248,7 +253,7 @@ mod tests {
     fn part(folder: &Path) -> Part {
         let file = folder.join("binlog.000001");
         fs::write(&file, (0..100).map(|byte| byte | 1).collect::<Vec<u8>>()).unwrap();
-        Part { file, head: 30, ranges: vec![(40, 50), (70, 90)] }
+        Part { source: File::open(&file).unwrap().into(), file, head: 30, ranges: vec![(40, 50), (70, 90)] }
     }
 
     #[test]

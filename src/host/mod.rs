@@ -27,3 +27,4 @@ pub mod rewind;
 pub mod shutdown;
 pub mod state_dir;
 pub mod systemctl;
+mod untrusted;

@@ -65,6 +65,14 @@ pub fn look(folder: &Path, prefix: &str) -> Result<(), Exposed> {
     Ok(())
 }
 
+/// Returns a parent directory of `folder` that belongs to another user, who could replace `folder` at any time.
+#[must_use]
+pub fn foreign_parent(folder: &Path) -> Option<PathBuf> {
+    let resolved = folder.canonicalize().unwrap_or_default();
+    let mut parents = folder.ancestors().skip(1).chain(resolved.ancestors().skip(1));
+    parents.find(|path| fs::metadata(path).is_ok_and(|found| owner(path, &found).is_err())).map(Path::to_owned)
+}
+
 /// What leads there: whoever can rename a part of the way can put another directory in its place.
 fn way(path: &Path) -> Result<(), Exposed> {
     let Ok(named) = fs::symlink_metadata(path) else { return Ok(()) };
@@ -190,6 +198,7 @@ mod tests {
         chown(&file, Some(0), None).unwrap();
         chown(&state, Some(12_345), None).unwrap();
         assert!(look(&state, "").unwrap_err().to_string().contains("state belongs to user 12345"));
+        assert_eq!(foreign_parent(&state.join("a/b")), Some(state.clone()));
         // Somebody else's link in a directory for all, to a directory of ours.
         let shared = folder.path().join("shared");
         create_folder(&shared).unwrap();

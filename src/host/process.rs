@@ -9,15 +9,22 @@
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::CWD;
 use rustix::io::Errno;
 use rustix::net::sockopt::socket_peercred;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType, connect, socket_with};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+
+use super::untrusted::RegularFile;
+
+/// Size limit of a pid file. Unit: bytes.
+const MAX_PID_FILE: u64 = 64;
 
 /// Why the process could not be found.
 #[derive(Debug, thiserror::Error)]
@@ -93,9 +100,11 @@ impl Mysqld {
         let found = Self::open(pid).map_err(|error| not_told(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
         // The pid may have passed to another process between the two calls. Whoever has it now is held by the pidfd;
         // if it still is the listener, it is the right one.
+        let owner_matches = fs::symlink_metadata(socket).and_then(|socket| found.check_named_by(socket.uid()));
         if listener(socket)? != Some(pid) || found.has_exited() {
             return Err(FindError::NotNow { socket: socket.to_owned(), why: "it was replaced while we looked" });
         }
+        owner_matches.map_err(|error| not_told(error.to_string()))?;
         Ok(found)
     }
 
@@ -124,18 +133,45 @@ impl Mysqld {
     /// Must run within tokio.
     ///
     /// # Errors
-    /// [`FindError::PidFile`]: unreadable, no number, or the process is no mysqld.
+    /// [`FindError::PidFile`]: unreadable, no number, or the process is not a mysqld of the file's owner.
     fn by_pid_file(path: &Path, listener: Option<Pid>) -> Result<Self, FindError> {
         let wrong = |why: String| FindError::PidFile { path: path.to_owned(), why };
-        let text = fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
-        let pid = text.trim().parse().ok().and_then(Pid::from_raw).filter(|pid| !pid.is_init());
-        let pid = pid.ok_or_else(|| wrong(format!("'{}' is no pid", text.trim())))?;
+        let failed = |error: io::Error| wrong(error.to_string());
+        let file = RegularFile::find(CWD, path).and_then(RegularFile::without_hard_links).map_err(failed)?;
+        let (owner, mode) = (file.metadata.uid(), file.metadata.mode());
+        // Root's file may name any process, so no other group may write to it either.
+        if mode & 0o002 != 0 || (mode & 0o020 != 0 && owner == 0 && file.metadata.gid() != 0) {
+            return Err(wrong("other users can write to it; run chmod go-w on it".into()));
+        }
+        let text = file.text(MAX_PID_FILE).map_err(failed)?;
+        let pid = text.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw);
+        let pid = pid.ok_or_else(|| wrong("there is no pid in it".into()))?;
         let found = Self::open(pid).map_err(|error| wrong(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
         // A pid file outlives a crash, and its number may belong to anybody by now. Where socket and file name the same process it is mysqld.
         if listener != Some(pid) && !is_mysqld(pid) {
             return Err(wrong(format!("pid {} is no mysqld", pid.as_raw_nonzero())));
         }
+        found.check_named_by(owner).map_err(failed)?;
         Ok(found)
+    }
+
+    /// A socket or pid file may only name a process that its `owner` could kill without the agent's help.
+    fn check_named_by(&self, owner: u32) -> io::Result<()> {
+        let (pid, uid) = (self.pid(), self.uid()?);
+        if owner == 0 || owner == uid {
+            return Ok(());
+        }
+        Err(io::Error::other(format!("its owner is uid {owner}, but pid {pid} runs as uid {uid}")))
+    }
+
+    /// Returns the real uid of the process. Unlike the effective uid, a setuid program does not change it.
+    ///
+    /// # Errors
+    /// The process no longer exists.
+    pub fn uid(&self) -> io::Result<u32> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
+        let uid = status.lines().find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok());
+        uid.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no uid in /proc/PID/status"))
     }
 
     fn open(pid: Pid) -> io::Result<Self> {
@@ -379,6 +415,44 @@ mod tests {
         watched.exited().await;
         assert!(hangs_on_disk(child.0.id()), "nobody has waited for it yet");
         assert!(!hangs_on_disk(std::process::id()));
+    }
+
+    #[tokio::test]
+    async fn forged_pid_files_and_sockets_are_refused() {
+        use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name);
+        let find = |name: &str| Mysqld::by_pid_file(&at(name), Some(rustix::process::getpid()));
+        let refused = |name: &str, reason: &str| {
+            let error = find(name).unwrap_err().to_string();
+            assert!(error.contains(reason) && !error.contains("secret"), "{error}");
+        };
+        for (text, reason) in [("secret", "no pid"), ("-1", "no pid"), (&"1".repeat(100), "larger than")] {
+            fs::write(at("pid"), text).unwrap();
+            refused("pid", reason);
+        }
+        fs::write(at("pid"), std::process::id().to_string()).unwrap();
+        find("pid").unwrap();
+        symlink(at("pid"), at("symlink")).unwrap();
+        refused("symlink", "symbolic link");
+        rustix::fs::mkfifoat(CWD, at("fifo"), rustix::fs::Mode::RWXU).unwrap();
+        refused("fifo", "not a regular file");
+        fs::copy(at("pid"), at("copy")).unwrap();
+        fs::set_permissions(at("copy"), PermissionsExt::from_mode(0o666)).unwrap();
+        refused("copy", "other users");
+        fs::hard_link(at("copy"), at("link")).unwrap();
+        refused("link", "hard links");
+
+        if rustix::process::geteuid().is_root() {
+            lchown(at("pid"), Some(12_345), None).unwrap();
+            refused("pid", "owner is uid 12345");
+            let _listener = UnixListener::bind(at("socket")).unwrap();
+            symlink(at("socket"), at("redirect")).unwrap();
+            Mysqld::behind(&at("redirect")).unwrap();
+            lchown(at("redirect"), Some(12_345), None).unwrap();
+            assert!(Mysqld::behind(&at("redirect")).unwrap_err().to_string().contains("owner is uid 12345"));
+        }
     }
 
     #[test]

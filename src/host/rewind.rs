@@ -68,7 +68,7 @@ pub fn note_started_on(state_dir: &Path, file: &StartedOn) -> io::Result<()> {
 ///
 /// # Errors
 /// The file system says no, or the time is over; nothing is left behind then.
-pub fn keep_copy(state_dir: &Path, name: &str, file: &Path, cut: &Cut, late: &dyn Fn() -> bool) -> io::Result<PathBuf> {
+pub fn keep_copy(state_dir: &Path, name: &str, file: &File, cut: &Cut, late: &dyn Fn() -> bool) -> io::Result<PathBuf> {
     let folder = state_dir.join("rewound");
     private::create_folder(&folder)?;
     remove_oldest(&folder)?;
@@ -106,6 +106,7 @@ mod tests {
         let file = folder.path().join("binlog.000001");
         let bytes: Vec<u8> = (0..100).map(|byte| byte | 1).collect();
         fs::write(&file, &bytes).unwrap();
+        let file = File::open(file).unwrap();
         let cut = Cut { at: 60, head: 30, whole: 90, gtids: GtidSet::new(), count: 1 };
         for number in 0..COPIES + 3 {
             let path = keep_copy(folder.path(), &format!("{number:03}.binlog"), &file, &cut, &|| false).unwrap();

@@ -45,7 +45,7 @@ const SETTINGS: &str = concat!(
      @@global.sync_binlog = 1 AND @@global.innodb_flush_log_at_trx_commit = 1 AS synced, \
      @@global.datadir AS datadir, @@global.log_bin_index AS log_index, @@global.relay_log_basename AS relay_log, \
      @@global.innodb_data_home_dir AS data_home, @@global.innodb_data_file_path AS data_path, \
-     @@global.innodb_temp_data_file_path AS temp_path, \
+     @@global.innodb_temp_data_file_path AS temp_path, @@global.log_bin_basename AS log_basename, \
      (SELECT COUNT(*) FROM performance_schema.replication_group_members WHERE MEMBER_STATE <> 'OFFLINE' \
       AND MEMBER_ID <> '') AS group_members, \
      ",
@@ -316,6 +316,7 @@ fn files(row: &Row) -> Option<ServerFiles> {
     let home = row.text("data_home");
     let (index, relay) = (text("log_index"), text("relay_log"));
     ServerFiles::of(&text("datadir"), &index, &relay, home.as_deref(), &text("data_path"), &text("temp_path"))
+        .map(|files| ServerFiles { basename: text("log_basename"), ..files })
 }
 
 /// A server that does not know the globals: old or MariaDB where it says so, else the error stands.

@@ -1,6 +1,8 @@
 //! `prestart` on the files of real servers: commits in flight, SIGKILL, the cut, the next start. The cluster is made up here, the set of the
 //! new primary is what the server had before; the whole way, with ZooKeeper and a promotion, is a live test.
 
+use std::fs;
+use std::os::unix::fs::{chown, symlink};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -210,6 +212,57 @@ async fn a_mysqld_that_is_going_is_waited_for() {
     assert!(!looks.is_finished(), "{:?}", looks.await);
     bed.server.kill();
     assert_eq!(looks.await.unwrap().expect("it is gone"), bed.newest());
+}
+
+/// The victim is a valid copy of the binlog, such as a backup, so only the path checks protect it.
+#[tokio::test]
+async fn paths_that_the_mysql_user_controls_are_not_followed() {
+    let mut bed = Bed::with(&[]).await;
+    bed.in_flight(&THREE).await;
+    bed.server.kill();
+    let (data, binlog, length) = (bed.server.data(), bed.newest(), bed.length());
+    let (index, original) = (data.join("binlog.index"), data.join("original"));
+    let victim = bed.server.folder().join(binlog.file_name().unwrap());
+    fs::copy(&binlog, &victim).unwrap();
+    let refused = |path: &PathBuf, replace: &dyn Fn() -> std::io::Result<()>, reason: &str| {
+        fs::rename(path, &original).unwrap();
+        replace().unwrap();
+        let leave = bed.scene().and_then(|scene| bed.decided(&scene, false, false)).expect_err(reason);
+        assert!(leave.why.contains(reason), "{leave:?}");
+        fs::rename(&original, path).unwrap();
+    };
+    refused(&binlog, &|| symlink(&victim, &binlog), "symbolic link");
+    refused(&binlog, &|| fs::hard_link(&victim, &binlog), "hard links");
+    refused(&index, &|| symlink("/dev/zero", &index), "symbolic link");
+    refused(&index, &|| fs::File::create(&index)?.set_len(1 << 36), "larger than");
+    for entry in [victim.display().to_string(), format!("../{}", victim.file_name().unwrap().display())] {
+        refused(&index, &|| fs::write(&index, &entry), "outside the binary log directory");
+    }
+    for entry in ["./--plugin-dir.000001", "./$(reboot).000001", "/etc/shadow"] {
+        refused(&index, &|| fs::write(&index, entry), "invalid file name");
+    }
+    let fifo = |path: &PathBuf| Command::new("mkfifo").arg(path).status().map(drop);
+    for path in [&binlog, &index, &data.join("ibdata1")] {
+        refused(path, &|| fifo(path), "not a regular file");
+    }
+    refused(&data.join("auto.cnf"), &|| fifo(&data.join("auto.cnf")), "is of another");
+    if rustix::process::geteuid().is_root() {
+        for path in [&binlog, &data.join("ibdata1")] {
+            refused(path, &|| fs::copy(&victim, path).and_then(|_| chown(path, Some(12_345), None)), "uid 12345");
+        }
+    }
+
+    // A symlinked data directory works, and replacing the file after the checks has no effect.
+    let relocated = bed.server.folder().join("relocated");
+    fs::rename(&data, &relocated).unwrap();
+    symlink(&relocated, &data).unwrap();
+    let scene = bed.scene().unwrap();
+    let open = scene.examine(bed.state_dir.path(), "c").unwrap();
+    fs::rename(&binlog, &original).unwrap();
+    symlink(&victim, &binlog).unwrap();
+    let keep = Keep { state_dir: bed.state_dir.path(), at: "now", dry_run: false };
+    let done = scene.take_back(&open, &bed.successor(), keep, &|| false).unwrap();
+    assert_eq!([victim, original].map(|path| fs::metadata(path).unwrap().len()), [length, done.cut.at]);
 }
 
 /// Without the verb the same death gives three rows that nobody else has.

@@ -7,6 +7,7 @@ use super::{LIMIT, Report};
 use crate::agent::run::{files, trusted_directories};
 use crate::cli::session::Tree;
 use crate::config::{Config, SecretOrigin};
+use crate::host::private::foreign_parent;
 use crate::mysql::connect::Line;
 
 /// Everything that needs no server.
@@ -57,6 +58,10 @@ fn directories(config: &Config, report: &mut Report) {
         Err((_, exposed)) => exposed.clone(),
     };
     report.must("directories", looked.is_ok(), found, "until then neither the agent nor the guard starts");
+    if let Some(parent) = [&config.state_dir, &config.run_dir].into_iter().find_map(|path| foreign_parent(path)) {
+        let found = format!("{} belongs to another user, who can replace state_dir or run_dir", parent.display());
+        report.should("directory-parents", false, found, "move state_dir and run_dir below directories that root owns");
+    }
 }
 
 fn certificates(config: &Config, report: &mut Report) {

@@ -1,0 +1,72 @@
+//! Opens files whose paths the mysql user controls.
+//!
+//! Directories on the path may be symbolic links, because relocated data directories are common. Every check is
+//! therefore made on a descriptor, and the file is never looked up by name again.
+
+use std::fs::{File, Metadata};
+use std::io::{self, Read};
+use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use rustix::fs::{CWD, Mode, OFlags, openat};
+
+/// A regular file held with `O_PATH`, which cannot block on a FIFO or trigger a device's open handler.
+pub(super) struct RegularFile {
+    handle: File,
+    pub(super) metadata: Metadata,
+}
+
+fn open(directory: impl AsFd, path: &Path, flags: OFlags) -> io::Result<File> {
+    Ok(openat(directory, path, flags | OFlags::CLOEXEC, Mode::empty())?.into())
+}
+
+/// Resolves a directory once, for use with [`RegularFile::find`].
+pub(super) fn directory(path: &Path) -> io::Result<File> {
+    open(CWD, path, OFlags::PATH | OFlags::DIRECTORY)
+}
+
+impl RegularFile {
+    /// Looks up `path` relative to `directory`. Fails unless its last component is a regular file.
+    pub(super) fn find(directory: impl AsFd, path: &Path) -> io::Result<Self> {
+        let handle = open(directory, path, OFlags::PATH | OFlags::NOFOLLOW)?;
+        let metadata = handle.metadata()?;
+        if metadata.is_symlink() {
+            return Err(io::Error::other("it is a symbolic link; link its directory instead"));
+        }
+        if !metadata.is_file() {
+            return Err(io::Error::other("it is not a regular file"));
+        }
+        Ok(Self { handle, metadata })
+    }
+
+    /// Fails unless the file belongs to mysqld's user, who could access it without the agent's help.
+    pub(super) fn owned_by(self, uid: u32) -> io::Result<Self> {
+        match self.metadata.uid() {
+            owner if owner == uid => Ok(self),
+            owner => Err(io::Error::other(format!("its owner is uid {owner}, but mysqld runs as uid {uid}"))),
+        }
+    }
+
+    /// Fails if the file has a second name.
+    pub(super) fn without_hard_links(self) -> io::Result<Self> {
+        match self.metadata.nlink() {
+            0 | 1 => Ok(self),
+            links => Err(io::Error::other(format!("it has {links} hard links; remove the others"))),
+        }
+    }
+
+    /// Opens the inode that was checked. `O_NONBLOCK` keeps its owner from stalling the call with a file lease.
+    pub(super) fn open(&self, access: OFlags) -> io::Result<File> {
+        open(CWD, format!("/proc/self/fd/{}", self.handle.as_raw_fd()).as_ref(), access | OFlags::NONBLOCK)
+    }
+
+    /// Reads the file as text. Fails if it is larger than `limit` bytes.
+    pub(super) fn text(&self, limit: u64) -> io::Result<String> {
+        let text = io::read_to_string(self.open(OFlags::RDONLY)?.take(limit + 1))?;
+        if text.len() as u64 > limit {
+            return Err(io::Error::other(format!("it is larger than {limit} bytes")));
+        }
+        Ok(text)
+    }
+}
