@@ -97,8 +97,8 @@ pub enum Fault {
     /// More than is kept in memory.
     #[error("more than {0} transactions would be taken back")]
     TooMany(usize),
-    /// The time is over.
-    #[error("it is too long to be read in time")]
+    /// The caller cancelled the scan.
+    #[error("the scan was cancelled")]
     Late,
 }
 

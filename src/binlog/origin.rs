@@ -4,6 +4,9 @@
 use super::event::{Event, kind};
 use crate::core::gtid::GtidSet;
 
+/// The longest tag that MySQL accepts. Unit: bytes.
+const MAX_TAG: usize = 32;
+
 /// The GTID of a transaction's first event; none where it is no such event, or is not understood.
 pub(super) fn of(event: &Event) -> Option<GtidSet> {
     match event.kind {
@@ -24,16 +27,18 @@ pub(super) fn previous(body: &[u8]) -> Option<GtidSet> {
     let with_tags = first >> 56 == 1;
     let count = if with_tags { (first << 8) >> 16 } else { first };
     let mut reader = Reader { body, at: 8 };
-    let mut set = GtidSet::new();
+    // Parsed in one pass, because a union per interval takes quadratic time.
+    let mut entries = Vec::new();
     for _ in 0..count {
         let uuid = text(&reader.bytes::<16>()?);
         let tag = if with_tags { reader.string()? } else { String::new() };
+        let origin = if tag.is_empty() { uuid } else { format!("{uuid}:{tag}") };
         for _ in 0..u64::from_le_bytes(reader.bytes()?) {
             let (from, end) = (u64::from_le_bytes(reader.bytes()?), u64::from_le_bytes(reader.bytes()?));
-            set = set.union(&interval(&uuid, &tag, from, end.checked_sub(1)?)?);
+            entries.push(format!("{origin}:{from}-{}", end.checked_sub(1)?));
         }
     }
-    (reader.at == body.len()).then_some(set)
+    entries.join(",").parse().ok().filter(|_| reader.at == body.len())
 }
 
 /// A message of fields: its version, its size, the last field that must be understood; then each field with its number ahead.
@@ -92,7 +97,7 @@ impl Reader<'_> {
     }
 
     fn string(&mut self) -> Option<String> {
-        let length = usize::try_from(self.number()?).ok()?;
+        let length = usize::try_from(self.number()?).ok().filter(|length| *length <= MAX_TAG)?;
         let found = self.body.get(self.at..self.at.checked_add(length)?)?;
         self.at += length;
         String::from_utf8(found.to_vec()).ok()

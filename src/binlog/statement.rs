@@ -80,6 +80,10 @@ impl<'a> Query<'a> {
 
     /// The first statement of a transaction that others follow. A table that is made from a query is one.
     pub(super) fn begins(&self) -> bool {
+        // A full binlog has millions of these.
+        if self.only_begins() {
+            return true;
+        }
         let words = words(self.text);
         match words.as_deref() {
             Some([first, ..]) if first == "BEGIN" => true,

@@ -1,11 +1,14 @@
 //! `prestart`: before each start of mysqld on this host (`ExecStartPre=` of its unit, `packaging/mysql-ha-start.conf`). Takes back the
 //! commits that were in flight when mysqld died, where it is shown that nobody was told of them; changes nothing in every other case, and says why.
-//! Needs no running agent on this host. Never takes longer than 5 s: mysqld waits for it. Where that does not do, since another server is just
-//! taking over, ZooKeeper does not answer yet, or a long file was read for too long, it ends with an exit code of its own, by which the drop-in
-//! tries again instead of starting mysqld ([`crate::core::successor::held`]).
+//! Needs no running agent on this host.
+//!
+//! mysqld waits for this command, so every step has a time limit. The exception is work that grows with the binlog,
+//! which continues as long as it makes progress. If roles are unsettled, ZooKeeper is unreachable or the disk stalls,
+//! exit code 7 makes the drop-in try again instead of starting mysqld ([`crate::core::successor::held`]).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -32,14 +35,12 @@ use crate::host::clock;
 use crate::host::killed::KilledNote;
 use crate::mysql::executed;
 
-/// The whole verb's time.
-const BOUND: Duration = Duration::from_secs(5);
-/// So long it waits for the roles to settle; the rest is for the file.
+/// Time limit for a step that only touches small files.
+const STEP: Duration = Duration::from_secs(5);
+/// How long one run waits for the roles to settle.
 const ROLES: Duration = Duration::from_millis(3500);
-/// Then nothing is begun that cannot be done in time.
-const FILE: Duration = Duration::from_millis(4500);
-/// Then a disk that hangs is waited for no longer: mysqld is better not started on a file that is about to be cut.
-const DISK: Duration = Duration::from_millis(4900);
+/// The scan, copy and truncation are abandoned after an interval of this length without progress.
+const STALL: Duration = Duration::from_secs(15);
 /// For a last look at the cluster, when the time for the roles is over.
 const LAST_LOOK: Duration = Duration::from_millis(200);
 /// So much longer than the session of an agent that was lost others may take to begin.
@@ -143,13 +144,7 @@ pub async fn prestart(config: &Config, dry_run: bool) -> Report {
     if !config.rejoin.rewind {
         return Report::left(Leave::nothing("L1", "rejoin.rewind is false"), dry_run);
     }
-    let asked = Arc::new(config.clone());
-    let mut looking = std::pin::pin!(work(asked, dry_run, start));
-    if let Ok(report) = timeout_at(start + BOUND, &mut looking).await {
-        return report;
-    }
-    // This process may have stood still: what it waits for is there in a moment then.
-    timeout(LAST_LOOK, looking).await.unwrap_or_else(|_| Report::left(no_answer(), dry_run))
+    work(config, dry_run, start).await
 }
 
 /// What works on the disk is ended not by a timeout, but by the end of this process, which follows: until then it keeps the lock.
@@ -158,19 +153,18 @@ fn no_answer() -> Leave {
     Leave { row: "X1", kind: Kind::Unknown, why }
 }
 
-async fn work(config: Arc<Config>, dry_run: bool, start: Instant) -> Report {
+async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
     let state_dir = config.state_dir.clone();
     let found = match beside(move || find(&state_dir)).await {
         Ok(scene) => Arc::new(scene),
         Err(leave) => return Report::left(leave, dry_run),
     };
-    // A start beside a file that is about to be cut, or that nobody could read in time, may diverge; the next look finds it in memory.
-    let decided = timeout_at(start + DISK, rewound(&config, &found, dry_run, start));
-    let decided = decided.await.unwrap_or_else(|_| Err(no_answer()));
+    let decided = rewound(config, &found, dry_run, start).await;
+    let scan_time = start.elapsed().saturating_sub(STEP);
     let mut warnings = Vec::new();
     if let Err(leave) = &decided
         && !dry_run
-        && let Some(left) = kept_down(&config, leave, found.seen.life, &mut warnings).await
+        && let Some(left) = kept_down(config, leave, found.seen.life, scan_time, &mut warnings).await
     {
         // As slow as a look that waits for roles: a service manager that starts it again at once gives up after some quick starts.
         sleep_until(start + ROLES).await;
@@ -190,7 +184,7 @@ async fn work(config: Arc<Config>, dry_run: bool, start: Instant) -> Report {
         report.warnings.push(leave.why);
     }
     if let Some(tree) = tree
-        && let Err(warning) = tell(&config, &tree, &report).await
+        && let Err(warning) = tell(config, &tree, &report).await
     {
         report.warnings.push(warning);
     }
@@ -202,10 +196,19 @@ fn killed(config: &Config) -> KilledNote {
 }
 
 /// For how long yet mysqld is better not started. The first time that one is kept down that no fence has ended, it is noted since when.
-async fn kept_down(config: &Config, leave: &Leave, life: FileId, warnings: &mut Vec<String>) -> Option<Duration> {
+///
+/// `scan_time` does not count against the limit: the roles were read before the scan and may have settled since.
+async fn kept_down(
+    config: &Config,
+    leave: &Leave,
+    life: FileId,
+    scan_time: Duration,
+    warnings: &mut Vec<String>,
+) -> Option<Duration> {
     let note = killed(config);
     let now = clock::now();
     let down = note.down(life, now).filter(|down| still_counts(leave, *down));
+    let down = down.map(|down| Down { ago: down.ago.saturating_sub(scan_time), ..down });
     let noted = Noted::by(leave);
     let patience = Patience {
         catch_up: config.failover.catch_up_timeout,
@@ -214,7 +217,7 @@ async fn kept_down(config: &Config, leave: &Leave, life: FileId, warnings: &mut 
     };
     let left = held(leave, down.unwrap_or(Down { ago: Duration::ZERO, noted }), patience)?;
     if down.is_none()
-        && let Err(error) = spawn_blocking(move || note.note(now, noted)).await.ok()?
+        && let Err(error) = beside(move || Ok(note.note(now, noted))).await.ok()?
     {
         // Without the note there would be no end to it.
         warnings.push(format!(
@@ -237,9 +240,9 @@ async fn rewound(
     let (tree, successor) = settled(config, &scene.seen, open.wrote, start + ROLES).await?;
     let (site, state_dir, primary) = (scene.clone(), config.state_dir.clone(), successor.name.clone());
     let at = clock::wall().0.replace(':', "");
-    let done = beside(move || {
+    let done = while_progressing(STALL, move |checkpoint| {
         let keep = Keep { state_dir: &state_dir, at: &at, dry_run };
-        site.take_back(&open, &successor, keep, &|| start.elapsed() > FILE)
+        site.take_back(&open, &successor, keep, checkpoint)
     })
     .await?;
     Ok((done, primary, tree))
@@ -342,11 +345,66 @@ async fn tell(config: &Config, tree: &Tree, report: &Report) -> Result<(), Strin
     }
 }
 
-/// Work on the disk.
+/// Runs a short step on the disk, for at most [`STEP`].
 async fn beside<T: Send + 'static>(work: impl FnOnce() -> Result<T, Leave> + Send + 'static) -> Result<T, Leave> {
-    match spawn_blocking(work).await {
+    while_progressing(STEP, |_| work()).await
+}
+
+/// Runs blocking `work` until it finishes, or until it does not call its checkpoint for a whole `interval`.
+/// From then on the checkpoint returns true, which tells the work to stop.
+async fn while_progressing<T: Send + 'static>(
+    interval: Duration,
+    work: impl FnOnce(&(dyn Fn() -> bool + Sync)) -> Result<T, Leave> + Send + 'static,
+) -> Result<T, Leave> {
+    let (progressed, cancelled) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
+    let checkpoint = {
+        let (progressed, cancelled) = (progressed.clone(), cancelled.clone());
+        move || {
+            progressed.store(true, Ordering::Relaxed);
+            cancelled.load(Ordering::Relaxed)
+        }
+    };
+    let mut task = spawn_blocking(move || work(&checkpoint));
+    let finished = 'waiting: loop {
+        // The second wait lets the worker run if this whole process was paused during the first.
+        for wait in [interval, LAST_LOOK] {
+            if let Ok(finished) = timeout(wait, &mut task).await {
+                break 'waiting finished;
+            }
+        }
+        if !progressed.swap(false, Ordering::Relaxed) {
+            cancelled.store(true, Ordering::Relaxed);
+            return Err(no_answer());
+        }
+    };
+    match finished {
         Ok(done) => done,
         // A broken invariant: the work has ended where it stood, before the cut.
         Err(error) => Err(Leave::refused("X2", format!("a fault of this program: {error}"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn work_continues_while_it_progresses_and_is_cancelled_when_it_stalls() {
+        let (resume, stalled) = channel();
+        let (report, cancelled) = channel();
+        let result = while_progressing(Duration::from_secs(1), move |checkpoint| {
+            let early = (0..30).any(|_| {
+                std::thread::sleep(Duration::from_millis(100));
+                checkpoint()
+            });
+            stalled.recv().unwrap();
+            report.send((early, checkpoint())).unwrap();
+            Ok(())
+        });
+        assert_eq!(result.await, Err(no_answer()));
+        resume.send(()).unwrap();
+        assert_eq!(cancelled.recv(), Ok((false, true)));
     }
 }

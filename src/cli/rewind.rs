@@ -6,12 +6,11 @@
 //! missing. While this process lives it holds the lock that a starting mysqld waits for.
 
 use std::fs::File;
-use std::io::{BufReader, Seek};
+use std::io::{self, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::binlog::event::Fault;
 use crate::binlog::head::{self, Head};
 use crate::binlog::tail;
 use crate::core::gtid::GtidSet;
@@ -137,7 +136,9 @@ impl Scene {
         Ok(Open { file: binlog, head, length, wrote })
     }
 
-    /// Cuts, or with `dry_run` tells what would be cut. `late`: whether the time is over.
+    /// Cuts, or with `dry_run` tells what would be cut.
+    ///
+    /// `late` is called after each small piece of work, so the caller can observe progress. Returning true cancels.
     ///
     /// # Errors
     /// Why nothing was changed.
@@ -152,11 +153,16 @@ impl Scene {
         if length != open.length {
             return Err(Leave::refused("L5", format!("{} has changed while it was looked at", self.file.display())));
         }
-        let too_late = || Leave::refused("L14", format!("{} is long, and the time is over", self.file.display()));
-        let reader = BufReader::with_capacity(BUFFER, &open.file);
-        let tail = tail::read(reader, length, &successor.executed, late).map_err(|fault| match fault {
-            Fault::Late => too_late(),
-            fault => self.not_understood(&fault),
+        let too_late = || {
+            Leave::refused(
+                "L14",
+                format!("the rewind of {} was cancelled because the disk stalled", self.file.display()),
+            )
+        };
+        let reader = BufReader::with_capacity(BUFFER, Cancellable { file: &open.file, cancelled: late });
+        let tail = tail::read(reader, length, &successor.executed, late).map_err(|fault| match late() {
+            true => too_late(),
+            false => self.not_understood(&fault),
         })?;
         let cut = cut(&tail, &self.seen, &successor.executed, &successor.ensemble, open.head.version)?;
         if let Some(doubt) = &successor.doubt {
@@ -197,6 +203,18 @@ impl Scene {
 
     fn not_understood(&self, why: &dyn std::fmt::Display) -> Leave {
         Leave::refused("T1", format!("{} cannot be used: {why}", self.file.display()))
+    }
+}
+
+/// Polls `cancelled` before each read, so that progress is also visible within one huge event.
+struct Cancellable<'a> {
+    file: &'a File,
+    cancelled: &'a dyn Fn() -> bool,
+}
+
+impl Read for Cancellable<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if (self.cancelled)() { Err(io::ErrorKind::TimedOut.into()) } else { self.file.read(buffer) }
     }
 }
 

@@ -174,6 +174,13 @@ pub fn room(path: &Path) -> io::Result<Room> {
     Ok(Room { path: path.display().to_string(), free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
 }
 
+/// Returns how many bytes one copy of binlog data may use in `directory`: half of the free space. The rest is left
+/// for the agent's state and for mysqld, which may share the disk. There is no limit if the free space is unknown.
+#[must_use]
+pub fn copy_budget(directory: &Path) -> u64 {
+    room(directory).map_or(u64::MAX, |room| room.free / 2)
+}
+
 /// All binary log files, the oldest first: the lines of the index.
 ///
 /// # Errors
@@ -255,12 +262,24 @@ pub(super) fn excerpt(
     let flags = first.get_mut(FLAGS).ok_or_else(|| io::Error::other("no first event"))?;
     *flags &= !1;
     to.write_all(&first)?;
-    for (at, end) in ranges {
-        from.seek(SeekFrom::Start(*at))?;
-        copy(&mut from, &mut to, end - at, late)?;
+    let mut unsynced = 0;
+    for &(mut at, end) in ranges {
+        from.seek(SeekFrom::Start(at))?;
+        while at < end {
+            let length = (end - at).min(SYNC_INTERVAL - unsynced);
+            copy(&mut from, &mut to, length, late)?;
+            at += length;
+            unsynced = (unsynced + length) % SYNC_INTERVAL;
+            if unsynced == 0 {
+                to.get_ref().sync_data()?;
+            }
+        }
     }
     to.into_inner().map_err(|error| error.into_error())?.sync_all()
 }
+
+/// A copy is synced after this many bytes. A single sync of a gigabyte would look like a stalled disk.
+const SYNC_INTERVAL: u64 = 8 << 20;
 
 /// So much is read at once.
 const CHUNK: usize = 1 << 16;

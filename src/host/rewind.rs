@@ -5,13 +5,15 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::datadir::excerpt;
+use super::datadir::{copy_budget, excerpt};
 use super::private;
 use super::state_dir::write_whole;
 use crate::core::rewind::{Cut, LastSeen, StartedOn};
 
 /// So many copies are kept, the newest.
 const COPIES: usize = 20;
+/// Size limit of all earlier copies together when a new one is made. Unit: bytes.
+const EARLIER_BYTES: u64 = 512 << 20;
 
 fn note(state_dir: &Path) -> PathBuf {
     state_dir.join("server.json")
@@ -72,6 +74,11 @@ pub fn keep_copy(state_dir: &Path, name: &str, file: &File, cut: &Cut, late: &dy
     let folder = state_dir.join("rewound");
     private::create_folder(&folder)?;
     remove_oldest(&folder)?;
+    let size = cut.head + (cut.whole - cut.at);
+    if size > copy_budget(&folder) {
+        let text = format!("{size} bytes exceed half of the free space; move state_dir to a larger disk");
+        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+    }
     let path = folder.join(name);
     let kept = private::create_new(&path).and_then(|to| excerpt(file, cut.head, &[(cut.at, cut.whole)], to, late));
     if kept.is_err() {
@@ -87,8 +94,12 @@ fn remove_oldest(folder: &Path) -> io::Result<()> {
     let mut copies: Vec<PathBuf> =
         fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
     copies.sort();
-    for old in copies.iter().take((copies.len() + 1).saturating_sub(COPIES)) {
-        fs::remove_file(old)?;
+    let mut bytes = 0;
+    for (newer, old) in copies.iter().rev().enumerate() {
+        bytes += fs::symlink_metadata(old)?.len();
+        if newer + 1 >= COPIES || bytes > EARLIER_BYTES {
+            fs::remove_file(old)?;
+        }
     }
     Ok(())
 }
@@ -120,6 +131,11 @@ mod tests {
         assert_eq!((left.len(), left[0].to_str()), (COPIES, Some("003.binlog")));
         assert!(keep_copy(folder.path(), "late", &file, &cut, &|| true).is_err());
         assert!(!folder.path().join("rewound/late").exists());
+
+        let large = folder.path().join("rewound/large");
+        File::create(&large).unwrap().set_len(EARLIER_BYTES + 1).unwrap();
+        let error = keep_copy(folder.path(), "next", &file, &Cut { whole: 1 << 60, ..cut }, &|| false).unwrap_err();
+        assert_eq!((error.kind(), large.exists()), (io::ErrorKind::StorageFull, false));
     }
 
     #[test]
