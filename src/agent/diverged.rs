@@ -28,8 +28,6 @@ use crate::host::{clock, datadir, rewind};
 
 /// So many transactions one copy may have.
 const MOST: usize = 100_000;
-/// So long one try may take.
-const LIMIT: Duration = Duration::from_secs(120);
 /// How often it is tried again where it has failed.
 const AGAIN: Duration = Duration::from_secs(60);
 /// So much is read at once.
@@ -140,15 +138,14 @@ pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, cli
     if let Some((path, about)) = diverged::existing(state_dir, server_uuid, extra) {
         return kept(extra, &path, about);
     }
-    let began = Instant::now();
-    let late = || began.elapsed() > LIMIT;
+    let budget = datadir::copy_budget(state_dir).max(MOST_BYTES);
     // Until the copy is made: it is taken from there.
     let decrypted = Decrypted::new(state_dir, client);
     let scene =
         match files.as_ref().ok_or_else(|| "its variables do not tell where the server keeps its files".to_owned()) {
             Ok(files) => {
                 let owner = rewind::last_seen(state_dir).ok().flatten().and_then(|seen| seen.files.owner);
-                Scene::read(&ServerFiles { owner, ..files.clone() }, server_uuid, extra, schema, &decrypted, &late)
+                Scene::read(&ServerFiles { owner, ..files.clone() }, server_uuid, extra, schema, &decrypted, budget)
             }
             Err(why) => Err(why),
         };
@@ -182,7 +179,7 @@ pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, cli
         not_decoded: None,
     };
     let at = clock::wall().0.replace([':', '-'], "");
-    match diverged::keep(state_dir, &at, about, &scene.parts, client.tool, &late) {
+    match diverged::keep(state_dir, &at, about, &scene.parts, client.tool) {
         Ok((path, about)) => kept(extra, &path, about),
         Err(error) => {
             let fault = format!(
@@ -243,7 +240,7 @@ impl Scene {
         extra: &GtidSet,
         schema: &str,
         decrypted: &Decrypted<'_>,
-        late: &(dyn Fn() -> bool + Sync),
+        budget: u64,
     ) -> Result<Self, String> {
         let datadir = Path::new(&files.datadir);
         // Another server's files may lie there: ours can be in a container, or be reached over the network.
@@ -254,7 +251,7 @@ impl Scene {
                 datadir.display()
             ));
         }
-        let mut logs = logs(files, extra, decrypted, late)?;
+        let mut logs = logs(files, extra, decrypted)?;
         for at in 0..logs.len() {
             let behind = logs.get(at + 1).map(|next| next.beginning.previous.clone());
             let before = logs[at].beginning.previous.clone();
@@ -265,40 +262,32 @@ impl Scene {
                 continue;
             }
             let opened = if logs[at].encrypted {
-                let whole = decrypted.file(&logs[at].path, late);
+                let whole = decrypted.file(&logs[at].path);
                 File::open(whole.map_err(|why| by_hand(&logs[0].path, extra, &why))?)
             } else {
                 datadir::open_binary_log(files, &logs[at].path)
             };
             let log = &mut logs[at];
             let (mut file, length) = buffered(&log.path, opened)?;
-            let read = extract::read(&mut file, length, extra, schema, MOST, late);
+            let read = extract::read(&mut file, length, extra, schema, MOST, || false);
             log.source = Some(Arc::new(file.into_inner()));
             log.found = Some(read.map_err(|fault| unreadable(&log.path, &fault))?);
         }
-        let (parts, cut) = parts(&logs, extra);
+        let (parts, cut) = parts(&logs, extra, budget);
         Ok(Self { parts, traces: traces(&logs), cut, heartbeats: heartbeats(&logs, extra) })
     }
 }
 
 /// The files that may hold some of them, from the beginning of a life on, the oldest first.
-fn logs(
-    files: &ServerFiles,
-    extra: &GtidSet,
-    decrypted: &Decrypted<'_>,
-    late: &(dyn Fn() -> bool + Sync),
-) -> Result<Vec<Log>, String> {
+fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Result<Vec<Log>, String> {
     let index = Path::new(&files.index);
     let paths = datadir::binary_logs(index, Path::new(&files.datadir)).map_err(|error| readable(index, &error))?;
     let mut logs = Vec::new();
     for path in paths.iter().rev() {
-        if late() {
-            return Err(format!("its binary log has too many files to be looked through in {} s", LIMIT.as_secs()));
-        }
         let (beginning, encrypted) = match begin(path, datadir::open_binary_log(files, path))? {
             Err(Fault::Encrypted) => {
                 let head = |path: &Path| begin(path, File::open(path))?.map_err(|fault| fault.to_string());
-                let read = decrypted.head(path, head, late);
+                let read = decrypted.head(path, head);
                 (read.map_err(|why| by_hand(&paths[0], extra, &why))?, true)
             }
             found => (found.map_err(|fault| unreadable(path, &fault))?, false),
@@ -348,16 +337,15 @@ fn by_hand(oldest: &Path, extra: &GtidSet, why: &str) -> String {
     )
 }
 
-/// What is copied of each file, and what is not.
-fn parts(logs: &[Log], extra: &GtidSet) -> (Vec<Part>, Option<String>) {
+/// What is copied of each file, and what is not. `budget`: the size limit in bytes.
+fn parts(logs: &[Log], extra: &GtidSet, budget: u64) -> (Vec<Part>, Option<String>) {
     let (mut parts, mut copied, mut bytes) = (Vec::new(), GtidSet::new(), 0);
     let (mut count, mut full) = (0, false);
     for log in logs {
         let (Some(found), Some(source)) = (&log.found, &log.source) else { continue };
-        full |= found.cut;
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         for one in &found.wanted {
-            full |= count >= MOST || bytes + (one.end - one.at) > MOST_BYTES;
+            full |= count >= MOST || bytes + (one.end - one.at) > budget;
             if full {
                 break;
             }
@@ -369,6 +357,7 @@ fn parts(logs: &[Log], extra: &GtidSet) -> (Vec<Part>, Option<String>) {
                 _ => ranges.push((one.at, one.end)),
             }
         }
+        full |= found.cut;
         if !ranges.is_empty() {
             parts.push(Part { file: log.path.clone(), source: source.clone(), head: log.beginning.head, ranges });
         }
@@ -377,7 +366,7 @@ fn parts(logs: &[Log], extra: &GtidSet) -> (Vec<Part>, Option<String>) {
     let cut = (!missing.is_empty()).then(|| match full {
         true => format!(
             "it is cut after {copied_count} transactions, as one copy holds {MOST} and {} MiB at the most: {missing} are not in it",
-            MOST_BYTES >> 20,
+            budget >> 20,
             copied_count = copied.count()
         ),
         false => format!("{missing} are not in it, since they stand in no binary log file of this server (purged, or not applied yet)"),
@@ -468,6 +457,6 @@ mod tests {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(LIMIT, gone).await.expect("it stays");
+        timeout(AGAIN, gone).await.expect("it stays");
     }
 }

@@ -6,13 +6,16 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::datadir::room;
 use super::diverged::{TOOL, private_folder};
 
 /// Between two looks at the tool; without a limit there would be nothing to look for.
 const POLL: Duration = Duration::from_millis(10);
+
+/// The tool is killed if its output does not grow for this long.
+const STALL: Duration = Duration::from_secs(120);
 
 /// So much of a file is read for how it begins. The list of what stands in earlier files is the longest of that.
 const HEAD: u64 = 4 << 20;
@@ -69,15 +72,10 @@ impl<'a> Decrypted<'a> {
     ///
     /// # Errors
     /// Why there is none, in words.
-    pub fn head<T>(
-        &self,
-        encrypted: &Path,
-        begin: impl Fn(&Path) -> Result<T, String>,
-        late: &dyn Fn() -> bool,
-    ) -> Result<T, String> {
+    pub fn head<T>(&self, encrypted: &Path, begin: impl Fn(&Path) -> Result<T, String>) -> Result<T, String> {
         // What is not understood by then never will be.
         let long = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() >= HEAD);
-        let path = self.read(encrypted, HEAD, &|path: &Path| begin(path).is_ok() || long(path), late)?;
+        let path = self.read(encrypted, HEAD, &|path: &Path| begin(path).is_ok() || long(path))?;
         let beginning = begin(&path);
         let _ = fs::remove_file(&path);
         beginning
@@ -87,19 +85,13 @@ impl<'a> Decrypted<'a> {
     ///
     /// # Errors
     /// Why there is none, in words.
-    pub fn file(&self, encrypted: &Path, late: &dyn Fn() -> bool) -> Result<PathBuf, String> {
+    pub fn file(&self, encrypted: &Path) -> Result<PathBuf, String> {
         let length = fs::metadata(encrypted).map_err(|error| error.to_string())?.len();
-        self.read(encrypted, length, &|_: &Path| false, late)
+        self.read(encrypted, length, &|_: &Path| false)
     }
 
     /// Until the tool has ended, or `enough` says so of what is there. `length`: so much room it takes.
-    fn read(
-        &self,
-        encrypted: &Path,
-        length: u64,
-        enough: &dyn Fn(&Path) -> bool,
-        late: &dyn Fn() -> bool,
-    ) -> Result<PathBuf, String> {
+    fn read(&self, encrypted: &Path, length: u64, enough: &dyn Fn(&Path) -> bool) -> Result<PathBuf, String> {
         let name = encrypted.file_name().ok_or("a binary log file without a name")?;
         private_folder(&self.folder).map_err(|error| format!("{}: {error}", self.folder.display()))?;
         // What the agent keeps there is to have room, too.
@@ -124,7 +116,7 @@ impl<'a> Decrypted<'a> {
             io::ErrorKind::NotFound => format!("{TOOL} is not on the PATH"),
             _ => error.to_string(),
         })?;
-        let read = self.log_in(&mut running).and_then(|()| end(&mut running, &|| enough(&path), late));
+        let read = self.log_in(&mut running).and_then(|()| end(&mut running, &path, enough));
         // Nothing is sent to one that has ended by itself.
         let _ = running.kill();
         let _ = running.wait();
@@ -138,16 +130,20 @@ impl<'a> Decrypted<'a> {
     }
 }
 
-fn end(running: &mut Child, enough: &dyn Fn() -> bool, late: &dyn Fn() -> bool) -> Result<(), String> {
+fn end(running: &mut Child, output: &Path, enough: &dyn Fn(&Path) -> bool) -> Result<(), String> {
+    let (mut length, mut grew) = (0, Instant::now());
     loop {
+        if let Some(file) = fs::metadata(output).ok().filter(|file| file.len() > length) {
+            (length, grew) = (file.len(), Instant::now());
+        }
         match running.try_wait().map_err(|error| error.to_string())? {
             Some(status) if status.success() => return Ok(()),
             Some(status) => {
                 let said = running.stderr.take().and_then(|stderr| io::read_to_string(stderr).ok()).unwrap_or_default();
                 return Err(format!("{TOOL} ended with {status}: {}", said.trim()));
             }
-            None if enough() => return Ok(()),
-            None if late() => return Err(format!("{TOOL} takes too long")),
+            None if enough(output) => return Ok(()),
+            None if grew.elapsed() > STALL => return Err(format!("{TOOL} made no progress for {} s", STALL.as_secs())),
             None => sleep(POLL),
         }
     }

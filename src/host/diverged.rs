@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::datadir::excerpt;
+use super::datadir::{copy_budget, excerpt};
 use crate::core::gtid::GtidSet;
 
 /// So many copies are kept, the newest.
 const COPIES: usize = 20;
-/// So many bytes all copies may have, and so many the events of one.
+/// Copies are removed for their size only beyond this total, and beyond [`copy_budget`]. Unit: bytes.
 const ALL_BYTES: u64 = 512 << 20;
-/// So many bytes of events one copy may have, and so many each of its texts.
+/// Size limit for decoding a copy, and for its text. Larger copies also need [`copy_budget`]. Unit: bytes.
 pub const MOST_BYTES: u64 = 64 << 20;
 /// The client tool, found on the `PATH`.
 pub const TOOL: &str = "mysqlbinlog";
@@ -96,15 +96,8 @@ pub fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<
 /// Keeps a copy; where. On the disk when this returns. `at`: the time in words, as its name. `tool`: what decodes it, [`TOOL`] as a rule.
 ///
 /// # Errors
-/// The file system says no, or the time is over; nothing is left behind then, and earlier copies stay.
-pub fn keep(
-    state_dir: &Path,
-    at: &str,
-    mut about: About,
-    parts: &[Part],
-    tool: &Path,
-    late: &dyn Fn() -> bool,
-) -> io::Result<(PathBuf, About)> {
+/// The file system says no; nothing is left behind then, and earlier copies stay.
+pub fn keep(state_dir: &Path, at: &str, mut about: About, parts: &[Part], tool: &Path) -> io::Result<(PathBuf, About)> {
     let home = folder(state_dir);
     private_folder(&home)?;
     let (draft, path) = (home.join(format!("{at}.new")), home.join(at));
@@ -112,7 +105,7 @@ pub fn keep(
     for left in copies(state_dir)?.iter().filter(|path| path.extension().is_some_and(|end| end == "new")) {
         fs::remove_dir_all(left)?;
     }
-    let written = write(&draft, &mut about, parts, tool, late).and_then(|()| fs::rename(&draft, &path));
+    let written = write(&draft, &mut about, parts, tool).and_then(|()| fs::rename(&draft, &path));
     if let Err(error) = written {
         let _ = fs::remove_dir_all(&draft);
         return Err(error);
@@ -130,16 +123,16 @@ fn private_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
 }
 
-fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path, late: &dyn Fn() -> bool) -> io::Result<()> {
+fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Result<()> {
     private_folder(draft)?;
     for part in parts {
         let name = part.file.file_name().ok_or_else(|| io::Error::other("a binary log file without a name"))?;
         let raw = draft.join(name);
-        excerpt(&part.source, part.head, &part.ranges, private_file(&raw)?, late)?;
+        excerpt(&part.source, part.head, &part.ranges, private_file(&raw)?, &|| false)?;
         let mut text = name.to_owned();
         text.push(".txt");
         if about.not_decoded.is_none() {
-            about.not_decoded = decode(&raw, &draft.join(text), tool, late)?;
+            about.not_decoded = decode(&raw, &draft.join(text), tool)?;
         }
     }
     let mut file = private_file(&draft.join("about.json"))?;
@@ -152,7 +145,11 @@ fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path, late: &dy
 ///
 /// # Errors
 /// The file system of the copy says no: then the copy is none.
-fn decode(raw: &Path, text: &Path, tool: &Path, late: &dyn Fn() -> bool) -> io::Result<Option<String>> {
+fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
+    // The tool holds each event in memory, beside a running mysqld.
+    if fs::metadata(raw)?.len() > MOST_BYTES {
+        return Ok(Some(format!("it is too large to decode automatically; run {TOOL} on it")));
+    }
     let mut command = Command::new(tool);
     command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]);
     // The tool extracts the files of `LOAD DATA` statements, by default into /tmp.
@@ -173,7 +170,7 @@ fn decode(raw: &Path, text: &Path, tool: &Path, late: &dyn Fn() -> bool) -> io::
     };
     let mut file = private_file(text)?;
     let result = match running.stdout.take() {
-        Some(mut out) => pour(&mut out, &mut file, late),
+        Some(mut out) => pour(&mut out, &mut file),
         None => Ok(Some(format!("{TOOL} has no output"))),
     };
     let _ = running.kill();
@@ -187,8 +184,8 @@ fn decode(raw: &Path, text: &Path, tool: &Path, late: &dyn Fn() -> bool) -> io::
     }))
 }
 
-/// What the tool says, as far as there is room and time for it.
-fn pour(from: &mut impl Read, to: &mut impl Write, late: &dyn Fn() -> bool) -> io::Result<Option<String>> {
+/// What the tool says, as far as there is room for it.
+fn pour(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<String>> {
     let (mut chunk, mut left) = (vec![0; 1 << 16], MOST_BYTES);
     loop {
         let length = match from.read(&mut chunk) {
@@ -198,7 +195,7 @@ fn pour(from: &mut impl Read, to: &mut impl Write, late: &dyn Fn() -> bool) -> i
             Err(error) => return Ok(Some(format!("{TOOL} cannot be read from: {error}"))),
         };
         let length64 = length as u64;
-        if length64 > left || late() {
+        if length64 > left {
             return Ok(Some(format!("the text is cut after {} bytes", MOST_BYTES - left)));
         }
         to.write_all(&chunk[..length])?;
@@ -210,10 +207,11 @@ fn pour(from: &mut impl Read, to: &mut impl Write, late: &dyn Fn() -> bool) -> i
 fn remove_oldest(state_dir: &Path, newest: &Path) -> io::Result<()> {
     let all = copies(state_dir)?;
     let (mut count, mut bytes) = (0, 0);
+    let limit = copy_budget(state_dir).max(ALL_BYTES);
     for path in all.iter().rev() {
         count += 1;
         bytes += size(path)?;
-        if path != newest && (count > COPIES || bytes > ALL_BYTES) {
+        if path != newest && (count > COPIES || bytes > limit) {
             fs::remove_dir_all(path)?;
         }
     }
@@ -262,15 +260,8 @@ mod tests {
         let part = part(folder.path());
         for number in 1..=COPIES + 3 {
             let extra = format!("{UUID}:{number}");
-            keep(
-                folder.path(),
-                &format!("{number:03}"),
-                about(&extra),
-                std::slice::from_ref(&part),
-                TOOL.as_ref(),
-                &|| false,
-            )
-            .unwrap();
+            keep(folder.path(), &format!("{number:03}"), about(&extra), std::slice::from_ref(&part), TOOL.as_ref())
+                .unwrap();
         }
         assert_eq!(copies(folder.path()).unwrap().len(), COPIES);
         let set = |number| format!("{UUID}:{number}").parse().unwrap();
@@ -293,7 +284,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let about = About { not_decoded: None, ..about(&format!("{UUID}:1")) };
         let part = part(folder.path());
-        let (_, kept) = keep(folder.path(), "1", about, &[part], "no-such-tool".as_ref(), &|| false).unwrap();
+        let (_, kept) = keep(folder.path(), "1", about, &[part], "no-such-tool".as_ref()).unwrap();
         assert!(kept.not_decoded.unwrap().ends_with("(mysqlbinlog is not on the PATH)"));
     }
 
@@ -302,10 +293,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let part = part(folder.path());
         let extra = format!("{UUID}:1");
-        assert!(keep(folder.path(), "1", about(&extra), std::slice::from_ref(&part), TOOL.as_ref(), &|| true).is_err());
+        let beyond_the_end = Part { ranges: vec![(40, 500)], ..part.clone() };
+        assert!(keep(folder.path(), "1", about(&extra), &[beyond_the_end], TOOL.as_ref()).is_err());
         assert_eq!(copies(folder.path()).unwrap(), Vec::<PathBuf>::new());
         fs::create_dir_all(folder.path().join("diverged/0.new")).unwrap();
-        keep(folder.path(), "1", about(&extra), &[part], TOOL.as_ref(), &|| false).unwrap();
+        keep(folder.path(), "1", about(&extra), &[part], TOOL.as_ref()).unwrap();
         assert_eq!(copies(folder.path()).unwrap(), [folder.path().join("diverged/1")]);
     }
 }

@@ -223,6 +223,21 @@ async fn a_binary_log_without_checksums_is_copied_too() {
 }
 
 #[tokio::test]
+async fn a_large_errant_transaction_is_saved_in_full() {
+    let mut bed = Bed::new().await;
+    let statements = [
+        "SET GLOBAL rpl_semi_sync_source_enabled=OFF",
+        "CREATE TABLE app.big (v LONGBLOB) ENGINE=BLACKHOLE",
+        "INSERT INTO app.big VALUES (REPEAT('x', 50000000)), (REPEAT('y', 50000000))",
+    ];
+    bed.server.root_runs(&statements).await;
+    let found = bed.examined(&topology()).await;
+    assert!(found.whole, "{found:?}");
+    let copy = Path::new(&found.copy.unwrap()).join(bed.newest().file_name().unwrap());
+    assert!(std::fs::metadata(copy).unwrap().len() > 100_000_000);
+}
+
+#[tokio::test]
 async fn what_cannot_be_copied_is_named() {
     let mut bed = Bed::new().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (70)"]).await;
