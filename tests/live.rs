@@ -8,6 +8,7 @@ mod live_cases {
     pub(crate) mod backups;
     pub(crate) mod bad_days;
     pub(crate) mod balancers;
+    pub(crate) mod binlogs;
     pub(crate) mod busy;
     pub(crate) mod crashes;
     pub(crate) mod durability;

@@ -9,6 +9,7 @@ mod hooks;
 mod members;
 pub mod monitor;
 mod privileges;
+mod rewind;
 mod security;
 mod settings;
 mod unit;
@@ -206,6 +207,7 @@ async fn examine(config: &Config, path: &Path, report: &mut Report) {
     let (good, found, mend) = listens::http(config).await;
     report.should("http", good, found, mend);
     if let Some(facts) = &facts {
+        rewind::rewind(config, report, seen.as_deref(), facts).await;
         replication_account(config, report, facts).await;
         members::advertise(config, report, seen.as_deref(), facts).await;
         members::own_transactions(config, report, seen.as_deref(), facts).await;

@@ -49,6 +49,12 @@ impl GtidSet {
         self.origins.is_empty()
     }
 
+    /// Returns whether any GTID in the set has a tag.
+    #[must_use]
+    pub fn has_tags(&self) -> bool {
+        self.origins.keys().any(|origin| !origin.tag.is_empty())
+    }
+
     /// The set of these intervals without tags: UUID, first and last number. None where one of them is none.
     #[must_use]
     pub fn of_intervals(intervals: impl IntoIterator<Item = (String, u64, u64)>) -> Option<Self> {

@@ -210,7 +210,7 @@ pub enum Ending {
 }
 
 /// The first version whose engine takes back an `XA PREPARE` that is not in the binary log.
-const XA_SINCE: (u16, u16, u16) = (8, 0, 30);
+pub const XA_SINCE: (u16, u16, u16) = (8, 0, 30);
 
 /// Nothing is changed, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]

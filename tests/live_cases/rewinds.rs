@@ -12,7 +12,7 @@ use crate::support::{Cluster, ClusterOptions, Host, Kind, Way, Writer, WriterOpt
 const OWN: u64 = 1 << 60;
 
 /// Commits wait on `primary` for acknowledgements that cannot come, then its mysqld is killed. Another takes over; its name.
-async fn dies_with_commits_in_flight(scene: &Scene, primary: &str) -> String {
+pub(super) async fn dies_with_commits_in_flight(scene: &Scene, primary: &str) -> String {
     commits_wait(scene, primary).await;
     scene.cluster.host(primary).kill(Kind::Mysqld);
     let next = scene.failed_over_from(primary).await;

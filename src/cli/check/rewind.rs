@@ -1,0 +1,148 @@
+//! Reports in advance what would keep `prestart` from rewinding this server after a crash.
+//!
+//! The conditions mirror [`crate::core::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the systemd
+//! drop-in) and `birth-time` are in [`super::unit`].
+
+use std::io::ErrorKind;
+
+use super::{LIMIT, Report};
+use crate::agent::run::own_target;
+use crate::agent::watcher;
+use crate::config::Config;
+use crate::core::records::{DurabilityMode, Mode};
+use crate::core::rewind::{ServerFiles, XA_SINCE};
+use crate::core::view::{Ensemble, ServerFacts};
+use crate::host::datadir::{self, DatadirError};
+use crate::mysql::connect::{Line, Row};
+use crate::mysql::wording::Version;
+
+const RULE: &str = "rewind";
+
+/// The agent's account cannot list application tables, but it can see which MyISAM files the server has used.
+const SETTINGS: &str = "SELECT @@global.binlog_encryption AS encryption, @@global.binlog_checksum AS checksum, \
+    @@global.default_storage_engine AS engine, (SELECT MIN(FILE_NAME) FROM performance_schema.file_instances \
+    WHERE FILE_NAME LIKE '%.MYD' AND FILE_NAME NOT LIKE '%#sql%') AS myisam";
+
+/// Below this [`datadir::copy_budget`], even small transactions may not fit into `state_dir`. Unit: bytes.
+const MIN_BUDGET: u64 = 1 << 20;
+
+/// Conditions that rule out a rewind, and their fixes.
+#[derive(Default)]
+struct Obstacles {
+    problems: Vec<String>,
+    hints: Vec<&'static str>,
+}
+
+pub(super) async fn rewind(config: &Config, report: &mut Report, ensemble: Option<&Ensemble>, facts: &ServerFacts) {
+    let ruled_out = |why: &str| format!("prestart cannot rewind, so a crashed primary may need a clone: {why}");
+    // These two are the operator's choice, so they are stated without a warning.
+    if !config.rejoin.rewind {
+        return report.should(RULE, true, ruled_out("rejoin.rewind is false"), "");
+    }
+    if config.failover.durability != DurabilityMode::Lossless {
+        return report.should(RULE, true, ruled_out("failover.durability is async"), "");
+    }
+    let mut obstacles = Obstacles::default();
+    match Line::new(own_target(config)).row(SETTINGS, LIMIT).await {
+        Ok(settings) => obstacles.in_server(&settings, facts),
+        Err(error) => {
+            let found = format!("cannot read the settings that a rewind depends on: {error}");
+            return report.should(RULE, false, found, "run packaging/grants.sql on the primary");
+        }
+    }
+    obstacles.in_files(config, facts);
+    if let Some(ensemble) = ensemble {
+        obstacles.in_cluster(ensemble, facts);
+    }
+    let possible = obstacles.problems.is_empty();
+    let found = if possible { scope(config, facts) } else { ruled_out(&obstacles.problems.join("; ")) };
+    obstacles.hints.dedup();
+    report.should(RULE, possible, found, obstacles.hints.join("; "));
+}
+
+/// Describes the limits that depend on the circumstances of a crash.
+fn scope(config: &Config, facts: &ServerFacts) -> String {
+    let mut text = "prestart can rewind unacknowledged InnoDB transactions".to_owned();
+    if Version::parse(&facts.version).is_some_and(|Version(major, minor, patch)| (major, minor, patch) < XA_SINCE) {
+        text += " (XA needs MySQL 8.0.30)";
+    }
+    if config.failover.mode != Mode::Automatic || !config.heartbeat.exit_grace.is_zero() {
+        text += ", but does not wait for a promotion with this failover.mode and heartbeat.exit_grace";
+    }
+    if config.mysql.service_unit.is_none() {
+        text += "; set mysql.service_unit to verify that it runs before mysqld starts";
+    }
+    text
+}
+
+impl Obstacles {
+    fn add(&mut self, problem: impl Into<String>, hint: &'static str) {
+        self.problems.push(problem.into());
+        self.hints.push(hint);
+    }
+
+    fn in_server(&mut self, settings: &Row, facts: &ServerFacts) {
+        if settings.is_on("encryption") {
+            self.add("binlog_encryption=ON", "encrypt the file system instead, or use rejoin.policy: clone");
+        }
+        if settings.text_or_empty("checksum") == "NONE" {
+            self.add("binlog_checksum=NONE", "set binlog_checksum=CRC32");
+        }
+        if !facts.synced_commits {
+            let hint = "set sync_binlog=1 and innodb_flush_log_at_trx_commit=1";
+            self.add("sync_binlog or innodb_flush_log_at_trx_commit is not 1", hint);
+        }
+        if facts.executed.has_tags() {
+            self.add("gtid_executed contains tagged GTIDs", "use rejoin.policy: clone");
+        }
+        let engine = settings.text_or_empty("engine");
+        if !engine.eq_ignore_ascii_case("InnoDB") {
+            self.add(format!("default_storage_engine={engine}"), "use InnoDB for all tables");
+        }
+        if let Some(file) = settings.text("myisam") {
+            self.add(format!("writes to MyISAM tables cannot be rolled back ({file})"), "use InnoDB for all tables");
+        }
+    }
+
+    fn in_files(&mut self, config: &Config, facts: &ServerFacts) {
+        if datadir::copy_budget(&config.state_dir) < MIN_BUDGET {
+            self.add("state_dir has no space for a copy of the rewound transactions", "free up space in state_dir");
+        }
+        let Some(files) = facts.files.clone() else {
+            return self.add("the server's files cannot be located", "enable log_bin and do not use raw devices");
+        };
+        let owner = watcher::find_process(config).and_then(|mysqld| mysqld.ok()?.uid().ok());
+        let files = ServerFiles { owner, ..files };
+        let usable = datadir::newest_binary_log(files.index.as_ref(), files.datadir.as_ref()).and_then(|path| {
+            datadir::check_rewindable(&files, &path).map_err(|source| DatadirError::Io { path, source })
+        });
+        let problem = match usable {
+            // `check` may run as an ordinary user, whereas `prestart` runs as root.
+            Err(DatadirError::Io { source, .. }) if source.kind() == ErrorKind::PermissionDenied => return,
+            Err(error) => error.to_string(),
+            Ok(()) if datadir::server_uuid(files.datadir.as_ref()).as_ref() == Some(&facts.server_uuid) => return,
+            Ok(()) => format!("auto.cnf in {} does not identify this server", files.datadir),
+        };
+        self.add(problem, "mysqld's files must be regular files that it owns, visible to the agent at the same paths");
+    }
+
+    fn in_cluster(&mut self, ensemble: &Ensemble, facts: &ServerFacts) {
+        let Some(topology) = ensemble.topology.record() else { return };
+        if topology.durability.degraded || topology.durability.mode != DurabilityMode::Lossless {
+            self.add("replication is asynchronous or degraded", "restore semi-sync; see 'mysql-ha-agent status'");
+        }
+        // A replica has nothing to rewind, so it may feed unmanaged servers.
+        for uuid in facts.replicas.iter().filter(|_| facts.writable()) {
+            if !topology.members.values().any(|member| member.server_uuid == *uuid) {
+                let hint = "run an agent on each replica, or let unmanaged servers replicate from a replica";
+                self.add(format!("unmanaged replica {uuid} is connected"), hint);
+            }
+        }
+        for name in topology.members.keys() {
+            if ensemble.agents.get(name).is_none_or(|agent| agent.record.server.is_none()) {
+                let hint = "start the missing agents, or run 'mysql-ha-agent remove NAME'";
+                self.add(format!("no agent reports what {name} has received"), hint);
+            }
+        }
+    }
+}
