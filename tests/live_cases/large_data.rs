@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use super::crashes::votes;
-use crate::scene::{LIMIT, Scene, cannot, lossless};
+use crate::scene::{LIMIT, Scene, at_rest, cannot, lossless};
 use crate::support::{Cluster, ClusterOptions, Host, Kind, run, wait_for};
 
 fn options() -> ClusterOptions {
@@ -96,6 +96,33 @@ fn partial_transaction_leaves_no_row_locks() {
             wait_until(cluster.host(name), "(SELECT SUM(LENGTH(v)) FROM app.big) = 3").await;
         }
         wait_until(primary, "NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status)").await;
+        scene.end().await;
+    });
+}
+
+#[test]
+fn roles_change_with_50_000_gtid_intervals() {
+    run("large_gtid_set", async |stage| {
+        // Tests run unoptimized agents, which need several times longer to parse such a set.
+        let options = options()
+            .set("*", "heartbeat.interval", "3s")
+            .set("*", "heartbeat.timeout", "5s")
+            .set("*", "zookeeper.renew_interval", "3s")
+            .set("*", "zookeeper.op_timeout", "5s")
+            .set("*", "zookeeper.session_timeout", "30s");
+        let cluster = Cluster::start(&stage, options).await;
+        // 1.1 MB of text, more than ZooKeeper accepts.
+        let intervals: String = (100_000_000..100_050_000).map(|n| format!(":{n}0-{n}5")).collect();
+        let purge = format!("SET GLOBAL gtid_purged = '+11111111-1111-1111-1111-111111111111{intervals}'");
+        for host in cluster.hosts.iter().rev() {
+            drop(host.hold(&purge).await);
+        }
+        let scene = Scene::of(cluster).await;
+        let cluster = &scene.cluster;
+        cluster.verb("db1", &["promote", "db2"]).await.expect_code(0);
+        at_rest(cluster, "db2").await;
+        cluster.host("db2").kill(Kind::Mysqld);
+        wait_for_promotion(cluster, "db2").await;
         scene.end().await;
     });
 }
