@@ -27,6 +27,8 @@ mod plugins;
 mod prestart;
 #[path = "mysql_control/probe.rs"]
 mod probe;
+#[path = "mysql_control/quoting.rs"]
+mod quoting;
 #[path = "mysql_control/roles.rs"]
 mod roles;
 #[path = "mysql_control/server.rs"]

@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn names_are_quoted() {
-        assert_eq!(account_name("re'pl", "10.0.0.%"), r"'re\'pl'@'10.0.0.%'");
+        assert_eq!(account_name("re'pl", "10.0.0.%"), r"'re''pl'@'10.0.0.%'");
         assert_eq!(list(&["a".to_owned(), r"b\".to_owned()].into()), r"'a', 'b\\'");
         assert_eq!(mark(Some("db3")), r#"{"mysql_ha_agent": {"shut_out": "db3"}}"#);
     }

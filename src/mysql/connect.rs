@@ -130,7 +130,8 @@ impl Target {
     #[must_use]
     pub fn option_file(&self) -> String {
         // In quotes, where a backslash escapes (manual: "Using Option Files").
-        let line = |key: &str, value: &str| format!("{key}=\"{}\"\n", value.replace('\\', r"\\").replace('"', "\\\""));
+        let escape = |value: &str| value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
+        let line = |key: &str, value: &str| format!("{key}=\"{}\"\n", escape(value));
         let mut text = format!("[client]\n{}{}", line("user", &self.user), line("password", &self.password));
         match &self.place {
             Place::Socket(path) => text += &line("socket", &path.to_string_lossy()),
@@ -157,7 +158,7 @@ impl Target {
         };
         let connecting = async {
             let mut client = Client::login(self.stream().await?, transport, &self.user, &self.password).await?;
-            client.query(&session(lock_wait)).await?;
+            client.query(session(lock_wait)).await?;
             Ok(client)
         };
         // Boxed: the TLS handshake is large, and would be part of the future of every statement.
@@ -186,11 +187,15 @@ impl Target {
     }
 }
 
+/// The `SET` clause for the encoding that [`literal`] and [`identifier`] assume. The handshake is not enough:
+/// `init_connect` and `skip-character-set-client-handshake` override it.
+pub(super) const UTF8: &str = "NAMES utf8mb4 COLLATE utf8mb4_general_ci";
+
 /// What every session of ours has, whatever the server's defaults are.
 fn session(lock_wait: u64) -> String {
     format!(
         "SET SESSION autocommit=1, sql_mode='', time_zone='+00:00', max_execution_time=0, wait_timeout=16777216, \
-         innodb_lock_wait_timeout=1, lock_wait_timeout={lock_wait}"
+         innodb_lock_wait_timeout=1, lock_wait_timeout={lock_wait}, sql_quote_show_create=1, {UTF8}"
     )
 }
 
@@ -233,6 +238,11 @@ impl Row {
     #[must_use]
     pub fn is_on(&self, column: &str) -> bool {
         self.text(column).is_some_and(|text| matches!(text.to_ascii_uppercase().as_str(), "1" | "ON" | "YES"))
+    }
+
+    /// Returns a binary column, or `None` if it is NULL or missing.
+    pub(super) fn bytes(&self, column: &str) -> Option<Vec<u8>> {
+        self.0.get(column).map(<[u8]>::to_vec)
     }
 
     fn value<T: std::str::FromStr>(&self, column: &str) -> Option<T> {
@@ -307,6 +317,11 @@ impl Connection {
     /// # Errors
     /// See [`Fault`]; after [`Fault::breaks`] the connection is closed.
     pub async fn rows(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>, Fault> {
+        self.query_encoded(sql.as_bytes(), limit).await
+    }
+
+    /// Executes a statement that is already encoded in the session's `character_set_client`.
+    pub(super) async fn query_encoded(&mut self, sql: &[u8], limit: Duration) -> Result<Vec<Row>, Fault> {
         let Some(mut conn) = self.conn.take() else {
             return Err(Fault::Lost { at: self.at.clone(), why: "closed after an earlier failure".into() });
         };
@@ -480,12 +495,13 @@ pub(crate) async fn within<T>(
 }
 
 /// A text as an SQL string literal. The sessions' `sql_mode` is empty, so that backslashes escape.
+/// Quotes are doubled, so the text cannot end the literal under `NO_BACKSLASH_ESCAPES` either.
 pub(crate) fn literal(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('\'');
     for character in text.chars() {
         match character {
-            '\'' | '\\' => quoted.extend(['\\', character]),
+            '\'' | '\\' => quoted.extend([character, character]),
             '\0' => quoted.push_str("\\0"),
             _ => quoted.push(character),
         }
@@ -529,8 +545,14 @@ mod tests {
     }
 
     #[test]
+    fn a_line_break_cannot_add_a_client_option() {
+        let target = Target::new(Place::tcp("db1\nplugin-dir=/tmp\n:3306").unwrap(), "agent", "secret");
+        assert!(!target.option_file().contains("\nplugin-dir"));
+    }
+
+    #[test]
     fn quotes_cannot_be_left() {
-        assert_eq!(literal(r"a'b\"), r"'a\'b\\'");
+        assert_eq!(literal(r"a'b\"), r"'a''b\\'");
         assert_eq!(identifier("a`b"), "`a``b`");
     }
 }

@@ -1,9 +1,9 @@
 //! Scheduled events: which of them run on a promoted server. Replication had disabled them all there, and now those are to run that ran on the
 //! old primary.
 //!
-//! `ALTER EVENT` makes whoever says it the definer, and keeps the session's `sql_mode`, time zone and character sets with
-//! the event. All of these are set to what the event had, or enabling it would change what it does and with whose
-//! rights. Naming another definer needs `SET_ANY_DEFINER` (before 8.2: `SET_USER_ID`).
+//! `ALTER EVENT` overwrites the event's definer and character sets with those of the session. Both are set to what the
+//! event had, or enabling it would change what it does and with whose rights. Its `sql_mode` and time zone are kept.
+//! Naming another definer needs `SET_ANY_DEFINER` (before 8.2: `SET_USER_ID`).
 //!
 //! **What somebody has disabled stays so.** A replica shows each event as disabled by replication, whatever it is on the primary (seen on 9.7; the
 //! manual says so of 8.0 and 8.4). So the primary's agent notes which are off there, in rows of the heartbeat's table: they arrive with all else, and one
@@ -19,7 +19,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::connect::{Connection, Line, Row, Target, identifier, literal};
+use super::connect::{Connection, Line, Row, Target, UTF8, identifier, literal};
 use super::control::STEP;
 use super::fault::{Fault, code};
 
@@ -29,8 +29,8 @@ use super::fault::{Fault, code};
 /// One that is enabled here and was made elsewhere came with a copy of the then primary's data (CLONE, a backup): replication disables only
 /// what it applies. Enabling it once more makes it ours, and by replication disables it on all others, the old primary too, where it would
 /// go on running otherwise. It is then no other's any more, so that the next opening leaves it alone.
-const OF_OTHERS: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, SQL_MODE AS mode, \
-     TIME_ZONE AS zone, CHARACTER_SET_CLIENT AS client, COLLATION_CONNECTION AS collation \
+const OF_OTHERS: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, \
+     EVENT_DEFINITION AS body, CHARACTER_SET_CLIENT AS client, COLLATION_CONNECTION AS collation \
      FROM information_schema.EVENTS WHERE STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED', 'ENABLED') \
      AND ORIGINATOR <> @@server_id";
 
@@ -134,10 +134,13 @@ pub async fn enable(target: Target, schema: String) -> bool {
         let (db, event) = (row.text_or_empty("db"), row.text_or_empty("name"));
         let off = notes.iter().any(|note| note.off && note.event == named(row));
         match alter(&mut connection, row, if off { "DISABLE" } else { "ENABLE" }).await {
-            Ok(()) if off => {
+            Ok(false) => tracing::warn!(event = "scheduled_events", %db, scheduled = %event,
+                "event not enabled: its name or definer cannot be quoted in its character set; recreate it in utf8mb4"
+            ),
+            Ok(true) if off => {
                 tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event left disabled, as it was on the old primary")
             }
-            Ok(()) => {
+            Ok(true) => {
                 tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event enabled here, and disabled on all others by replication")
             }
             Err(fault @ Fault::Server { .. }) => tracing::warn!(event = "scheduled_events",
@@ -153,25 +156,46 @@ pub async fn enable(target: Target, schema: String) -> bool {
     false
 }
 
-async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<(), Fault> {
+/// Sets the event's state. Returns false, without a change, if no safe statement exists.
+async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bool, Fault> {
     let text = |column| row.text_or_empty(column);
-    let session = format!(
-        "SET SESSION time_zone = {}, character_set_client = {}, collation_connection = {}, sql_mode = {}",
-        literal(&text("zone")),
-        literal(&text("client")),
-        literal(&text("collation")),
-        literal(&text("mode")),
-    );
     let alter = format!("ALTER DEFINER = {} EVENT {} {state}", account(&text("definer")), named(row));
+    let (charset, statement) = match encode(connection, &alter, &text("client")).await? {
+        Some(encoded) => (text("client"), encoded),
+        // An ASCII body means the same in utf8mb4.
+        None if row.text("body").is_some_and(|body| body.is_ascii()) => ("utf8mb4".to_owned(), alter.into_bytes()),
+        None => return Ok(false),
+    };
+    let session = format!(
+        "SET SESSION character_set_client = {}, collation_connection = {}",
+        literal(&charset),
+        literal(&text("collation")),
+    );
     connection.run(&session, STEP).await?;
-    let altered = connection.run(&alter, STEP).await;
-    // The literals for the next event count on backslashes escaping.
-    connection.run("SET SESSION sql_mode = ''", STEP).await?;
-    altered
+    let altered = connection.query_encoded(&statement, STEP).await;
+    // Reported as a lost connection so that the caller sends nothing more in the wrong character set.
+    let restored = connection.run(&format!("SET {UTF8}"), STEP).await;
+    restored.map_err(|fault| Fault::Lost { at: connection.at().to_owned(), why: fault.to_string() })?;
+    altered.map(|_| true)
 }
 
-/// `user@host` as the server prints it, as a quoted account. The user may hold an `@`, the host never does. In identifier
-/// quotes, since the event's own `sql_mode` may take backslashes literally.
+/// Has the server encode `statement` in `charset`. Sent as UTF-8, the last byte of a name could combine with the
+/// closing backtick into one gbk, big5 or sjis character.
+///
+/// Returns `None` if the conversion loses a character or changes the number of backtick bytes (`é` is one in swe7).
+async fn encode(connection: &mut Connection, statement: &str, charset: &str) -> Result<Option<Vec<u8>>, Fault> {
+    if statement.is_ascii() {
+        return Ok(Some(statement.into()));
+    }
+    let converted = format!("CONVERT({} USING {})", literal(statement), literal(charset));
+    let sql = format!("SELECT CAST({converted} AS BINARY) AS encoded, CONVERT({converted} USING utf8mb4) AS decoded");
+    let row = connection.row(&sql, STEP).await?;
+    let lossless = row.text_or_empty("decoded") == statement;
+    let backticks = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'`').count();
+    Ok(row.bytes("encoded").filter(|encoded| lossless && backticks(encoded) == backticks(statement.as_bytes())))
+}
+
+/// Quotes `user@host` as an account. The user may contain an `@`, the host never does.
 fn account(definer: &str) -> String {
     let (user, host) = definer.rsplit_once('@').unwrap_or((definer, "%"));
     format!("{}@{}", identifier(user), identifier(host))

@@ -92,10 +92,10 @@ impl Client {
     ///
     /// # Errors
     /// A statement failed, the connection broke, or the reply is malformed or needs more than 64 MiB.
-    pub async fn query(&mut self, sql: &str) -> Result<Vec<Row>, Error> {
+    pub async fn query(&mut self, sql: impl AsRef<[u8]>) -> Result<Vec<Row>, Error> {
         self.idle = false;
         self.packets.begin(MAX_REPLY);
-        self.packets.write(&[&[COM_QUERY], sql.as_bytes()].concat()).await?;
+        self.packets.write(&[&[COM_QUERY], sql.as_ref()].concat()).await?;
         let reply = self.read_reply().await;
         self.idle = matches!(reply, Ok(_) | Err(Error::Server { .. }));
         reply
