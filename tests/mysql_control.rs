@@ -5,6 +5,8 @@
 
 #[path = "certificates.rs"]
 mod certificates;
+#[path = "mysql_control/channels.rs"]
+mod channels;
 #[path = "mysql_control/control.rs"]
 mod control;
 #[path = "mysql_control/copy.rs"]

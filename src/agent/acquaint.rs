@@ -29,7 +29,7 @@ const LOGIN: Duration = Duration::from_secs(2);
 /// Logs in to the other members with this server's replication account, now and then and after each change of
 /// `topology`. Runs until the program ends.
 pub async fn acquaint(config: Config, mut ensemble: watch::Receiver<Arc<Ensemble>>) {
-    if config.mysql.replication.tls && config.mysql.tls.is_none() {
+    if config.mysql.replication.tls == Some(true) && config.mysql.tls.is_none() {
         // The account may demand TLS, and there is no authority to speak it with.
         return;
     }

@@ -387,7 +387,7 @@ impl Start {
             let login = own_target(&config).option_file();
             tokio::spawn(Examining { state_dir, shared: shared.clone(), ensemble: viewer.view(), schema, login }.run());
         }
-        let hands = Hands::new(&config, &boot_id, mysqld.clone());
+        let hands = Hands::new(&config, &boot_id, mysqld.clone(), viewer.view());
         tokio::spawn(Watcher::new(&config, &shared, mysqld.clone(), watermarks).run());
         let mysql = MysqlLane {
             busy: Busy::default(),

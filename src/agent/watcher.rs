@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::config::sections::Endpoint;
 use crate::core::gtid::GtidSet;
 use crate::core::health::{self, Judge, Next, Outcome};
-use crate::core::view::{Health, Own, ServerFacts};
+use crate::core::view::{Ensemble, Health, Own, ServerFacts};
 use crate::host::process::{FindError, Mysqld};
 use crate::host::shutdown::{self, Shutdown};
 use crate::mysql::control::{Control, Settings};
@@ -54,7 +54,12 @@ pub struct Hands {
 impl Hands {
     /// The executor.
     #[must_use]
-    pub fn new(config: &Config, boot_id: &str, mysqld: Watched) -> Arc<Mutex<Self>> {
+    pub fn new(
+        config: &Config,
+        boot_id: &str,
+        mysqld: Watched,
+        cluster: watch::Receiver<Arc<Ensemble>>,
+    ) -> Arc<Mutex<Self>> {
         let replication = &config.mysql.replication;
         let settings = Settings {
             schema: config.heartbeat.schema.clone(),
@@ -63,7 +68,8 @@ impl Hands {
             replication_tls: replication.tls,
             spare_users: config.fencing.spare_users.clone(),
         };
-        let control = Control::new(own_target(config), settings);
+        let mut control = Control::new(own_target(config), settings);
+        control.preserve_channel_options(&config.state_dir, cluster);
         Arc::new(Mutex::new(Self { control, boot_id: boot_id.to_owned(), mysqld }))
     }
 

@@ -250,7 +250,8 @@ fn remove_files(config: &Config, state_dir: StateDir) {
     let notes = Note::all(state_dir.path()).map(|note| note.path().to_owned());
     // A wish, or the note of a copy that broke, would have the next agent here throw the data away.
     let others = ["member.json", "fenced_by_hand", "rejoin.json", "copy.json", "server.json", "started_on", "lock"];
-    let others = others.iter().map(|name| state_dir.path().join(name));
+    let others =
+        others.iter().chain(&[crate::mysql::channel_options::STATE_FILE]).map(|name| state_dir.path().join(name));
     // An agent that ended while it wrote one has left a draft beside it.
     let with_draft = |path: PathBuf| [path.with_extension("new"), path];
     for path in notes.into_iter().chain(others).chain([lease]).flat_map(with_draft) {

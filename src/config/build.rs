@@ -132,7 +132,7 @@ fn mysql(v: &Values) -> Mysql {
         replication: Replication {
             user: v.text("mysql.replication.user"),
             password: v.secret("mysql.replication.password"),
-            tls: v.flag("mysql.replication.tls"),
+            tls: v.flag_if("mysql.replication.tls"),
         },
         service_unit: v.text_if("mysql.service_unit"),
     }
@@ -204,6 +204,10 @@ impl Values {
             Some(Value::Integer(number)) => T::try_from(*number).unwrap_or_else(|_| wrong_kind(path, value)),
             other => wrong_kind(path, other),
         }
+    }
+
+    fn flag_if(&self, path: &str) -> Option<bool> {
+        self.by_path.contains_key(path).then(|| self.flag(path))
     }
 
     fn flag(&self, path: &str) -> bool {

@@ -104,7 +104,7 @@ pub static KEYS: &[Key] = &[
     key("mysql.replication.password", Secret, Unset, NeedsRestart, "its password"),
     key("mysql.replication.password_file", SecretFile, Unset, NeedsRestart, "a file that holds the password"),
     key("mysql.replication.password_env", SecretEnv, Unset, NeedsRestart, "an environment variable that holds the password"),
-    key("mysql.replication.tls", Flag, Is("false"), NeedsRestart, "whether replicas connect with TLS"),
+    key("mysql.replication.tls", Flag, Unset, NeedsRestart, "whether replicas connect with TLS"),
     key("mysql.service_unit", Text(rule::unit), Unset, NeedsRestart, "mysqld's systemd unit"),
 
     key("heartbeat.interval", Duration(50, 5 * MINUTE), Is("1s"), NeedsRestart, "between two probes"),

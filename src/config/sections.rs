@@ -95,8 +95,8 @@ pub struct Replication {
     pub user: String,
     /// Its password, of at most 32 characters.
     pub password: Secret,
-    /// Replicas connect with TLS; without it with the source's public key.
-    pub tls: bool,
+    /// Whether replicas connect with TLS. `None` keeps each channel's own setting.
+    pub tls: Option<bool>,
 }
 
 /// `heartbeat.*`.

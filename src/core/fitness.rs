@@ -156,7 +156,7 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Unfit> {
     }
     if !facts.channels.is_empty() {
         let why = format!(
-            "it has replication channels besides the default one ({}); a server of a replica set has one source: STOP REPLICA and RESET \
+            "it has replication channels besides the cluster's ({}); a server of a replica set has one source: STOP REPLICA and RESET \
              REPLICA ALL FOR CHANNEL each of them",
             facts.channels.join(", ")
         );

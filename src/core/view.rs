@@ -578,7 +578,7 @@ pub struct ServerFacts {
     pub committing: GtidSet,
     /// The default replication channel, where one is configured.
     pub channel: Option<Channel>,
-    /// Replication channels besides the default one.
+    /// Replication channels besides the managed one.
     pub channels: Vec<String>,
     /// `@@log_bin` is OFF.
     pub no_binary_log: bool,

@@ -5,6 +5,8 @@
 //! again, or for something else.
 
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -12,9 +14,11 @@ use tokio::time::Instant;
 
 use crate::core::action::MysqlAction;
 use crate::core::gtid::GtidSet;
-use crate::core::view::{Channel, IoThread};
+use crate::core::view::{Channel, Ensemble, IoThread};
 
 use super::blockers::Session;
+use super::channel::{self, Channels};
+use super::channel_options::OptionStore;
 use super::connect::{BadAddress, Line, Row, Target, identifier, literal};
 use super::fault::{Fault, code};
 use super::semisync::restarts_closed;
@@ -43,7 +47,8 @@ pub struct Settings {
     /// `mysql.replication.password`.
     pub replication_password: String,
     /// `mysql.replication.tls`. The source's certificate is checked where `mysql.tls` is set.
-    pub replication_tls: bool,
+    /// `None` keeps the channel's own setting.
+    pub replication_tls: Option<bool>,
     /// `fencing.spare_users`.
     pub spare_users: Vec<String>,
 }
@@ -182,6 +187,7 @@ pub struct Control {
     pub(crate) killer: Line,
     pub(crate) settings: Settings,
     reader: facts::Reader,
+    pub(super) option_store: OptionStore,
     /// Counts copies after which nobody restarts mysqld ([`Control::copied`]).
     pub(crate) copied: watch::Sender<u32>,
     /// Markers committed so far: each has a row of its own, as one before may still hold its lock.
@@ -215,7 +221,21 @@ impl Control {
         let reader = facts::Reader::new(&settings.schema);
         let copied = watch::Sender::new(0);
         let (line, killer) = (Line::new(target.clone()), Line::new(target));
-        Self { line, killer, settings, reader, copied, markers: 0, newest_at_close: None }
+        Self {
+            line,
+            killer,
+            settings,
+            reader,
+            option_store: OptionStore::default(),
+            copied,
+            markers: 0,
+            newest_at_close: None,
+        }
+    }
+
+    /// Persists channel options in `state_dir`, and lets a new channel inherit them from the members of `cluster`.
+    pub fn preserve_channel_options(&mut self, state_dir: &Path, cluster: watch::Receiver<Arc<Ensemble>>) {
+        self.option_store = OptionStore::new(state_dir, cluster);
     }
 
     /// Changes when a copy is complete and mysqld ends by itself, since nothing restarts it (error 3707).
@@ -336,10 +356,23 @@ impl Control {
         row.map(|row| facts::channel(&row, &at)).transpose().doing("reading the replication status")
     }
 
-    /// What the server shows of its default channel.
+    /// Returns the status of the managed channel.
     pub(crate) async fn replica_status(&mut self) -> Result<Option<Row>, ControlError> {
-        let rows = self.line.rows("SHOW REPLICA STATUS", STEP).await.doing("reading the replication status")?;
-        Ok(rows.into_iter().find(|row| row.text_or_empty("Channel_Name").is_empty()))
+        Ok(self.channels().await?.managed)
+    }
+
+    pub(super) async fn channels(&mut self) -> Result<Channels, ControlError> {
+        const DOING: &str = "reading the replication status";
+        let status = self.line.rows("SHOW REPLICA STATUS", STEP).await.doing(DOING)?;
+        let connection = self.line.open(STEP).await.doing(DOING)?;
+        channel::classify(connection, status, &self.settings.schema, STEP).await.doing(DOING)
+    }
+
+    /// Runs a replication statement on the managed channel only. Does nothing if there is none.
+    pub(super) async fn run_on_channel(&mut self, statement: &str, doing: &'static str) -> Result<(), ControlError> {
+        let Some(status) = self.replica_status().await? else { return Ok(()) };
+        let sql = format!("{statement} FOR CHANNEL {}", literal(&channel::name(&status)));
+        self.line.run(&sql, STEP).await.doing(doing)
     }
 
     pub(crate) async fn position(&mut self) -> Result<Position, ControlError> {
@@ -356,7 +389,7 @@ impl Control {
         match self.channel().await? {
             None => return Ok(Done::Done),
             // Already stopped, yet a START that somebody sent just before would still be under way: STOP waits for it.
-            Some(_) => self.line.run("STOP REPLICA IO_THREAD", STEP).await.doing("stopping the IO thread")?,
+            Some(_) => self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?,
         }
         match self.channel().await?.map(|channel| channel.io) {
             None | Some(IoThread::No) => Ok(Done::Done),
@@ -367,7 +400,7 @@ impl Control {
     /// Stops the IO thread of a channel that is there, and reads the position that nothing can add to any more.
     pub(crate) async fn stop_receiving(&mut self) -> Result<Position, ControlError> {
         // Also where it is stopped: a START that somebody sent just before would still be under way, and STOP waits for it.
-        self.line.run("STOP REPLICA IO_THREAD", STEP).await.doing("stopping the IO thread")?;
+        self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
         let position = self.position().await?;
         if position.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No) {
             return Err(runs_again());
@@ -382,7 +415,7 @@ impl Control {
             Some(_) => {
                 // An old primary's applier would wait for ever for an acknowledgement of what it applies.
                 super::semisync::stop_waiting(&mut self.line).await?;
-                self.line.run("START REPLICA SQL_THREAD", STEP).await.doing("starting the applier")?;
+                self.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
             }
         }
         match self.channel().await? {

@@ -12,7 +12,7 @@ use crate::tls::files::Files;
 use super::connect::{Connection, Line, Place, Target, literal};
 use super::control::{Control, ControlError, Doing, Done, STEP};
 use super::fault::{Fault, code};
-use super::{follow, semisync};
+use super::{channel_options, follow, semisync};
 
 /// How long CLONE may take to say that it has begun: it connects to the donor and looks at it first.
 const BEGINNING: Duration = Duration::from_secs(20);
@@ -98,6 +98,7 @@ pub(crate) async fn begin(control: &mut Control, address: &str, server_uuid: &st
         // Its metadata locks would block the clone from dropping tables.
         super::partial_transaction::ensure_rolled_back(control).await?;
     }
+    channel_options::save(control).await?;
     let begun = lifted(control, address).await;
     // Whatever came of it; CLONE goes on under it.
     let closed =
@@ -152,7 +153,8 @@ async fn lifted(control: &mut Control, address: &str) -> Result<bool, ControlErr
 /// offers none, and checks nobody. The files are those that mysqld uses for its own clients ([`follow::authorities`]).
 async fn demand_tls(control: &mut Control) -> Result<&'static str, ControlError> {
     let has_identity = control.line.target().tls().map(Files::has_identity);
-    if has_identity.is_none() && !control.settings.replication_tls {
+    let channel_tls = control.replica_status().await?.is_some_and(|row| row.is_on("Source_SSL_Allowed"));
+    if has_identity.is_none() && !control.settings.replication_tls.unwrap_or(channel_tls) {
         return Ok("");
     }
     if let Some(ca) = follow::authorities(control).await? {

@@ -6,7 +6,7 @@
 //! auto-positioning. That is on again as soon as the channel is pointed at the next primary ([`super::follow`]).
 
 use super::connect::literal;
-use super::control::{Control, ControlError, Doing, Done, STEP};
+use super::control::{Control, ControlError, Done};
 
 /// See [`crate::core::action::MysqlAction::LiftDelay`].
 pub(crate) async fn lift(control: &mut Control) -> Result<Done, ControlError> {
@@ -14,10 +14,10 @@ pub(crate) async fn lift(control: &mut Control) -> Result<Done, ControlError> {
     let Some(delay) = position.channel.map(|channel| channel.delay).filter(|delay| !delay.is_zero()) else {
         return Ok(Done::Done);
     };
-    control.line.run("STOP REPLICA SQL_THREAD", STEP).await.doing("stopping the applier")?;
+    control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
     let lifted = without_delay(control).await;
     // Also where that was refused.
-    control.line.run("START REPLICA SQL_THREAD", STEP).await.doing("starting the applier")?;
+    control.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
     lifted?;
     tracing::warn!(
         event = "delay_lifted",
@@ -33,7 +33,7 @@ async fn without_delay(control: &mut Control) -> Result<(), ControlError> {
     let sql = format!(
         "CHANGE REPLICATION SOURCE TO SOURCE_AUTO_POSITION=0, RELAY_LOG_FILE={}, RELAY_LOG_POS={}, SOURCE_DELAY=0",
         literal(&row.text_or_empty("Relay_Log_File")),
-        row.text_or_empty("Relay_Log_Pos")
+        row.number("Relay_Log_Pos").unwrap_or(0)
     );
-    control.line.run(&sql, STEP).await.doing("taking the delay of replication away")
+    control.run_on_channel(&sql, "taking the delay of replication away").await
 }

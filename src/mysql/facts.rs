@@ -13,6 +13,7 @@ use crate::core::gtid::GtidSet;
 use crate::core::rewind::ServerFiles;
 use crate::core::view::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
 
+use super::channel::{self, Channels};
 use super::connect::{Connection, Line, Place, Row, identifier, literal};
 use super::fault::{Fault, code};
 use super::semisync::restarts_closed;
@@ -158,9 +159,10 @@ impl Reader {
             Some(settings) => settings,
             None => read_settings(connection, incarnation, self.settings.as_ref(), limit).await?,
         };
-        let (mut channel, others) = channels(&status, connection.at())?;
-        if let Some(channel) = &mut channel {
-            workers_word(connection, channel, limit).await?;
+        let Channels { managed, extra } = channel::classify(connection, status, &self.schema, limit).await?;
+        let mut channel = managed.as_ref().map(|row| channel(row, connection.at())).transpose()?;
+        if let (Some(channel), Some(row)) = (&mut channel, &managed) {
+            workers_word(connection, channel, &channel::name(row), limit).await?;
         }
         if let Some(why) = flavor(&globals, settings.group_member).unsupported() {
             return Ok(Reading::Unsupported(why));
@@ -198,7 +200,7 @@ impl Reader {
             executed,
             committing: owned(&globals.text_or_empty("owned"), connection.at())?,
             channel,
-            channels: others,
+            channels: extra,
             no_binary_log: !globals.is_on("log_bin"),
             no_replica_updates: !globals.is_on("log_replica_updates"),
             no_performance_schema: !globals.is_on("performance_schema"),
@@ -369,27 +371,22 @@ async fn log_filters(connection: &mut Connection, limit: Duration) -> Result<Vec
     Ok(rows.first().map(|row| set_ones(row, &["Binlog_Do_DB", "Binlog_Ignore_DB"])).unwrap_or_default())
 }
 
-/// The default channel, and the names of all others but those of group replication (which counts by membership).
-fn channels(status: &[Row], at: &str) -> Result<(Option<Channel>, Vec<String>), Fault> {
-    let (mut default, mut others) = (None, Vec::new());
-    for row in status {
-        match row.text_or_empty("Channel_Name") {
-            name if name.is_empty() => default = Some(channel(row, at)?),
-            name if name.starts_with("group_replication_") => {}
-            name => others.push(name),
-        }
-    }
-    Ok((default, others))
-}
-
 /// With several appliers the status says no more than that a worker has failed, and where it is told how: table and cause.
-async fn workers_word(connection: &mut Connection, channel: &mut Channel, limit: Duration) -> Result<(), Fault> {
-    const WORKER: &str = "SELECT LAST_ERROR_MESSAGE AS said FROM performance_schema.replication_applier_status_by_worker \
-                          WHERE CHANNEL_NAME = '' AND LAST_ERROR_NUMBER <> 0 ORDER BY LAST_ERROR_TIMESTAMP DESC LIMIT 1";
+async fn workers_word(
+    connection: &mut Connection,
+    channel: &mut Channel,
+    name: &str,
+    limit: Duration,
+) -> Result<(), Fault> {
     if !channel.sql_error.contains("replication_applier_status_by_worker") {
         return Ok(());
     }
-    match connection.rows(WORKER, limit).await {
+    let sql = format!(
+        "SELECT LAST_ERROR_MESSAGE AS said FROM performance_schema.replication_applier_status_by_worker \
+         WHERE CHANNEL_NAME = {} AND LAST_ERROR_NUMBER <> 0 ORDER BY LAST_ERROR_TIMESTAMP DESC LIMIT 1",
+        literal(name)
+    );
+    match connection.rows(&sql, limit).await {
         Ok(rows) => {
             if let Some(said) = rows.first().and_then(|row| row.text("said")).filter(|said| !said.is_empty()) {
                 channel.sql_error = said;

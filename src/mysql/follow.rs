@@ -12,13 +12,15 @@ use tokio::time::{Instant, sleep};
 use crate::core::gtid::GtidSet;
 use crate::core::view::{Channel, IoThread};
 
+use super::channel_options::{self, ChannelOptions};
 use super::connect::{Connection, Line, Place, Row, literal};
 use super::control::{Control, ControlError, Doing, Done, MAX_INTERVALS_IN_SQL, STEP, applier_error};
 use super::facts;
 use super::fault::{Fault, code};
 
 /// Attempts of the IO thread, one a second: 100 days. Its default gives up after 10 in 9.x.
-const RETRY_COUNT: u32 = 8_640_000;
+/// The value also identifies a channel that the agent has configured.
+pub(super) const RETRY_COUNT: u32 = 8_640_000;
 
 /// Between two looks at what the IO thread has received; the server offers no way to wait for it.
 const POLL: Duration = Duration::from_millis(5);
@@ -58,19 +60,25 @@ pub(crate) async fn follow(
         if !extra.is_empty() {
             return Ok(Done::Diverged { extra });
         }
+        let missing = super::relay_log::reset_if_damaged(control, address, server_uuid).await?;
+        if !missing.is_empty() {
+            // These may have been acknowledged. The agent must observe the loss before the server receives again,
+            // so that its vote does not count until it has caught up (`core::holdings`).
+            return Ok(Done::NotYet { missing });
+        }
     }
     let was_source = super::semisync::nobody_waits(&mut control.line).await?;
     repoint(control, address, &own_account(control)).await?;
     super::semisync::set_replica(&mut control.line, acknowledge).await?;
     if was_source {
         // It runs still where the role goes back within a second: it would wait for an acknowledgement with the first that it applies.
-        control.line.run("STOP REPLICA SQL_THREAD", STEP).await.doing("stopping the applier")?;
+        control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
         // That can take a second, since the thread that listens for acknowledgements looks up once a second, and in a set of two the new
         // primary's first commit waits for ours (seen on 9.7). The applier waits for it: what it applies would wait for an acknowledgement.
-        control.line.run("START REPLICA IO_THREAD", STEP).await.doing("starting the IO thread")?;
+        control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
         super::semisync::stop_waiting(&mut control.line).await?;
     }
-    control.line.run("START REPLICA", STEP).await.doing("starting replication")?;
+    control.run_on_channel("START REPLICA", "starting replication").await?;
     match control.channel().await? {
         Some(channel) if !channel.sql_running => Err(ControlError::Replication(applier_error(&channel))),
         Some(_) => Ok(Done::Done),
@@ -195,11 +203,13 @@ async fn account_for_fetching(control: &Control, from: &str, limit: Duration) ->
 
 /// Whether the replication account can be tried by a login of ours: it may demand TLS, and `mysql.tls` is what we have of it.
 fn can_be_tried(control: &Control) -> bool {
-    !control.settings.replication_tls || control.line.target().tls().is_some()
+    control.settings.replication_tls != Some(true) || control.line.target().tls().is_some()
 }
 
 /// How the IO thread reaches its source.
 enum Transport {
+    /// As the operator set the channel up.
+    Unchanged,
     /// With the source's public key (caching_sha2_password).
     Plain,
     /// With TLS, whatever certificate the source shows, or as somebody set the channel up by hand.
@@ -209,10 +219,11 @@ enum Transport {
 }
 
 async fn transport(control: &mut Control) -> Result<Transport, ControlError> {
-    if !control.settings.replication_tls {
-        return Ok(Transport::Plain);
-    }
-    Ok(authorities(control).await?.map_or(Transport::Tls, Transport::Verified))
+    Ok(match control.settings.replication_tls {
+        None => Transport::Unchanged,
+        Some(false) => Transport::Plain,
+        Some(true) => authorities(control).await?.map_or(Transport::Tls, Transport::Verified),
+    })
 }
 
 /// By which authorities this mysqld is to check another's certificate; none where `mysql.tls` is not set, or it knows none.
@@ -249,7 +260,7 @@ async fn repoint(control: &mut Control, address: &str, account: &Account) -> Res
         let missing = control.stop_receiving().await?.unapplied();
         keep_relay_logs(control, by_position, missing).await?;
     }
-    if !control.settings.replication_tls && present.is_some_and(|row| row.is_on("Source_SSL_Allowed")) {
+    if matches!(transport, Transport::Plain) && present.is_some_and(|row| row.is_on("Source_SSL_Allowed")) {
         // By somebody's will or by the default of 9.x, which the server does not tell apart.
         tracing::info!(
             event = "replication_tls",
@@ -257,15 +268,27 @@ async fn repoint(control: &mut Control, address: &str, account: &Account) -> Res
             "replication was allowed TLS and is now set up without, as mysql.replication.tls is false"
         );
     }
-    let sql = change_source(&transport, account, &host, port, present.is_none() || by_position);
-    control.line.run(&sql, STEP).await.doing("pointing replication at another source")
+    let (name, options) = match present {
+        Some(row) => (super::channel::name(row), ChannelOptions::default()),
+        None => {
+            let options = channel_options::for_new_channel(control, address).await?;
+            (options.name.clone(), options)
+        }
+    };
+    let change = change_source(&transport, options, account, &host, port, present.is_none() || by_position);
+    let sql = format!("{change} FOR CHANNEL {}", literal(&name));
+    control.line.run(&sql, STEP).await.doing("pointing replication at another source")?;
+    if present.is_none() {
+        control.option_store.clear().await;
+    }
+    Ok(())
 }
 
 /// Whether nothing would change. A refused password counts as a change: the one in the file may be new, and the
 /// server does not show the one it has.
 fn points_there(row: &Row, host: &str, port: u16, transport: &Transport, account: &Account) -> bool {
     let reached = match transport {
-        Transport::Plain => row.is_on("Get_Source_public_key"),
+        Transport::Unchanged | Transport::Plain => row.is_on("Get_Source_public_key"),
         Transport::Tls => row.is_on("Source_SSL_Allowed"),
         Transport::Verified(ca) => {
             row.is_on("Source_SSL_Allowed")
@@ -295,7 +318,7 @@ async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: Gtid
             return Err(ControlError::Unapplied { what: WHAT, missing });
         }
         super::partial_transaction::ensure_rolled_back(control).await?;
-        return control.line.run("STOP REPLICA", STEP).await.doing("stopping replication");
+        return control.run_on_channel("STOP REPLICA", "stopping replication").await;
     }
     if missing.is_empty() {
         return Ok(());
@@ -346,22 +369,31 @@ async fn try_account(control: &Control, address: &str) -> Result<(), ControlErro
     tried.map(drop).doing("trying the account that mysql.replication names; replication goes on by the present one")
 }
 
-fn change_source(transport: &Transport, account: &Account, host: &str, port: u16, auto_position: bool) -> String {
+fn change_source(
+    transport: &Transport,
+    mut options: ChannelOptions,
+    account: &Account,
+    host: &str,
+    port: u16,
+    auto_position: bool,
+) -> String {
     // SOURCE_AUTO_POSITION is refused while the applier runs, even where it changes nothing.
     let auto_position = if auto_position { ", SOURCE_AUTO_POSITION=1" } else { "" };
-    // Said in so many words, since the default differs: off in 8.x, on where possible in 9.x. There the IO thread also reads the
-    // machine's certificates at each connection, which the first write on a new primary waits for (seen on 9.7: 20 ms and
-    // more between the source's greeting and the client's first word of TLS).
-    let transport = match transport {
-        Transport::Plain => "SOURCE_SSL=0, GET_SOURCE_PUBLIC_KEY=1".to_owned(),
-        Transport::Tls => "SOURCE_SSL=1".to_owned(),
+    match transport {
+        Transport::Unchanged => {}
+        Transport::Plain => options.set("SOURCE_SSL", "NO"),
+        Transport::Tls => options.set("SOURCE_SSL", "YES"),
         Transport::Verified(ca) => {
-            format!("SOURCE_SSL=1, SOURCE_SSL_CA={}, SOURCE_SSL_VERIFY_SERVER_CERT=1", literal(ca))
+            options.set("SOURCE_SSL", "YES");
+            options.set("SOURCE_SSL_CA", ca);
+            options.set("SOURCE_SSL_VERIFY_SERVER_CERT", "YES");
         }
-    };
+    }
+    let options = options.clauses();
     format!(
         "CHANGE REPLICATION SOURCE TO SOURCE_HOST={}, SOURCE_PORT={port}, SOURCE_USER={}, SOURCE_PASSWORD={}, \
-         {transport}, SOURCE_CONNECT_RETRY=1, SOURCE_RETRY_COUNT={RETRY_COUNT}, SOURCE_HEARTBEAT_PERIOD=1{auto_position}",
+         GET_SOURCE_PUBLIC_KEY=1, SOURCE_CONNECT_RETRY=1, SOURCE_RETRY_COUNT={RETRY_COUNT}, \
+         SOURCE_HEARTBEAT_PERIOD=1{auto_position}{options}",
         literal(host),
         literal(&account.user),
         literal(&account.password),
@@ -392,7 +424,7 @@ async fn start_fetch(control: &mut Control, from: &str, limit: Duration) -> Resu
     // An old primary's applier would wait for ever for an acknowledgement of what it applies.
     super::semisync::stop_waiting(&mut control.line).await?;
     repoint(control, from, &account).await?;
-    control.line.run("START REPLICA", STEP).await.doing("starting replication")?;
+    control.run_on_channel("START REPLICA", "starting replication").await?;
     Ok(())
 }
 

@@ -169,6 +169,9 @@ async fn is_on(line: &mut Line, variable: &str) -> Result<bool, ControlError> {
 /// `Replica_IO_Running` and `Replica_SQL_Running`; none without a channel.
 async fn threads(line: &mut Line) -> Result<Option<[String; 2]>, ControlError> {
     let rows = line.rows("SHOW REPLICA STATUS", STEP).await.doing("reading the replication status")?;
-    let default = rows.iter().find(|row| row.text_or_empty("Channel_Name").is_empty());
-    Ok(default.map(|row| ["Replica_IO_Running", "Replica_SQL_Running"].map(|column| row.text_or_empty(column))))
+    // Semi-sync is a server-wide setting, so a running IO thread counts whatever its channel.
+    let running = rows.iter().find(|row| row.text_or_empty("Replica_IO_Running") != "No");
+    Ok(running
+        .or(rows.first())
+        .map(|row| ["Replica_IO_Running", "Replica_SQL_Running"].map(|column| row.text_or_empty(column))))
 }

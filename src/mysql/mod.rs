@@ -13,6 +13,9 @@
 //! | [`accounts`] | shuts a member out by its replication account, and lets it in again |
 //! | [`copy`] | replaces our data by another server's (CLONE) |
 //! | `binlog` | where replicas begin to read |
+//! | `channel`, [`channel_options`] | finds the managed channel; carries its options over |
+//! | `relay_log` | recovers from damaged relay logs |
+//! | [`setup`] | reads what does not move with the primary role |
 //! | `delay` | takes the delay from a replica that alone has what others need |
 //! | [`executed`] | what another server has, asked once |
 //! | [`grants`] | what our account may do, by itself and by its roles |
@@ -31,6 +34,8 @@ pub mod accounts;
 mod activity;
 mod binlog;
 pub mod blockers;
+mod channel;
+pub mod channel_options;
 pub mod close;
 pub mod connect;
 pub mod control;
@@ -49,7 +54,9 @@ pub mod leave;
 pub mod open;
 mod partial_transaction;
 pub mod probe;
+mod relay_log;
 mod semisync;
+pub mod setup;
 mod spared;
 pub mod stop;
 pub mod wire;

@@ -67,8 +67,9 @@ pub(crate) async fn forget_source(control: &mut Control) -> Result<Done, Control
     end_receiving(control).await?;
     partial_transaction::ensure_rolled_back(control).await?;
     if control.channel().await?.is_some() {
-        control.line.run("STOP REPLICA", STEP).await.doing("stopping replication")?;
-        control.line.run("RESET REPLICA ALL", STEP).await.doing("ending replication")?;
+        super::channel_options::save(control).await?;
+        control.run_on_channel("STOP REPLICA", "stopping replication").await?;
+        control.run_on_channel("RESET REPLICA ALL", "ending replication").await?;
     }
     Ok(Done::Done)
 }

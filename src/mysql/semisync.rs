@@ -109,7 +109,7 @@ async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Resul
     close::look(control).await?;
     let applies = control.channel().await?.is_some_and(|channel| channel.sql_running);
     let stopped = match applies {
-        true => control.line.run("STOP REPLICA SQL_THREAD", STEP).await.doing("stopping the applier"),
+        true => control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await,
         false => Ok(()),
     };
     let installed = match stopped {
@@ -228,8 +228,8 @@ pub(crate) async fn persist_replica_off(line: &mut Line) -> Result<(), ControlEr
 pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<Done, ControlError> {
     set_replica(&mut control.line, on).await?;
     if control.channel().await?.is_some_and(|channel| channel.io != IoThread::No) {
-        control.line.run("STOP REPLICA IO_THREAD", STEP).await.doing("stopping the IO thread")?;
-        control.line.run("START REPLICA IO_THREAD", STEP).await.doing("starting the IO thread")?;
+        control.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
+        control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
         connected_again(control).await?;
     }
     Ok(Done::Done)

@@ -105,7 +105,7 @@ fn replicas_that_are_not_to_be_trusted_are_not_promoted() {
         let channel = "CHANGE REPLICATION SOURCE TO SOURCE_HOST='192.0.2.1' FOR CHANNEL 'sales'";
         cluster.host("db4").execute(&[channel]).await;
         let (delay, filters) = (("db2", "a delay of 3600 s"), ("db3", "app.left_out"));
-        nobody_could_lead(cluster, &[delay, filters, ("db4", "besides the default one (sales)")]).await;
+        nobody_could_lead(cluster, &[delay, filters, ("db4", "besides the cluster's (sales)")]).await;
         let refused = cluster.verb("db1", &["promote", "db2"]).await.expect_code(5);
         assert!(refused.stdout.contains(delay.1) || refused.stderr.contains(delay.1), "{refused:?}");
         // What db3 has acknowledged could not be had from it whole.

@@ -22,7 +22,7 @@ pub(crate) fn settings(replication_tls: bool) -> Settings {
         schema: "mysql_ha".into(),
         replication_user: "repl".into(),
         replication_password: "repl-secret".into(),
-        replication_tls,
+        replication_tls: Some(replication_tls),
         spare_users: vec!["root".into()],
     }
 }

@@ -27,7 +27,7 @@ fn settings() -> Settings {
         schema: "mysql_ha".into(),
         replication_user: "repl".into(),
         replication_password: "repl-secret".into(),
-        replication_tls: false,
+        replication_tls: None,
         spare_users: Vec::new(),
     }
 }
@@ -345,9 +345,11 @@ async fn settings_that_keep_a_server_out_of_a_cluster_are_read() {
     };
     assert_eq!(found(&server).await, Vec::<String>::new());
     server.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1' FOR CHANNEL 'other'"]).await;
+    assert_eq!(found(&server).await, Vec::<String>::new(), "a single named channel is supported");
+    server.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.2' FOR CHANNEL ''"]).await;
     let why = found(&server).await.concat();
     assert!(why.contains("FOR CHANNEL") && why.contains("other"), "{why}");
-    server.root_runs(&["RESET REPLICA ALL FOR CHANNEL 'other'"]).await;
+    server.root_runs(&["RESET REPLICA ALL"]).await;
     for (options, parts) in [
         (&["--skip-log-bin"][..], &["skip_log_bin"][..]),
         (

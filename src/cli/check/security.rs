@@ -79,12 +79,26 @@ fn certificates(config: &Config, report: &mut Report) {
 /// Whether replication is as safe as the connections of the agent, and is let in at all.
 pub(super) async fn replication(config: &Config, line: &mut Line, report: &mut Report) {
     const RULE: &str = "replication-tls";
-    let sql = "SELECT @@global.require_secure_transport AS required, @@global.ssl_ca AS ca";
+    let sql = "SELECT @@global.require_secure_transport AS required, @@global.ssl_ca AS ca, EXISTS (SELECT 1 FROM \
+               performance_schema.replication_connection_configuration WHERE SSL_ALLOWED = 'NO') AS plain";
     let row = match line.row(sql, LIMIT).await {
         Ok(row) => row,
         Err(fault) => return report.must(RULE, false, fault.to_string(), "grant what packaging/grants.sql grants"),
     };
-    if !config.mysql.replication.tls {
+    let Some(tls) = config.mysql.replication.tls else {
+        let refused = row.is_on("required") && (row.is_on("plain") || config.mysql.tls.is_none());
+        let found = match refused {
+            true => "require_secure_transport=ON, but replication or the agents connect without TLS",
+            false => "each channel keeps its TLS options (mysql.replication.tls is not set)",
+        };
+        return report.must(
+            RULE,
+            !refused,
+            found,
+            "set mysql.tls.ca_file and mysql.replication.tls: true on all hosts",
+        );
+    };
+    if !tls {
         let refused = row.is_on("required");
         let found = match refused {
             true => "require_secure_transport=ON, and mysql.replication.tls is false: no replica would be let in",

@@ -11,7 +11,7 @@
 //! while it made an old primary a replica: that stop is our own.
 //!
 //! **What could be lost by it.** Nothing: it is the action with which every replica follows ([`MysqlAction::Follow`](crate::core::action::MysqlAction)), which never purges what
-//! is received and not executed.
+//! is received and not executed. The exception is an unreadable relay log whose transactions the primary has.
 //!
 //! **What our own hand has stopped** is no fault: a freeze is remembered ([`Memory::frozen`]), and a race forgets whom this server
 //! had followed (`enter`), so that row F5 follows anew without a word.

@@ -1,0 +1,307 @@
+//! Carries the operator's channel options over to a channel that the agent creates. See `docs/channels.md`.
+//!
+//! An existing channel needs nothing: `CHANGE REPLICATION SOURCE` keeps the options that it does not name.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::channel;
+use super::connect::{Connection, Row, literal};
+use super::control::{Control, ControlError, Doing, STEP};
+use super::fault::Fault;
+use crate::core::view::Ensemble;
+use crate::host::state_dir;
+
+/// The file in `state_dir` that holds the options while the server has no channel.
+pub const STATE_FILE: &str = "channel.json";
+/// How long to wait for another member or for the disk. Either may hang.
+const OPTIONAL_STEP: Duration = Duration::from_secs(1);
+
+/// How a value is written in SQL.
+#[derive(Clone, Copy)]
+enum Kind {
+    Text,
+    Flag,
+    Number,
+    Keyword,
+    Account,
+}
+
+/// Each option of `CHANGE REPLICATION SOURCE` that is carried over, with its column in `performance_schema`.
+const OPTIONS: [(&str, &str, Kind); 21] = [
+    ("SOURCE_SSL", "SSL_ALLOWED", Kind::Flag),
+    ("SOURCE_SSL_CA", "SSL_CA_FILE", Kind::Text),
+    ("SOURCE_SSL_CAPATH", "SSL_CA_PATH", Kind::Text),
+    ("SOURCE_SSL_CERT", "SSL_CERTIFICATE", Kind::Text),
+    ("SOURCE_SSL_KEY", "SSL_KEY", Kind::Text),
+    ("SOURCE_SSL_CIPHER", "SSL_CIPHER", Kind::Text),
+    ("SOURCE_SSL_CRL", "SSL_CRL_FILE", Kind::Text),
+    ("SOURCE_SSL_CRLPATH", "SSL_CRL_PATH", Kind::Text),
+    ("SOURCE_SSL_VERIFY_SERVER_CERT", "SSL_VERIFY_SERVER_CERTIFICATE", Kind::Flag),
+    ("SOURCE_TLS_VERSION", "TLS_VERSION", Kind::Text),
+    ("SOURCE_TLS_CIPHERSUITES", "TLS_CIPHERSUITES", Kind::Text),
+    ("SOURCE_PUBLIC_KEY_PATH", "PUBLIC_KEY_PATH", Kind::Text),
+    ("SOURCE_COMPRESSION_ALGORITHMS", "COMPRESSION_ALGORITHM", Kind::Text),
+    ("SOURCE_ZSTD_COMPRESSION_LEVEL", "ZSTD_COMPRESSION_LEVEL", Kind::Number),
+    ("SOURCE_BIND", "NETWORK_INTERFACE", Kind::Text),
+    ("NETWORK_NAMESPACE", "NETWORK_NAMESPACE", Kind::Text),
+    ("SOURCE_DELAY", "DESIRED_DELAY", Kind::Number),
+    ("PRIVILEGE_CHECKS_USER", "PRIVILEGE_CHECKS_USER", Kind::Account),
+    ("REQUIRE_ROW_FORMAT", "REQUIRE_ROW_FORMAT", Kind::Flag),
+    ("REQUIRE_TABLE_PRIMARY_KEY_CHECK", "REQUIRE_TABLE_PRIMARY_KEY_CHECK", Kind::Keyword),
+    ("GTID_ONLY", "GTID_ONLY", Kind::Flag),
+];
+
+/// Options that describe one host and are never copied from another member.
+const HOST_SPECIFIC: [&str; 3] = ["SOURCE_BIND", "NETWORK_NAMESPACE", "SOURCE_DELAY"];
+
+/// The server's own TLS files, by the name of the option that may refer to each.
+const TLS_FILES: &str = "SELECT @@global.ssl_ca AS SOURCE_SSL_CA, @@global.ssl_cert AS SOURCE_SSL_CERT, \
+     @@global.ssl_key AS SOURCE_SSL_KEY";
+
+/// A channel's name and options. The values are untrusted until [`ChannelOptions::clauses`] quotes them.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ChannelOptions {
+    pub(super) name: String,
+    values: BTreeMap<String, String>,
+}
+
+impl ChannelOptions {
+    pub(super) async fn read(connection: &mut Connection, name: String) -> Result<Option<Self>, Fault> {
+        // All columns, because they differ between versions.
+        let sql = format!(
+            "SELECT * FROM performance_schema.replication_connection_configuration \
+             JOIN performance_schema.replication_applier_configuration USING (CHANNEL_NAME) WHERE CHANNEL_NAME = {}",
+            literal(&name)
+        );
+        let Some(row) = connection.rows(&sql, STEP).await?.pop() else { return Ok(None) };
+        let values = OPTIONS.iter().filter_map(|(option, column, _)| {
+            Some(((*option).to_owned(), row.text(column).filter(|value| !value.is_empty())?))
+        });
+        Ok(Some(Self { name, values: values.collect() }))
+    }
+
+    pub(super) fn get(&self, option: &str) -> Option<&str> {
+        self.values.get(option).map(String::as_str)
+    }
+
+    pub(super) fn set(&mut self, option: &str, value: &str) {
+        self.values.insert(option.to_owned(), value.to_owned());
+    }
+
+    pub(super) fn uses_tls(&self) -> bool {
+        self.get("SOURCE_SSL") == Some("YES")
+    }
+
+    /// Orders channels: unencrypted, encrypted, CA checked, host name checked.
+    fn protection(&self) -> Option<(bool, bool)> {
+        let has_ca = self.get("SOURCE_SSL_CA").or(self.get("SOURCE_SSL_CAPATH")).is_some();
+        self.uses_tls().then_some((self.get("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES"), has_ca))
+    }
+
+    /// Takes the TLS options of `other` if they are stricter.
+    fn upgrade_tls(&mut self, other: Self) {
+        if other.protection() > self.protection() {
+            let is_tls = |option: &str| option.starts_with("SOURCE_SSL") || option.starts_with("SOURCE_TLS");
+            self.values.extend(other.values.into_iter().filter(|(option, _)| is_tls(option)));
+        }
+    }
+
+    /// Returns `, OPTION=value` for each option.
+    pub(super) fn clauses(&self) -> String {
+        let clause = |(option, _, kind): &(&str, &str, Kind)| {
+            let value = self.get(option)?;
+            let sql = match kind {
+                Kind::Text => literal(value),
+                Kind::Flag if value == "YES" || value == "1" => "1".to_owned(),
+                // Only SOURCE_SSL is ever on by default (9.x), and 8.0.26 does not know GTID_ONLY.
+                Kind::Flag => (*option == "SOURCE_SSL").then(|| "0".to_owned())?,
+                Kind::Number => value.parse::<u32>().ok()?.to_string(),
+                Kind::Keyword => value.bytes().all(|byte| byte.is_ascii_uppercase()).then(|| value.to_owned())?,
+                Kind::Account => {
+                    let (user, host) = parse_account(value)?;
+                    format!("{}@{}", literal(&user), literal(&host))
+                }
+            };
+            Some(format!(", {option}={sql}"))
+        };
+        OPTIONS.iter().filter_map(clause).collect()
+    }
+}
+
+/// Splits `'user'@'host'` as `performance_schema` prints it, with backslash escapes.
+pub(super) fn parse_account(text: &str) -> Option<(String, String)> {
+    let (user, host) = text.strip_prefix('\'')?.strip_suffix('\'')?.rsplit_once("'@'")?;
+    let unescape = |part: &str| part.replace(r"\'", "'").replace(r"\\", r"\");
+    Some((unescape(user), unescape(host)))
+}
+
+/// Where the options for a new channel come from, apart from its source.
+#[derive(Debug, Default)]
+pub(super) struct OptionStore {
+    /// A copy of the state file, in case the disk fails.
+    saved: Option<ChannelOptions>,
+    file: Option<PathBuf>,
+    cluster: Option<watch::Receiver<Arc<Ensemble>>>,
+}
+
+impl OptionStore {
+    pub(super) fn new(state_dir: &Path, cluster: watch::Receiver<Arc<Ensemble>>) -> Self {
+        Self { saved: None, file: Some(state_dir.join(STATE_FILE)), cluster: Some(cluster) }
+    }
+
+    async fn load(&self) -> Option<ChannelOptions> {
+        match &self.saved {
+            Some(saved) => Some(saved.clone()),
+            None => self.access_file(|file| Ok(serde_json::from_slice(&std::fs::read(file)?)?)).await,
+        }
+    }
+
+    /// Drops the saved options once the server has a channel again. They would become stale.
+    pub(super) async fn clear(&mut self) {
+        self.saved = None;
+        self.access_file(|file| std::fs::remove_file(file)).await;
+    }
+
+    /// A failing disk must not stop a role change, so errors are only logged.
+    async fn access_file<T: Send + 'static>(
+        &self,
+        access: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Option<T> {
+        let file = self.file.clone()?;
+        let error = match timeout(OPTIONAL_STEP, tokio::task::spawn_blocking(move || access(&file))).await {
+            Ok(Ok(Ok(value))) => return Some(value),
+            Ok(Ok(Err(error))) => error,
+            _ => io::ErrorKind::TimedOut.into(),
+        };
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!(event = "channel_options", %error, "cannot access {STATE_FILE}; check state_dir");
+        }
+        None
+    }
+
+    fn member_addresses(&self) -> Vec<String> {
+        let cluster = self.cluster.as_ref().map(|cluster| cluster.borrow().clone()).unwrap_or_default();
+        let members = cluster.topology.record().into_iter().flat_map(|topology| topology.members.values());
+        members.map(|member| member.address.clone()).collect()
+    }
+}
+
+/// Saves the managed channel's options before a promotion or a clone deletes the channel.
+pub(super) async fn save(control: &mut Control) -> Result<(), ControlError> {
+    const DOING: &str = "reading the channel options";
+    let Some(status) = control.replica_status().await? else { return Ok(()) };
+    let connection = control.line.open(STEP).await.doing(DOING)?;
+    if let Some(options) = ChannelOptions::read(connection, channel::name(&status)).await.doing(DOING)? {
+        let store = &mut control.option_store;
+        store.saved = Some(options.clone());
+        store.access_file(move |file| state_dir::replace(file, &serde_json::to_vec(&options)?, true)).await;
+    }
+    Ok(())
+}
+
+/// Returns the options for a new channel to `source`: this server's saved options, or else another member's.
+pub(super) async fn for_new_channel(control: &mut Control, source: &str) -> Result<ChannelOptions, ControlError> {
+    const DOING: &str = "reading the source's channel options";
+    let own_files = control.line.row(TLS_FILES, STEP).await.doing("reading the TLS settings")?;
+    let mut connection = Connection::open(&control.line.target().at(source)?, STEP).await.doing(DOING)?;
+    // A new primary keeps its channel until a replica connects. So no commit waits while the others are asked.
+    let inherited = match inherit(&mut connection, &control.settings.schema, &own_files).await.doing(DOING)? {
+        Some(options) => Some(options),
+        None => inherit_from_replicas(control, source, &own_files).await,
+    };
+    let mut options = match (control.option_store.load().await, inherited) {
+        (Some(mut saved), inherited) => {
+            saved.upgrade_tls(inherited.unwrap_or_default());
+            saved
+        }
+        (None, Some(inherited)) => inherited,
+        (None, None) => {
+            tracing::info!(event = "channel_options", "no reachable member has a channel; using default options");
+            let mut options = ChannelOptions::default();
+            options.set("SOURCE_SSL", if offers_tls(&mut connection).await.doing(DOING)? { "YES" } else { "NO" });
+            options
+        }
+    };
+    // Never overwrite one of the operator's other channels.
+    if control.channels().await?.extra.iter().any(|name| name.eq_ignore_ascii_case(&options.name)) {
+        options.name.clear();
+    }
+    Ok(options)
+}
+
+/// Returns the options of the best protected channel among the members that answer.
+async fn inherit_from_replicas(control: &Control, source: &str, own_files: &Row) -> Option<ChannelOptions> {
+    let mut addresses = control.option_store.member_addresses();
+    addresses.retain(|address| address != source);
+    let requests = addresses.into_iter().map(|address| {
+        timeout(OPTIONAL_STEP, async move {
+            let mut connection = Connection::open(&control.line.target().at(&address).ok()?, STEP).await.ok()?;
+            inherit(&mut connection, &control.settings.schema, own_files).await.ok()?
+        })
+    });
+    join_all(requests).await.into_iter().flatten().flatten().max_by_key(ChannelOptions::protection)
+}
+
+/// Reads another member's options and adapts them to this host.
+async fn inherit(member: &mut Connection, schema: &str, own_files: &Row) -> Result<Option<ChannelOptions>, Fault> {
+    let status = member.rows("SHOW REPLICA STATUS", STEP).await?;
+    let Some(status) = channel::classify(member, status, schema, STEP).await?.managed else { return Ok(None) };
+    let Some(mut options) = ChannelOptions::read(member, channel::name(&status)).await? else { return Ok(None) };
+    options.values.retain(|option, _| !HOST_SPECIFIC.contains(&option.as_str()));
+    let their_files = member.row(TLS_FILES, STEP).await?;
+    for (option, value) in &mut options.values {
+        if their_files.text(option).as_ref() == Some(value)
+            && let Some(own) = own_files.text(option).filter(|own| !own.is_empty())
+        {
+            *value = own;
+        }
+    }
+    Ok(Some(options))
+}
+
+/// Returns whether the server accepts TLS connections.
+pub(super) async fn offers_tls(connection: &mut Connection) -> Result<bool, Fault> {
+    let sql = "SELECT VALUE AS enabled FROM performance_schema.tls_channel_status \
+               WHERE CHANNEL = 'mysql_main' AND PROPERTY = 'Enabled'";
+    Ok(connection.rows(sql, STEP).await?.first().is_none_or(|row| row.is_on("enabled")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options(values: &[(&str, &str)]) -> ChannelOptions {
+        let values = values.iter().map(|(option, value)| ((*option).to_owned(), (*value).to_owned())).collect();
+        ChannelOptions { name: String::new(), values }
+    }
+
+    #[test]
+    fn hostile_values_are_quoted_or_dropped() {
+        let hostile = options(&[
+            ("SOURCE_SSL_CA", "'; DO 1"),
+            ("SOURCE_DELAY", "1; DO 1"),
+            ("REQUIRE_TABLE_PRIMARY_KEY_CHECK", "ON; DO 1"),
+            ("PRIVILEGE_CHECKS_USER", r"'a\'b'@'c'; DO '1'"),
+            ("SOURCE_HOST", "elsewhere"),
+        ]);
+        assert_eq!(hostile.clauses(), ", SOURCE_SSL_CA='''; DO 1', PRIVILEGE_CHECKS_USER='a''b'@'c''; DO ''1'");
+    }
+
+    #[test]
+    fn saved_options_gain_tls_but_never_lose_it() {
+        let mut saved = options(&[("SOURCE_SSL", "NO"), ("SOURCE_ZSTD_COMPRESSION_LEVEL", "7")]);
+        saved.upgrade_tls(options(&[("SOURCE_SSL", "YES"), ("SOURCE_ZSTD_COMPRESSION_LEVEL", "3")]));
+        saved.upgrade_tls(options(&[("SOURCE_SSL", "NO")]));
+        assert_eq!(saved.clauses(), ", SOURCE_SSL=1, SOURCE_ZSTD_COMPRESSION_LEVEL=7");
+    }
+}

@@ -1,0 +1,96 @@
+//! Reads the parts of a server's setup that do not move with the primary role. Changes nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::channel;
+use super::channel_options::{ChannelOptions, offers_tls, parse_account};
+use super::connect::{Connection, Row, Target, within};
+use super::fault::Fault;
+
+/// Global variables that change what applications or binary log clients see.
+const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('sql_mode', 'time_zone', 'collation_server', \
+     'transaction_isolation', 'lower_case_table_names', 'max_allowed_packet', 'max_connections', 'binlog_format', \
+     'binlog_row_image', 'binlog_encryption', 'require_secure_transport')";
+
+const SUMMARY: &str = "SELECT @@global.event_scheduler AS scheduler, \
+     EXISTS (SELECT 1 FROM information_schema.EVENTS WHERE STATUS <> 'DISABLED') AS has_events, \
+     EXISTS (SELECT 1 FROM performance_schema.replication_connection_configuration \
+             WHERE SOURCE_CONNECTION_AUTO_FAILOVER = '1') AS auto_failover";
+
+const FILTERS: &str = "SELECT CHANNEL_NAME AS channel, CONCAT(FILTER_NAME, '=', FILTER_RULE) AS rule \
+     FROM performance_schema.replication_applier_filters WHERE CONFIGURED_BY LIKE '%FOR_CHANNEL' AND FILTER_RULE <> ''";
+
+const BINLOG_CLIENTS: &str = "SELECT CONCAT(t.PROCESSLIST_USER, '@', t.PROCESSLIST_HOST) AS account, \
+     (SELECT v.VARIABLE_VALUE FROM performance_schema.user_variables_by_thread v WHERE v.THREAD_ID = t.THREAD_ID \
+      AND v.VARIABLE_NAME IN ('replica_uuid', 'slave_uuid') LIMIT 1) AS uuid \
+     FROM performance_schema.threads t WHERE t.PROCESSLIST_COMMAND LIKE 'Binlog Dump%'";
+
+/// One server's setup.
+#[derive(Debug, Clone, Default)]
+pub struct Setup {
+    /// Whether `event_scheduler` is ON.
+    pub event_scheduler: bool,
+    /// Whether any event would run on a primary.
+    pub has_events: bool,
+    /// Whether the server accepts TLS connections.
+    pub offers_tls: bool,
+    /// Whether the managed channel has `SOURCE_SSL=1`.
+    pub channel_tls: bool,
+    /// Whether the managed channel logs in with a fixed RSA key (`SOURCE_PUBLIC_KEY_PATH`).
+    pub pinned_key: bool,
+    /// Whether a channel has `SOURCE_CONNECTION_AUTO_FAILOVER=1`.
+    pub auto_failover: bool,
+    /// The managed channel's `PRIVILEGE_CHECKS_USER`, as `user@host`.
+    pub applier_account: Option<String>,
+    /// All accounts as `user@host`. `None` without the optional privilege to read them.
+    pub accounts: Option<Vec<String>>,
+    /// Filters that are set for the managed channel only.
+    pub channel_filters: Vec<String>,
+    /// The names of the channels that the agent does not manage.
+    pub extra_channels: Vec<String>,
+    /// Each client that streams the binary log: `user@host`, and its `server_uuid` if it is a replica.
+    pub binlog_clients: Vec<(String, Option<String>)>,
+    /// Global variables that should be equal on all members.
+    pub variables: BTreeMap<String, String>,
+}
+
+/// Connects to `target` and reads its setup, all within `limit`. `schema` is `heartbeat.schema`.
+///
+/// # Errors
+/// Returns the [`Fault`] of the login or of the first query that fails.
+pub async fn read(target: &Target, schema: &str, limit: Duration) -> Result<Setup, Fault> {
+    let work = async { query(&mut Connection::open(target, limit).await?, schema, limit).await };
+    within(limit, &target.place().to_string(), work).await
+}
+
+async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result<Setup, Fault> {
+    let status = server.rows("SHOW REPLICA STATUS", limit).await?;
+    let channels = channel::classify(server, status, schema, limit).await?;
+    let name = channels.managed.as_ref().map(channel::name);
+    let options = match name.clone() {
+        Some(name) => ChannelOptions::read(server, name).await?.unwrap_or_default(),
+        None => ChannelOptions::default(),
+    };
+    let summary = server.row(SUMMARY, limit).await?;
+    let mut filters = server.rows(FILTERS, limit).await?;
+    filters.retain(|row| row.text("channel") == name);
+    let clients = server.rows(BINLOG_CLIENTS, limit).await?;
+    let variables = server.rows(VARIABLES, limit).await?;
+    let accounts = server.rows("SELECT CONCAT(User, '@', Host) FROM mysql.user", limit).await.ok();
+    let applier = options.get("PRIVILEGE_CHECKS_USER").and_then(parse_account);
+    Ok(Setup {
+        event_scheduler: summary.is_on("scheduler"),
+        has_events: summary.is_on("has_events"),
+        offers_tls: offers_tls(server).await?,
+        channel_tls: options.uses_tls(),
+        pinned_key: !options.uses_tls() && options.get("SOURCE_PUBLIC_KEY_PATH").is_some(),
+        auto_failover: summary.is_on("auto_failover"),
+        applier_account: applier.map(|(user, host)| format!("{user}@{host}")),
+        accounts: accounts.map(|rows| rows.iter().filter_map(Row::first_text).collect()),
+        channel_filters: filters.iter().map(|row| row.text_or_empty("rule")).collect(),
+        extra_channels: channels.extra,
+        binlog_clients: clients.iter().map(|row| (row.text_or_empty("account"), row.text("uuid"))).collect(),
+        variables: variables.iter().filter_map(|row| row.text("Variable_name").zip(row.text("Value"))).collect(),
+    })
+}
