@@ -10,6 +10,7 @@ mod live_cases {
     pub(crate) mod balancers;
     pub(crate) mod binlogs;
     pub(crate) mod busy;
+    pub(crate) mod channels;
     pub(crate) mod crashes;
     pub(crate) mod durability;
     pub(crate) mod ensemble;

@@ -217,6 +217,19 @@ async fn examine(config: &Config, path: &Path, report: &mut Report) {
     }
     if let (Some(seen), Some(facts)) = (&seen, &facts) {
         clock::clock(config, report, seen, facts).await;
+        promotion(config, report, seen).await;
+    }
+}
+
+/// Reports what a promotion would break or leave behind.
+async fn promotion(config: &Config, report: &mut Report, ensemble: &Ensemble) {
+    const RULE: &str = "promotion-effects";
+    let warnings = super::side_effects::inspect(config, ensemble, None).await;
+    if warnings.is_empty() && ensemble.topology.record().is_some() {
+        report.should(RULE, true, "a promotion has no known side effects", "");
+    }
+    for warning in warnings {
+        report.should(RULE, false, warning.problem, warning.hint);
     }
     security::peers(config, report);
 }

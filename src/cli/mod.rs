@@ -22,6 +22,7 @@ pub mod remove;
 pub mod rewind;
 mod screen;
 pub mod session;
+pub mod side_effects;
 pub mod status;
 pub mod would_start;
 
@@ -289,6 +290,11 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
     if let Some((exit, why)) = stays {
         return answer(json, (exit, format!("{why}\n")));
     }
+    // A handover runs unattended while the host shuts down, and must not wait for other members.
+    if !handover {
+        let target = plan.to.as_deref().or(args.name.as_deref());
+        plan.warnings = side_effects::inspect(config, &tree.now(), target).await;
+    }
     if args.dry_run {
         plan.foresight = Some(promote::foresee(config, &own, &tree, &plan).await);
         show(json, &plan, || plan.text());
@@ -301,7 +307,7 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
         // Before anything is done, for the log of whoever has typed it.
         eprint!("{}", plan.text());
     }
-    let (exit, text) =
+    let (exit, mut text) =
         promote::promote(&mut tree, &plan, args.timeout, promote::asked_by(config, handover.then_some("handover")))
             .await;
     if exit != Exit::Done {
@@ -311,8 +317,11 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
     struct Switched<'a> {
         from: &'a Option<String>,
         to: &'a Option<String>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        warnings: Vec<side_effects::Warning>,
     }
-    show(json, &Switched { from: &plan.from, to: &plan.to }, || text);
+    text.extend(plan.warnings.iter().map(ToString::to_string));
+    show(json, &Switched { from: &plan.from, to: &plan.to, warnings: plan.warnings }, || text);
     exit.into()
 }
 

@@ -9,6 +9,7 @@ use super::foresight::{self, Foresight, Gap};
 use super::handover;
 use super::loss;
 use super::session::{self, Tree};
+use super::side_effects::Warning;
 use crate::config::Config;
 use crate::core::action::{Op, Path, Record};
 use crate::core::case::Case;
@@ -50,6 +51,8 @@ pub struct Plan {
     pub foresight: Option<Foresight>,
     /// Why a second writer cannot be excluded; none where the old primary is proven read-only or waited for.
     pub second_writer: Option<String>,
+    /// What the promotion would break or leave behind.
+    pub warnings: Vec<Warning>,
 }
 
 /// A candidate.
@@ -82,6 +85,7 @@ pub fn plan(own: &Own, ensemble: &Ensemble, wanted: Option<&str>, force: bool, a
         allow_newer,
         foresight: None,
         second_writer: None,
+        warnings: Vec::new(),
     };
     let Some(topology) = ensemble.topology.record() else {
         plan.refused =
@@ -167,6 +171,7 @@ impl Plan {
             };
             text.push_str(&format!("  {:<16} {verdict}: {}\n", candidate.name, candidate.why));
         }
+        text.extend(self.warnings.iter().map(Warning::to_string));
         if let Some(foresight) = &self.foresight {
             text.push_str(&foresight.text(self.from.as_deref()));
         }

@@ -1,0 +1,186 @@
+//! Finds what a promotion would break or leave behind. `check` and `promote` print the same warnings.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::Serialize;
+
+use crate::agent::run::own_target;
+use crate::config::Config;
+use crate::core::records::Topology;
+use crate::core::view::Ensemble;
+use crate::mysql::setup::{self, Setup};
+
+/// The longest that an unresponsive member delays the command.
+const LIMIT: Duration = Duration::from_secs(2);
+
+/// One side effect of a promotion.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Warning {
+    /// What would happen.
+    pub problem: String,
+    /// How to avoid it.
+    pub hint: &'static str,
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "warning: {}\n  hint: {}", self.problem, self.hint)
+    }
+}
+
+/// Inspects the healthy members. `target` is the member to promote; `None` considers every candidate.
+pub(super) async fn inspect(config: &Config, ensemble: &Ensemble, target: Option<&str>) -> Vec<Warning> {
+    let Some(topology) = ensemble.topology.record() else { return Vec::new() };
+    let mut warnings = Warnings::default();
+    if !config.names_server() {
+        warnings.add("side effects were not checked: mysql.user is not set".into(), "run 'check' on a database host");
+        return warnings.0;
+    }
+    let agent = |name: &str| ensemble.agents.get(name).map(|seen| &seen.record);
+    let healthy = |name: &str| agent(name).and_then(|agent| agent.server.as_ref()).is_some_and(|server| server.healthy);
+    let mut requests = Vec::new();
+    for (name, member) in topology.members.iter().filter(|(name, _)| healthy(name)) {
+        if let Ok(server) = own_target(config).at(&member.address) {
+            requests.push(async move { (name, setup::read(&server, &config.heartbeat.schema, LIMIT).await) });
+        }
+    }
+    let mut setups = BTreeMap::new();
+    for (name, result) in join_all(requests).await {
+        match result {
+            Ok(setup) => drop(setups.insert(name, setup)),
+            Err(fault) => warnings.add(format!("cannot inspect {name}: {fault}"), "run 'check' on that host"),
+        }
+    }
+    let tls = config.mysql.replication.tls;
+    let needs_tls = tls.unwrap_or_else(|| setups.values().any(|setup| setup.channel_tls));
+    let primary = topology.primary.as_ref().and_then(|name| setups.get(name));
+    for (&name, setup) in &setups {
+        warnings.member(name, setup, tls);
+        if topology.primary.as_ref() == Some(name) {
+            warnings.primary(name, setup, topology);
+        } else if target.map_or_else(|| agent(name).is_some_and(|agent| agent.priority > 0), |target| target == name) {
+            warnings.candidate(name, setup, primary, needs_tls);
+        }
+    }
+    warnings.0
+}
+
+#[derive(Default)]
+struct Warnings(Vec<Warning>);
+
+impl Warnings {
+    fn add(&mut self, problem: String, hint: &'static str) {
+        self.0.push(Warning { problem, hint });
+    }
+
+    fn member(&mut self, name: &str, setup: &Setup, tls: Option<bool>) {
+        for channel in &setup.extra_channels {
+            self.add(
+                format!("{name} has the extra replication channel '{channel}', which does not move to a new primary"),
+                "stop it before a switchover and recreate it afterwards; on a replica it creates errant transactions",
+            );
+        }
+        if setup.channel_tls && tls == Some(false) {
+            self.add(
+                format!("{name} replicates with TLS, but mysql.replication.tls: false turns it off at a role change"),
+                "remove mysql.replication.tls or set it to true, then restart the agents",
+            );
+        }
+        if setup.pinned_key {
+            self.add(
+                format!("{name} sets SOURCE_PUBLIC_KEY_PATH and cannot log in to a primary with another RSA key"),
+                "use TLS, or install the same key pair on all members",
+            );
+        }
+        if setup.auto_failover {
+            self.add(
+                format!("{name} sets SOURCE_CONNECTION_AUTO_FAILOVER=1, so MySQL and the agent both change its source"),
+                "CHANGE REPLICATION SOURCE TO SOURCE_CONNECTION_AUTO_FAILOVER=0",
+            );
+        }
+    }
+
+    fn primary(&mut self, name: &str, setup: &Setup, topology: &Topology) {
+        for (account, uuid) in &setup.binlog_clients {
+            let client = match uuid {
+                Some(uuid) if topology.members.values().any(|member| member.server_uuid == *uuid) => continue,
+                Some(uuid) => format!("unmanaged replica {account} (server_uuid {uuid})"),
+                None => format!("binary log client {account}"),
+            };
+            self.add(
+                format!("{client} stays on {name} after a promotion and receives nothing while {name} is down"),
+                "run an agent on it, connect it through the router, or change its source in hooks.post_promote",
+            );
+        }
+    }
+
+    /// `primary` is `None` if the primary is lost or does not answer.
+    fn candidate(&mut self, name: &str, setup: &Setup, primary: Option<&Setup>, needs_tls: bool) {
+        let events_run = primary.map_or(setup.has_events, |primary| primary.has_events && primary.event_scheduler);
+        if events_run && !setup.event_scheduler {
+            self.add(
+                format!("event_scheduler is off on {name}: scheduled events do not run while it is the primary"),
+                "SET PERSIST event_scheduler=ON there; replicated events stay disabled until it is promoted",
+            );
+        }
+        if needs_tls && !setup.offers_tls {
+            self.add(
+                format!("{name} does not accept TLS: replicas that use TLS cannot replicate from it"),
+                "set ssl_cert, ssl_key and tls_version there, then ALTER INSTANCE RELOAD TLS",
+            );
+        }
+        if !setup.channel_filters.is_empty() {
+            self.add(
+                format!("promoting {name} deletes its per-channel filters ({})", setup.channel_filters.join("; ")),
+                "set them as global replicate-* options in my.cnf on all members",
+            );
+        }
+        if let Some(primary) = primary {
+            self.differences(name, setup, primary);
+        }
+    }
+
+    fn differences(&mut self, name: &str, setup: &Setup, primary: &Setup) {
+        if let (Some(account), Some(accounts)) = (&setup.applier_account, &primary.accounts)
+            && !accounts.contains(account)
+        {
+            self.add(
+                format!("the primary lacks {name}'s PRIVILEGE_CHECKS_USER {account} and needs it to become a replica"),
+                "create the account on the primary with the same privileges",
+            );
+        }
+        for (variable, value) in &setup.variables {
+            if let Some(current) = primary.variables.get(variable).filter(|current| *current != value) {
+                self.add(
+                    format!("promoting {name} changes {variable} from '{current}' to '{value}'"),
+                    "set the same value on all members",
+                );
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_channel_hazard_gets_one_warning() {
+        let good = Setup { offers_tls: true, accounts: Some(Vec::new()), ..Setup::default() };
+        for (setup, expected) in [
+            (Setup { channel_tls: true, ..good.clone() }, "mysql.replication.tls: false"),
+            (Setup { offers_tls: false, ..good.clone() }, "does not accept TLS"),
+            (Setup { pinned_key: true, ..good.clone() }, "SOURCE_PUBLIC_KEY_PATH"),
+            (Setup { auto_failover: true, ..good.clone() }, "AUTO_FAILOVER"),
+            (Setup { applier_account: Some("applier@%".into()), ..good.clone() }, "applier@%"),
+        ] {
+            let mut warnings = Warnings::default();
+            warnings.member("db2", &setup, Some(false));
+            warnings.candidate("db2", &setup, Some(&good), true);
+            assert!(matches!(&warnings.0[..], [only] if only.problem.contains(expected)), "{:?}", warnings.0);
+        }
+    }
+}
