@@ -309,8 +309,7 @@ async fn a_second_guard_is_refused() {
     let first = bench.guard();
     first.decides("G2").await;
     let mut second = bench.guard();
-    // 1 where the first is just reading a page of its program from a disk.
-    assert!(matches!(second.ends().await, Some(1 | 5)));
+    assert_eq!(second.ends().await, Some(5));
     second.says("another guard of this server runs").await;
     drop(first);
     let third = bench.guard();

@@ -44,7 +44,7 @@ use crate::host::lease_file::{self, LeaseFile};
 use crate::host::notify::{self, Notifier};
 use crate::host::presence::{self, StopNote};
 use crate::host::private;
-use crate::host::process::hangs_on_disk;
+use crate::host::process::is_dying;
 use crate::host::state_dir::{StateDir, StateDirError, belongs_elsewhere, fence_marker};
 use crate::host::systemctl::Systemctl;
 use crate::http::tally::Tally;
@@ -241,8 +241,8 @@ impl Start {
         trusted_directories(&config)?;
         let state_dir = StateDir::take(&config.state_dir).map_err(|error| match error {
             // Our predecessor, killed: a disk that hangs keeps it alive, and the lock with it. systemd is to try again.
-            StateDirError::InUse { pid: Some(pid), .. } if hangs_on_disk(pid) => {
-                (Exit::No, format!("{error} (it waits for a disk; if it was killed it ends after that)"))
+            StateDirError::InUse { pid: Some(pid), .. } if is_dying(pid) => {
+                (Exit::No, format!("{error} (that process is exiting; try again)"))
             }
             StateDirError::InUse { .. } => (Exit::Refused, error.to_string()),
             // systemd tries again and again, and the agent is back as soon as the disk is.

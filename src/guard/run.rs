@@ -21,7 +21,7 @@ use crate::core::time::{Moment, in_ms};
 use crate::host::killed::KilledNote;
 use crate::host::notify::{self, Notifier};
 use crate::host::presence::{self, Presence};
-use crate::host::process::hangs_on_disk;
+use crate::host::process::is_dying;
 use crate::host::{clock, memory};
 use crate::mysql::fault::Fault;
 use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, Report, limit_of_use};
@@ -52,7 +52,7 @@ pub async fn run(config: Config, path: &Path) -> End {
         Ok(presence) => Some(presence),
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             // Our predecessor, killed: a disk that hangs keeps it alive, and the lock with it. systemd is to try again, also where it has just gone.
-            let ends = presence::holder(&own_path).is_none_or(hangs_on_disk);
+            let ends = presence::holder(&own_path).is_none_or(is_dying);
             let exit = if ends { Exit::No } else { Exit::Refused };
             return (exit, format!("another guard of this server runs: {error}; nothing was done"));
         }

@@ -273,11 +273,19 @@ fn start_ticks(pid: Pid) -> io::Result<u64> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no start time in /proc/PID/stat"))
 }
 
-/// Whether a process waits for a disk, or has ended but for a thread that does: SIGKILL ends neither before the disk answers.
+/// Whether a process was killed or is exiting. A stalled disk can keep such a process, and its locks, alive.
 #[must_use]
-pub fn hangs_on_disk(pid: u32) -> bool {
-    // The state, of its first thread: a zombie, or in a sleep that no signal ends.
-    stat(pid).is_ok_and(|stat| stat.starts_with(['Z', 'D']))
+pub fn is_dying(pid: u32) -> bool {
+    stat(pid).is_ok_and(|stat| shows_exit(&stat))
+}
+
+/// Field numbers are those of `proc_pid_stat(5)`. State `D` proves nothing: any page fault can cause it.
+fn shows_exit(stat: &str) -> bool {
+    const PF_EXITING: u64 = 0x4;
+    const PF_SIGNALED: u64 = 0x400;
+    const SIGKILL_PENDING: u64 = 1 << 8;
+    let field = |number: usize| stat.split(' ').nth(number - 3).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+    stat.starts_with('Z') || field(9) & (PF_EXITING | PF_SIGNALED) != 0 || field(31) & SIGKILL_PENDING != 0
 }
 
 /// `/proc/PID/stat` from the third field on. The second is the command in parentheses and may hold spaces and parentheses itself.
@@ -413,8 +421,16 @@ mod tests {
         let watched = watch(&child);
         watched.kill().unwrap();
         watched.exited().await;
-        assert!(hangs_on_disk(child.0.id()), "nobody has waited for it yet");
-        assert!(!hangs_on_disk(std::process::id()));
+        assert!(is_dying(child.0.id()), "nobody has waited for it yet");
+        assert!(!is_dying(std::process::id()));
+    }
+
+    #[test]
+    fn waiting_for_a_disk_is_not_dying() {
+        let stat = |flags: u64, pending: u64| format!("D 1 1 1 0 -1 {flags} {}{pending} 0", "0 ".repeat(21));
+        assert!(!shows_exit(&stat(0x40_0100, 0)));
+        assert!(shows_exit(&stat(0x40_0100, 256)));
+        assert!(shows_exit(&stat(0x40_0104, 0)));
     }
 
     #[tokio::test]
