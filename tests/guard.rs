@@ -173,8 +173,8 @@ async fn the_agent_goes_by_another_name() {
     assert!(bench.is_writable().await);
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
-    let (_, closed) = bench.closes().await;
-    assert!(closed >= until - BUDGET);
+    let (last_open, closed) = bench.closes().await;
+    assert!(closed >= until - BUDGET && last_open <= until);
 }
 
 /// 11: a new process is found again. This one comes up writable, which a managed server does not.

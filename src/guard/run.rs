@@ -165,8 +165,15 @@ impl Guard {
             }
             Action::Rest(start) => {
                 self.say(&verdict, answer.as_ref());
-                self.keep_open(start, answer.as_ref()).await;
-                start.map_or(LOOK, |start| start.until(clock::now()).clamp(Duration::from_millis(1), LOOK))
+                // The timeouts in `keep_open` assume the lease just read, but a lease shrinks when a pause ends.
+                let fence_due = self.files.fence_due(self.budget);
+                tokio::select! {
+                    () = self.keep_open(start, answer.as_ref()) => {}
+                    () = fence_due, if start.is_some() => {}
+                }
+                let until = start.and_then(|_| self.files.lease()?.until);
+                let left = until.map(|until| (until - self.budget).until(clock::now()));
+                left.map_or(LOOK, |left| left.clamp(Duration::from_millis(1), LOOK))
             }
             Action::Ask => LOOK,
         };

@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use tracing::warn;
 
+use super::run::LOOK;
 use crate::config::Config;
 use crate::core::guard::{Lease, Marker};
 use crate::core::time::Moment;
 use crate::host::beside::Beside;
+use crate::host::clock;
 use crate::host::lease_file::{self, LeaseFile};
 use crate::host::state_dir::{StateDirError, copy, holder, member_in};
 
@@ -106,6 +108,24 @@ impl Files {
         let state = lease_file::read(&self.lease_path).ok().flatten().and_then(Result::ok);
         let until = state.filter(|state| state.boot_id == self.boot_id).and_then(|state| state.until);
         until.is_some_and(|until| now < until - budget)
+    }
+
+    /// Completes when the lease file shows no more than `budget` of the lease left.
+    pub fn fence_due(&self, budget: Duration) -> impl Future<Output = ()> + use<> {
+        let (path, boot_id) = (self.lease_path.clone(), self.boot_id.clone());
+        async move {
+            loop {
+                let state = lease_file::read(&path).ok().flatten().and_then(Result::ok);
+                let left = match state.filter(|state| state.boot_id == boot_id) {
+                    Some(state) => state.until.map_or(Duration::ZERO, |until| (until - budget).until(clock::now())),
+                    None => LOOK,
+                };
+                if left.is_zero() {
+                    return;
+                }
+                tokio::time::sleep(left.min(LOOK)).await;
+            }
+        }
     }
 
     /// The marker, read anew; what was read last where the disk hangs or fails.
