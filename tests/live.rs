@@ -37,6 +37,7 @@ mod live_cases {
     pub(crate) mod rooms;
     pub(crate) mod security;
     pub(crate) mod shut_out;
+    pub(crate) mod state_files;
     pub(crate) mod storage;
     pub(crate) mod switches;
     pub(crate) mod terms;

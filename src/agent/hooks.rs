@@ -65,7 +65,7 @@ pub fn start(
     }
     let (jobs, waiting) = mpsc::channel(WAITING);
     let boot_id = shared.own.borrow().boot_id.clone();
-    let note = Note::of_term(&config.state_dir);
+    let note = Note::of_term(&config.state_dir).journaled(config);
     let term = note.read().and_then(|text| text.strip_prefix(&boot_id)?.trim().parse().ok());
     let follower = Follower { story: Story::new(term), sights, orders: ordered, jobs, shared: shared.clone() };
     let runner =

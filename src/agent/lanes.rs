@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 
+use super::note::Kept;
 use super::rejoin::{note_begin, note_copied};
 use super::shared::{Busy, Shared, Taken, now};
 use super::watcher::Hands;
@@ -140,6 +141,9 @@ const WARM: Duration = Duration::from_millis(300);
 /// How long a disk may take before it counts as hanging.
 const DISK: Duration = Duration::from_secs(5);
 
+/// How long one attempt to enable writes waits for the `opened` state to be persisted.
+const PERSIST_OPENED: Duration = Duration::from_secs(1);
+
 /// Whether a write is a note.
 #[must_use]
 pub fn is_note(write: &Write) -> bool {
@@ -159,6 +163,8 @@ pub struct MysqlLane {
     pub state_dir: Arc<PathBuf>,
     /// Where `prestop` notes which life it is about to end.
     pub stop_note: Arc<StopNote>,
+    /// The mysqld incarnation on which writes were enabled. Must be persisted before they are.
+    pub opened_note: Kept,
 }
 
 impl MysqlLane {
@@ -308,6 +314,10 @@ impl MysqlLane {
     async fn noted(&self, hands: &mut Hands, action: &MysqlAction) -> Result<bool, ControlError> {
         match action.kind() {
             MysqlKind::Clone => {}
+            MysqlKind::Open if !self.opened_note.recoverable_within(PERSIST_OPENED).await => {
+                let why = "cannot persist the `opened` state in state_dir or run_dir; make state_dir writable";
+                return Err(ControlError::NotInForce(why.to_owned()));
+            }
             MysqlKind::Open if self.is_being_stopped(&hands.life()).await => return Err(ControlError::BeingStopped),
             _ => return Ok(true),
         }

@@ -3,15 +3,25 @@
 //! Read at the start, before any task runs. Written by [`keep`] alone, on a thread beside: whoever has something to note hands it
 //! over and goes on, so that a disk that hangs stops no decision, no fence and no renewal. The last text counts; those between
 //! may never be written.
+//!
+//! Each update goes to a journal in `run_dir` first, and stays there until `state_dir` has accepted it. A restarted
+//! agent therefore reads current state even if `state_dir` is full, read-only or stalled. See `docs/state-files.md`.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::config::Config;
 use crate::host::beside::BRIEFLY;
 use crate::host::state_dir::replace;
+
+/// The delay before a failed write is retried.
+const RETRY: Duration = Duration::from_secs(1);
 
 /// One line.
 #[derive(Debug, Clone)]
@@ -19,49 +29,51 @@ pub struct Note {
     path: PathBuf,
     /// It says something of the data, and is to outlive a power cut. All else is about this boot, and an opening waits for it.
     synced: bool,
+    /// Holds an update that has not reached `path` yet. An empty journal stands for a deletion.
+    journal: Option<PathBuf>,
 }
 
 impl Note {
     /// The reason of a fence: a restarted agent must know that the server's read-only is ours.
     #[must_use]
     pub fn of_fence(state_dir: &Path) -> Self {
-        Self { path: state_dir.join("fenced"), synced: false }
+        Self { path: state_dir.join("fenced"), synced: false, journal: None }
     }
 
     /// The life of the server that was opened: a restarted agent must know whether mysqld was restarted meanwhile.
     #[must_use]
     pub fn of_opening(state_dir: &Path) -> Self {
-        Self { path: state_dir.join("opened"), synced: false }
+        Self { path: state_dir.join("opened"), synced: false, journal: None }
     }
 
     /// The present epoch and when it was first seen opened (see [`super::kept`]).
     #[must_use]
     pub fn of_epoch(state_dir: &Path) -> Self {
-        Self { path: state_dir.join("epoch"), synced: false }
+        Self { path: state_dir.join("epoch"), synced: false, journal: None }
     }
 
     /// What the server has shown to hold ([`crate::core::holdings`]).
     #[must_use]
     pub fn of_holdings(state_dir: &Path) -> Self {
-        Self { path: state_dir.join("holdings"), synced: true }
+        Self { path: state_dir.join("holdings"), synced: true, journal: None }
     }
 
     /// The life of mysqld that our own hand has ended ([`crate::core::unit`]).
     #[must_use]
     pub fn of_own_end(state_dir: &Path) -> Self {
-        Self { path: state_dir.join("ended"), synced: false }
+        Self { path: state_dir.join("ended"), synced: false, journal: None }
     }
 
     /// That the server has applied less than it received ([`crate::core::left_out`]).
     #[must_use]
     pub fn of_left_out(state_dir: &Path) -> Self {
-        Self { path: state_dir.join("left_out"), synced: true }
+        Self { path: state_dir.join("left_out"), synced: true, journal: None }
     }
 
     /// The epoch for which the hook `post_promote` was run, and `post_demote` not yet.
     #[must_use]
     pub fn of_term(state_dir: &Path) -> Self {
-        Self { path: state_dir.join("term"), synced: false }
+        Self { path: state_dir.join("term"), synced: false, journal: None }
     }
 
     /// All of them.
@@ -79,63 +91,150 @@ impl Note {
         all.map(|of| of(state_dir))
     }
 
-    /// Where it stands.
+    /// Adds the journal in `run_dir`.
     #[must_use]
-    pub fn path(&self) -> &Path {
-        &self.path
+    pub fn journaled(self, config: &Config) -> Self {
+        let file = self.path.file_name().unwrap_or_default().to_string_lossy();
+        let journal = config.run_dir.join(format!("{}-{}.{file}.pending", config.cluster, config.name));
+        Self { journal: Some(journal), ..self }
     }
 
-    /// What was noted.
+    /// The state file and its journal.
+    pub fn into_paths(self) -> impl Iterator<Item = PathBuf> {
+        [self.path].into_iter().chain(self.journal)
+    }
+
+    /// The latest value.
     #[must_use]
     pub fn read(&self) -> Option<String> {
-        let text = std::fs::read_to_string(&self.path).ok()?;
+        let text = self.read_journal().or_else(|| std::fs::read_to_string(&self.path).ok())?;
         Some(text.trim().to_owned()).filter(|text| !text.is_empty())
     }
 
-    /// Notes or clears; whether that was done. A full disk is no reason to stop: it is said what the next process will not know.
-    fn write(&self, text: Option<&str>) -> bool {
+    fn read_journal(&self) -> Option<String> {
+        std::fs::read_to_string(self.journal.as_ref()?).ok()
+    }
+
+    fn write(&self, text: Option<&str>) -> io::Result<()> {
         let result = match text {
             Some(text) => replace(&self.path, text.as_bytes(), self.synced),
-            None => std::fs::remove_file(&self.path).or_else(|error| match error.kind() {
-                std::io::ErrorKind::NotFound => Ok(()),
-                _ => Err(error),
-            }),
+            None => remove(&self.path),
         };
-        if let Err(error) = &result {
-            tracing::warn!(event = "not_noted", path = %self.path.display(), %error, "cannot be noted; after a restart of this agent a read-only primary may count as set by hand, failover.cooldown counts anew, data that is replaced may not be noticed, a replication filter that is gone may be forgotten, and hooks may run twice or not at all");
+        result.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", self.path.display())))
+    }
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    // On a read-only file system, unlinking fails even if the file does not exist.
+    std::fs::remove_file(path).or_else(|error| if matches!(path.try_exists(), Ok(false)) { Ok(()) } else { Err(error) })
+}
+
+/// A sequence number and a value.
+type Update = (u64, Option<String>);
+
+/// How far the writer has got, in sequence numbers.
+#[derive(Debug, Default)]
+struct Progress {
+    /// The last update whose write to `state_dir` has returned, successfully or not.
+    attempted: u64,
+    /// The last update that a restarted agent would read.
+    recoverable: u64,
+}
+
+struct Journal {
+    path: Option<PathBuf>,
+    /// The last update written. The lock keeps `discard` from deleting a newer one.
+    sequence: Mutex<u64>,
+}
+
+impl Journal {
+    fn write(&self, (sequence, text): &Update) -> bool {
+        let mut written = self.sequence.lock().unwrap_or_else(PoisonError::into_inner);
+        let content = text.as_deref().unwrap_or_default().as_bytes();
+        let succeeded = self.path.as_ref().is_some_and(|path| replace(path, content, false).is_ok());
+        if succeeded {
+            *written = *sequence;
         }
-        result.is_ok()
+        succeeded
+    }
+
+    fn discard(&self, up_to: u64) -> io::Result<()> {
+        let written = self.sequence.lock().unwrap_or_else(PoisonError::into_inner);
+        self.path.as_deref().filter(|_| *written <= up_to).map_or(Ok(()), remove)
     }
 }
 
 /// A note that is kept up to date.
 #[derive(Debug, Clone)]
 pub struct Kept {
-    /// The text, and how many there were before.
-    wanted: watch::Sender<(u64, Option<String>)>,
-    /// How many there were before the one that was tried last, and whether that one stands.
-    written: watch::Receiver<(u64, bool)>,
+    wanted: watch::Sender<Update>,
+    written: watch::Receiver<Progress>,
 }
 
-/// Starts the one writer of a note. Must run within tokio.
+/// Starts the one writer of a note, and replays a journal that the previous process left. Must run within tokio.
 #[must_use]
 pub fn keep(note: Note) -> Kept {
-    keep_by(move |text| note.write(text))
+    let pending = note.read_journal().map(|_| note.read());
+    let kept = keep_by(note.journal.clone(), move |text| note.write(text));
+    if let Some(text) = pending {
+        kept.set(text.as_deref());
+    }
+    kept
 }
 
-fn keep_by(write: impl Fn(Option<&str>) -> bool + Send + Sync + 'static) -> Kept {
-    let write = Arc::new(write);
-    let (wanted, mut wants) = watch::channel((0, None));
-    let (writes, written) = watch::channel((0, true));
-    tokio::spawn(async move {
-        while wants.changed().await.is_ok() {
-            let (count, text) = wants.borrow_and_update().clone();
-            let write = write.clone();
-            let stands = tokio::task::spawn_blocking(move || write(text.as_deref())).await.unwrap_or(false);
-            writes.send_replace((count, stands));
-        }
-    });
+/// Uses two tasks, so that a stalled `state_dir` does not hold up the journal.
+fn keep_by(journal: Option<PathBuf>, write: impl Fn(Option<&str>) -> io::Result<()> + Send + Sync + 'static) -> Kept {
+    let journal = Arc::new(Journal { path: journal, sequence: Mutex::new(0) });
+    let (wanted, updates) = watch::channel((0, None));
+    let (forward, journaled) = watch::channel((0, None));
+    let (progress, written) = watch::channel(Progress::default());
+    tokio::spawn(journal_updates(journal.clone(), updates, forward, progress.clone()));
+    let store = move |(sequence, text): Update| write(text.as_deref()).and_then(|()| journal.discard(sequence));
+    tokio::spawn(store_updates(Arc::new(store), journaled, progress));
     Kept { wanted, written }
+}
+
+async fn journal_updates(
+    journal: Arc<Journal>,
+    mut updates: watch::Receiver<Update>,
+    forward: watch::Sender<Update>,
+    progress: watch::Sender<Progress>,
+) {
+    while updates.changed().await.is_ok() {
+        let update = updates.borrow_and_update().clone();
+        let (journal, copy) = (journal.clone(), update.clone());
+        if journal.path.is_some() && spawn_blocking(move || journal.write(&copy)).await.unwrap_or(false) {
+            progress.send_modify(|progress| progress.recoverable = update.0);
+        }
+        forward.send_replace(update);
+    }
+}
+
+async fn store_updates(
+    store: Arc<impl Fn(Update) -> io::Result<()> + Send + Sync + 'static>,
+    mut updates: watch::Receiver<Update>,
+    progress: watch::Sender<Progress>,
+) {
+    let mut failing = false;
+    loop {
+        tokio::select! {
+            changed = updates.changed() => if changed.is_err() { return },
+            () = tokio::time::sleep(RETRY), if failing => {}
+        }
+        let (update, store) = (updates.borrow_and_update().clone(), store.clone());
+        let sequence = update.0;
+        let Ok(result) = spawn_blocking(move || store(update)).await else { return };
+        if let Some(error) = result.as_ref().err().filter(|_| !failing) {
+            tracing::warn!(event = "not_noted", %error, "cannot write a state file, retrying; repair state_dir");
+        }
+        failing = result.is_err();
+        progress.send_modify(|progress| {
+            progress.attempted = sequence;
+            if !failing {
+                progress.recoverable = progress.recoverable.max(sequence);
+            }
+        });
+    }
 }
 
 impl Kept {
@@ -147,12 +246,18 @@ impl Kept {
         });
     }
 
-    /// Waits until all that was handed over by now is written; on a disk that hangs only for [`BRIEFLY`]. Whether it stands there.
+    /// Waits up to [`BRIEFLY`] for `state_dir`. Returns whether a restarted agent would read the latest value.
     pub async fn settle(&self) -> bool {
-        let handed_over = self.wanted.borrow().0;
+        let latest = self.wanted.borrow().0;
+        let _ = timeout(BRIEFLY, self.written.clone().wait_for(|progress| progress.attempted >= latest)).await;
+        self.written.borrow().recoverable >= latest
+    }
+
+    /// Waits until a restarted agent would read the latest value. Returns false after `limit`.
+    pub async fn recoverable_within(&self, limit: Duration) -> bool {
+        let latest = self.wanted.borrow().0;
         let mut written = self.written.clone();
-        let tried = timeout(BRIEFLY, written.wait_for(|(count, _)| *count >= handed_over)).await;
-        tried.is_ok_and(|last| last.is_ok_and(|last| last.1))
+        matches!(timeout(limit, written.wait_for(|progress| progress.recoverable >= latest)).await, Ok(Ok(_)))
     }
 }
 
@@ -170,6 +275,34 @@ mod tests {
             }
         }
         panic!("it was not written");
+    }
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn the_journal_overrides_a_stale_file_and_is_replayed_after_a_restart() {
+        let folder = tempfile::tempdir().unwrap();
+        let note = Note { journal: Some(folder.path().join("journal")), ..Note::of_fence(folder.path()) };
+        note.write(Some("stale")).unwrap();
+        let kept = keep_by(note.journal.clone(), |_| Err(io::Error::other("disk full")));
+        for text in [None, Some("current")] {
+            kept.set(text);
+            assert!(kept.recoverable_within(LONG).await);
+            assert_eq!(note.read().as_deref(), text);
+        }
+        keep(note.clone()).written.wait_for(|progress| progress.attempted > 0).await.unwrap();
+        assert_eq!((note.read_journal(), note.read().as_deref()), (None, Some("current")));
+    }
+
+    #[tokio::test]
+    async fn a_failed_write_is_retried() {
+        let folder = tempfile::tempdir().unwrap();
+        let missing = folder.path().join("missing");
+        let mut kept = keep(Note::of_fence(&missing));
+        kept.set(Some("one"));
+        kept.written.changed().await.unwrap();
+        std::fs::create_dir(missing).unwrap();
+        assert!(kept.recoverable_within(LONG).await);
     }
 
     /// However late it is tried.
@@ -197,7 +330,7 @@ mod tests {
     #[tokio::test]
     async fn a_disk_that_hangs_holds_nobody_up_and_gets_the_last_text() {
         let (disk, written) = std::sync::mpsc::sync_channel(0);
-        let kept = keep_by(move |text| disk.send(text.map(str::to_owned)).is_ok());
+        let kept = keep_by(None, move |text| disk.send(text.map(str::to_owned)).map_err(io::Error::other));
         for text in ["one", "two", "three"] {
             kept.set(Some(text));
             kept.settle().await;

@@ -279,15 +279,15 @@ impl Start {
         let (own_sender, own_receiver) = watch::channel(Arc::new(own));
         let (decisions, decision) = watch::channel(None);
         let (watermarks, watermark) = watch::channel(GtidSet::new());
-        let fence_note = Note::of_fence(&config.state_dir);
+        let fence_note = Note::of_fence(&config.state_dir).journaled(&config);
         let noted = fence_note.read();
         // An observer leaves nothing behind that a later life in another mode would go by.
         let notes_it = own_receiver.borrow().mode != Mode::Observe;
-        let holdings_note = Note::of_holdings(&config.state_dir);
+        let holdings_note = Note::of_holdings(&config.state_dir).journaled(&config);
         let holdings = holdings_note.read().map(|text| Holdings::of(&text)).unwrap_or_default();
-        let own_end_note = Note::of_own_end(&config.state_dir);
+        let own_end_note = Note::of_own_end(&config.state_dir).journaled(&config);
         let own_end = own_end_note.read();
-        let left_out_note = Note::of_left_out(&config.state_dir);
+        let left_out_note = Note::of_left_out(&config.state_dir).journaled(&config);
         let left_out = left_out_note.read().and_then(|text| LeftOut::of(&text));
         let notes = || Notes {
             fence: note::keep(fence_note),
@@ -389,7 +389,10 @@ impl Start {
         }
         let hands = Hands::new(&config, &boot_id, mysqld.clone(), viewer.view());
         tokio::spawn(Watcher::new(&config, &shared, mysqld.clone(), watermarks).run());
+        let opened_note = Note::of_opening(&config.state_dir).journaled(&config);
+        let opened_incarnation = opened_note.read();
         let mysql = MysqlLane {
+            opened_note: note::keep(opened_note),
             busy: Busy::default(),
             hands,
             shared: shared.clone(),
@@ -412,10 +415,10 @@ impl Start {
             watch_unit(&config, &mysql, mysqld, started).await;
         }
         tokio::spawn(mysql.clone().keep_open());
-        let (opened_note, epoch_note) = (Note::of_opening(&config.state_dir), Note::of_epoch(&config.state_dir));
+        let epoch_note = Note::of_epoch(&config.state_dir).journaled(&config);
         // What an earlier process noted for this one.
         let remembered = Memory {
-            opened_incarnation: opened_note.read(),
+            opened_incarnation,
             opened_epoch: opened_epoch(&epoch_note, &boot_id, now()),
             ..Memory::default()
         };
@@ -438,7 +441,6 @@ impl Start {
             hurry,
             notifier: Notifier::default(),
             remembered,
-            opened_note: note::keep(opened_note),
             epoch_note: note::keep(epoch_note),
             marker: keep_marker(state_dir),
             said: Vec::new(),

@@ -83,7 +83,7 @@ impl ServerCell {
         self.sender.borrow().fenced.is_some()
     }
 
-    /// Whether the next process finds noted that we have made it read-only. On a disk that hangs or is full it does not.
+    /// Whether the next process finds noted that we have made it read-only.
     pub async fn fence_is_noted(&self) -> bool {
         match &self.notes {
             Some(notes) => notes.fence.settle().await,

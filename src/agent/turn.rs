@@ -76,8 +76,6 @@ pub struct Turn {
     pub notifier: Notifier,
     /// What an earlier process noted for this one.
     pub remembered: Memory,
-    /// Which life of the server was opened.
-    pub opened_note: Kept,
     /// When the present epoch was first seen opened.
     pub epoch_note: Kept,
     /// What the log has been told lately.
@@ -112,10 +110,7 @@ impl Turn {
             // An observer leaves nothing behind that a later life in another mode would go by.
             let keeps = view.own.mode != Mode::Observe;
             if keeps && memory.opened_incarnation != opened {
-                self.opened_note.set(memory.opened_incarnation.as_deref());
-                // Before the server is opened: a successor that does not know of this life would take a read-only that still
-                // waits for commits for a closed server.
-                self.opened_note.settle().await;
+                self.mysql.opened_note.set(memory.opened_incarnation.as_deref());
             }
             if let Some(seen) = memory.opened_epoch.as_ref().filter(|seen| keeps && epoch.as_ref() != Some(*seen)) {
                 keep_opened_epoch(&self.epoch_note, &view.own.boot_id, seen);

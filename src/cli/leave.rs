@@ -247,14 +247,14 @@ fn removal(config: &Config, topology: &Seen<Topology>, ensemble: &Ensemble, floo
 /// Best effort: a file that stays hurts nobody who starts no agent here.
 fn remove_files(config: &Config, state_dir: StateDir) {
     let lease = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
-    let notes = Note::all(state_dir.path()).map(|note| note.path().to_owned());
+    let notes = Note::all(state_dir.path()).into_iter().flat_map(|note| note.journaled(config).into_paths());
     // A wish, or the note of a copy that broke, would have the next agent here throw the data away.
     let others = ["member.json", "fenced_by_hand", "rejoin.json", "copy.json", "server.json", "started_on", "lock"];
     let others =
         others.iter().chain(&[crate::mysql::channel_options::STATE_FILE]).map(|name| state_dir.path().join(name));
     // An agent that ended while it wrote one has left a draft beside it.
     let with_draft = |path: PathBuf| [path.with_extension("new"), path];
-    for path in notes.into_iter().chain(others).chain([lease]).flat_map(with_draft) {
+    for path in notes.chain(others).chain([lease]).flat_map(with_draft) {
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != std::io::ErrorKind::NotFound
         {

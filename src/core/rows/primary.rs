@@ -353,8 +353,12 @@ pub fn open(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         Some(failure) => format!("makes this server writable; the last try failed: {}", failure.why),
         None => "makes this server writable".to_owned(),
     };
-    let outcome = Outcome::wait(Role::Replica, Reason::Opening, text).urgent();
-    Some(opens(case, &topology.record, outcome))
+    let outcome = opens(case, &topology.record, Outcome::wait(Role::Replica, Reason::Opening, text).urgent());
+    if !outcome.actions.is_empty() {
+        // Record it first. Otherwise a restarted agent could vote while this server still has commits in flight.
+        memory.opened_incarnation = case.facts().map(|facts| facts.incarnation.clone());
+    }
+    Some(outcome)
 }
 
 /// With the opening, once our lease says `opened`, which rides in the next renewal (`Decision::want_opened`), and a failed try has rested.
@@ -575,7 +579,6 @@ pub fn steady(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, _) = holder(case)?;
     // None where it was never let in: see `take_over`.
     if let Some(facts) = case.facts()
-        && memory.opened_incarnation.is_none()
         && case.writable()
     {
         memory.opened_incarnation = Some(facts.incarnation.clone());
