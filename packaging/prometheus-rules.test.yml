@@ -41,6 +41,19 @@ tests:
               summary: orders failed over (mysql_down).
               action: mysql-ha-agent history has its phases and durations.
 
+  - name: an unmanaged semi-sync replica
+    interval: 15s
+    input_series:
+      - {series: 'mysql_ha_unmanaged_semi_sync_replicas{cluster="orders",instance="db1"}', values: '0x3 1x20'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: MysqlHaUnmanagedSemiSyncReplica
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: orders}
+            exp_annotations:
+              summary: A semi-sync replica of orders is outside the sync set.
+              action: mysql-ha-agent status names it. Disable semi-sync on it, or run an agent there.
+
   - name: no primary, two primaries
     interval: 15s
     input_series:

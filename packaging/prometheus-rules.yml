@@ -70,6 +70,13 @@ groups:
         annotations:
           summary: Writes of {{ $labels.cluster }} are acknowledged without a replica; nobody is promoted automatically.
           action: Bring a replica back; it is restored by itself.
+      - alert: MysqlHaUnmanagedSemiSyncReplica
+        expr: max by (cluster) (mysql_ha_unmanaged_semi_sync_replicas) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A semi-sync replica of {{ $labels.cluster }} is outside the sync set.
+          action: mysql-ha-agent status names it. Disable semi-sync on it, or run an agent there.
       - alert: MysqlHaZookeeperLost
         expr: mysql_ha_zookeeper_connected == 0
         for: 30s

@@ -36,6 +36,8 @@ mod restart;
 mod scenarios;
 #[path = "decisions/shut_out.rs"]
 mod shut_out;
+#[path = "decisions/unmanaged.rs"]
+mod unmanaged;
 #[path = "decisions/world.rs"]
 mod world;
 

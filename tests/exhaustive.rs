@@ -7,6 +7,7 @@
 //!
 //! - `whole.rs`: all rules in force; the search is complete for its bounds and nothing is broken.
 //! - `each_rule.rs`: a rule is missing, and the search must notice. `--nocapture` prints how it goes wrong.
+//! - `unmanaged.rs`: a fourth, unmanaged semi-sync replica.
 //! - `failsafe.rs`: the verdict on "acknowledgements as a lease", with the rule that passes.
 //!
 //! `EXHAUSTIVE=full` takes the larger bounds (some minutes more, and a few GB); `cargo test --test exhaustive -- --nocapture`
@@ -75,6 +76,8 @@ mod symmetry;
 mod sync_set;
 #[path = "exhaustive/time.rs"]
 mod time;
+#[path = "exhaustive/unmanaged.rs"]
+mod unmanaged;
 #[path = "exhaustive/whole.rs"]
 mod whole;
 #[path = "exhaustive/world.rs"]

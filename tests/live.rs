@@ -43,6 +43,7 @@ mod live_cases {
     pub(crate) mod terms;
     pub(crate) mod unfit;
     pub(crate) mod units;
+    pub(crate) mod unmanaged;
 }
 mod scene;
 mod support;

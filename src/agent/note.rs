@@ -76,9 +76,15 @@ impl Note {
         Self { path: state_dir.join("term"), synced: false, journal: None }
     }
 
+    /// The replicas for which the ack count is raised ([`crate::core::unmanaged`]).
+    #[must_use]
+    pub fn of_unmanaged(state_dir: &Path) -> Self {
+        Self { path: state_dir.join("unmanaged_replicas"), synced: false, journal: None }
+    }
+
     /// All of them.
     #[must_use]
-    pub fn all(state_dir: &Path) -> [Self; 7] {
+    pub fn all(state_dir: &Path) -> [Self; 8] {
         let all = [
             Self::of_fence,
             Self::of_opening,
@@ -87,6 +93,7 @@ impl Note {
             Self::of_own_end,
             Self::of_left_out,
             Self::of_term,
+            Self::of_unmanaged,
         ];
         all.map(|of| of(state_dir))
     }

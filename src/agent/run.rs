@@ -37,6 +37,7 @@ use crate::core::left_out::LeftOut;
 use crate::core::memory::Memory;
 use crate::core::records::{Mode, Role};
 use crate::core::unit::OwnEnd;
+use crate::core::unmanaged::Tracker;
 use crate::core::view::{Held, Own};
 use crate::host::clock;
 use crate::host::killed::KilledNote;
@@ -416,10 +417,12 @@ impl Start {
         }
         tokio::spawn(mysql.clone().keep_open());
         let epoch_note = Note::of_epoch(&config.state_dir).journaled(&config);
+        let unmanaged_note = Note::of_unmanaged(&config.state_dir).journaled(&config);
         // What an earlier process noted for this one.
         let remembered = Memory {
             opened_incarnation,
             opened_epoch: opened_epoch(&epoch_note, &boot_id, now()),
+            unmanaged: Tracker::restore(&unmanaged_note.read().unwrap_or_default()),
             ..Memory::default()
         };
         let turn = Turn {
@@ -442,6 +445,7 @@ impl Start {
             notifier: Notifier::default(),
             remembered,
             epoch_note: note::keep(epoch_note),
+            unmanaged_note: note::keep(unmanaged_note),
             marker: keep_marker(state_dir),
             said: Vec::new(),
             untold: false,

@@ -25,6 +25,7 @@ use crate::core::rejoin::Ended;
 use crate::core::serving::Sight;
 use crate::core::table::step;
 use crate::core::time::Moment;
+use crate::core::unmanaged::HINT;
 use crate::core::view::{Ensemble, Held, View};
 use crate::host::clock;
 use crate::host::notify::Notifier;
@@ -78,6 +79,8 @@ pub struct Turn {
     pub remembered: Memory,
     /// When the present epoch was first seen opened.
     pub epoch_note: Kept,
+    /// The replicas for which the ack count is raised.
+    pub unmanaged_note: Kept,
     /// What the log has been told lately.
     pub said: Vec<Said>,
     /// Whether the log is still to be told of the present decision.
@@ -106,6 +109,7 @@ impl Turn {
             let (view, at) = (self.view(), now());
             self.take_over(&view);
             let (opened, epoch) = (memory.opened_incarnation.clone(), memory.opened_epoch.clone());
+            let unmanaged = memory.unmanaged.persisted();
             let decision = step(&mut memory, &view, at);
             // An observer leaves nothing behind that a later life in another mode would go by.
             let keeps = view.own.mode != Mode::Observe;
@@ -114,6 +118,9 @@ impl Turn {
             }
             if let Some(seen) = memory.opened_epoch.as_ref().filter(|seen| keeps && epoch.as_ref() != Some(*seen)) {
                 keep_opened_epoch(&self.epoch_note, &view.own.boot_id, seen);
+            }
+            if keeps && memory.unmanaged.persisted() != unmanaged {
+                self.unmanaged_note.set(memory.unmanaged.persisted().as_deref());
             }
             self.extend(decision.acknowledged_until);
             let begun = match self.dispatch(&decision) {
@@ -251,7 +258,12 @@ impl Turn {
         let permitted = last.as_ref().is_some_and(|last| last.permission != decision.permission);
         // It acknowledges once its record says that it does.
         let acknowledges = last.as_ref().is_some_and(|last| last.may_acknowledge != decision.may_acknowledge);
-        let hurry = opened || read_in || permitted || acknowledges || (changed && !decision.outcome.urgent);
+        let unmanaged = last.as_ref().is_some_and(|last| last.unmanaged != decision.unmanaged);
+        if let Some(report) = decision.unmanaged.as_ref().filter(|_| unmanaged) {
+            warn!(event = "unmanaged_replica", hint = HINT, "{}", report.describe());
+        }
+        let hurry =
+            opened || unmanaged || read_in || permitted || acknowledges || (changed && !decision.outcome.urgent);
         self.decisions.send_replace(Some(Arc::new(decision.clone())));
         if hurry {
             let _ = self.hurry.try_send(());

@@ -318,8 +318,8 @@ impl Watcher {
         let word = self.shared.guards_word(tried.facts.as_ref().map(|(facts, _)| facts)).await;
         self.shared.server.change(|server| {
             server.unacknowledged = tried.unacknowledged;
-            if tried.heartbeat.is_some() {
-                server.heartbeat = tried.heartbeat;
+            if let Some(heartbeat) = tried.heartbeat {
+                server.record_heartbeat(heartbeat);
             }
             if let Some((facts, asked)) = tried.facts {
                 server.take_reading(facts, asked, word.as_ref(), now());
@@ -434,6 +434,7 @@ mod tests {
             led_in: None,
             unfit: Vec::new(),
             permission: None,
+            unmanaged: None,
             proof: None,
             acknowledged_until: None,
         }

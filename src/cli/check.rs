@@ -407,6 +407,7 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
             |name| format!("primary {name}, epoch {}", status.epoch),
         );
         report.must("topology", status.primary.is_some(), found, "'mysql-ha-agent status' says why");
+        members::semi_sync_replicas(report, &ensemble);
         members::failover_ready(config, report, &mut tree).await;
     } else {
         // Observers never adopt it.

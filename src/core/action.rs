@@ -177,6 +177,11 @@ pub enum MysqlAction {
         /// The member.
         member: String,
     },
+    /// Kill the dump threads of these replicas.
+    DisconnectReplicas {
+        /// See [`super::unmanaged::DumpThread::replica`].
+        replicas: BTreeSet<String>,
+    },
     /// Look for which members [`MysqlAction::ShutOut`] has locked accounts here, in whichever term; changes nothing.
     FindLocked,
     /// Drop all data of this server and begin to copy another's (`CLONE INSTANCE`). Noted in `state_dir` before the first statement;
@@ -222,6 +227,7 @@ pub enum MysqlKind {
     EndClientConnections,
     ShutOut,
     LetIn,
+    DisconnectReplicas,
     FindLocked,
     Clone,
     EndCopy,
@@ -284,6 +290,7 @@ impl MysqlAction {
             Self::EndClientConnections => MysqlKind::EndClientConnections,
             Self::ShutOut { .. } => MysqlKind::ShutOut,
             Self::LetIn { .. } => MysqlKind::LetIn,
+            Self::DisconnectReplicas { .. } => MysqlKind::DisconnectReplicas,
             Self::FindLocked => MysqlKind::FindLocked,
             Self::Clone(_) => MysqlKind::Clone,
             Self::EndCopy => MysqlKind::EndCopy,

@@ -70,6 +70,7 @@ use super::outcome::Outcome;
 use super::records::{DurabilityMode, Topology};
 use super::time::Moment;
 use super::timing::{lease_length, proof_length};
+use super::unmanaged::member_acks;
 use super::view::{Heartbeat, IoThread};
 
 /// P as our lease is to carry it: zero where there is no failsafe.
@@ -99,11 +100,10 @@ pub fn claimed(case: &Case<'_>) -> u64 {
 pub fn until(case: &Case<'_>) -> Option<Moment> {
     let held = case.view.held.as_ref().filter(|held| held.opened && !held.inherited && !held.proof.is_zero())?;
     let topology = &case.topology()?.record;
-    let beat = case.view.server.heartbeat.as_ref()?;
-    let counts = case.view.own.failsafe
-        && topology.epoch == held.epoch
-        && case.others_master().is_none()
-        && proves(topology, beat);
+    let server = &case.view.server;
+    let beats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
+    let beat = beats.take_while(|beat| beat.acknowledged_by.is_some()).find(|beat| proves(topology, beat))?;
+    let counts = case.view.own.failsafe && topology.epoch == held.epoch && case.others_master().is_none();
     counts.then(|| beat.sent + lease_length(held.proof))
 }
 
@@ -114,7 +114,7 @@ fn proves(topology: &Topology, beat: &Heartbeat) -> bool {
         && !durability.degraded
         && !durability.sync.is_empty()
         && beat.epoch == topology.epoch
-        && beat.acknowledged_by == Some(durability.sync_replicas.max(1))
+        && member_acks(topology, beat) >= durability.k()
 }
 
 /// Until when whoever holds the lease as it stands may take writes on acknowledgements, as the votes tell. Not before its own end

@@ -14,6 +14,7 @@ use super::reason::Reason;
 use super::records::{Phases, Topology};
 use super::rows::repair::Fault;
 use super::time::Moment;
+use super::unmanaged::Tracker;
 
 /// The memory of one agent.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -29,6 +30,8 @@ pub struct Memory {
     /// The life of the server that this agent opened or found open: a read-only primary of the same life that we
     /// did not fence was made read-only by hand (interleaving 13), one of another life by its restart. None for a replica.
     pub opened_incarnation: Option<String>,
+    /// Semi-sync replicas outside the sync set. Persisted in `state_dir`.
+    pub unmanaged: Tracker,
     /// When this agent last asked to adopt its server as the primary.
     pub adopting: Option<Moment>,
     /// This process has held a lease under which its server took writes.

@@ -44,5 +44,6 @@ pub mod table;
 pub mod time;
 pub mod timing;
 pub mod unit;
+pub mod unmanaged;
 pub mod view;
 pub mod write_progress;

@@ -84,6 +84,8 @@ pub struct Decision {
     pub unfit: Vec<Unfit>,
     /// What the hook `pre_promote` says of a planned switch; none where there is no such hook.
     pub permission: Option<PermissionRecord>,
+    /// Connected semi-sync replicas outside the sync set, if any.
+    pub unmanaged: Option<super::unmanaged::Report>,
     /// P as the lease record is to carry it; none: not known at this moment, it stays.
     pub proof: Option<Duration>,
     /// Until when acknowledgements let our server take writes, whatever becomes of the lease: the later of both counts.

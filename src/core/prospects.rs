@@ -15,6 +15,7 @@ use super::records::{AgentRecord, DurabilityMode, HistoryRecord, Limits, Mode, T
 use super::rows::switchover::unfit_to_lead;
 use super::status::Ages;
 use super::time::Moment;
+use super::unmanaged;
 
 /// What a failover would come to now. The codes are labels of a metric and never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +32,8 @@ pub enum Prospect {
     Paused,
     /// Acknowledged writes may be on the primary alone.
     Degraded,
+    /// A replica outside the sync set can acknowledge a commit that no member has.
+    UnmanagedReplica,
     /// No other server could lead a race.
     NoCandidate,
     /// Those that could are told not to by themselves (`failover.mode`).
@@ -45,13 +48,14 @@ pub enum Prospect {
 
 impl Prospect {
     /// All of them.
-    pub const ALL: [Prospect; 11] = [
+    pub const ALL: [Prospect; 12] = [
         Prospect::Ready,
         Prospect::NoZookeeper,
         Prospect::NotAdopted,
         Prospect::NoPrimary,
         Prospect::Paused,
         Prospect::Degraded,
+        Prospect::UnmanagedReplica,
         Prospect::NoCandidate,
         Prospect::NotAutomatic,
         Prospect::TooFarBehind,
@@ -69,6 +73,7 @@ impl Prospect {
             Prospect::NoPrimary => "no_primary",
             Prospect::Paused => "paused",
             Prospect::Degraded => "degraded",
+            Prospect::UnmanagedReplica => "unmanaged_replica",
             Prospect::NoCandidate => "no_candidate",
             Prospect::NotAutomatic => "not_automatic",
             Prospect::TooFarBehind => "too_far_behind",
@@ -110,6 +115,9 @@ fn failover_from(case: &Case<'_>, topology: &Topology, primary: &str, cooling: b
     let lossless = topology.durability.mode == DurabilityMode::Lossless;
     if lossless && (topology.durability.degraded || topology.durability.sync.is_empty()) {
         return Prospect::Degraded;
+    }
+    if unmanaged::on_primary(&case.view.ensemble).is_some_and(|report| !report.protected) {
+        return Prospect::UnmanagedReplica;
     }
     let candidates = candidates(case, topology, primary);
     if candidates.is_empty() {
@@ -229,6 +237,7 @@ fn in_words(case: &Case<'_>, prospect: Prospect, lost: Option<u64>) -> String {
         Prospect::NoPrimary => "no server takes writes: a failover is under way, or waits for something",
         Prospect::Paused => "paused: nobody is promoted before 'resume', or the pause's end",
         Prospect::Degraded => "degraded: acknowledged writes may be on the primary alone",
+        Prospect::UnmanagedReplica => "writes acknowledged only by an unmanaged semi-sync replica would be lost",
         Prospect::NoCandidate => "no other server could take over",
         Prospect::NotAutomatic => "failover.mode lets nobody of those that could promote itself",
         Prospect::TooFarBehind => "async: all that could are older than failover.max_lag",

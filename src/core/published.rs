@@ -41,6 +41,7 @@ pub fn agent_record(own: &Own, server: &Server, decision: Option<&Decision>, wal
             let intends = decision.is_some_and(|decision| decision.may_acknowledge);
             ServerRecord {
                 unfit: decision.map(|decision| decision.unfit.clone()).unwrap_or_default(),
+                unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
                 // The reading may be newer than the decision, never older.
                 read_in: decision.and_then(|decision| decision.read_in),
                 led_in: decision.and_then(|decision| decision.led_in),
@@ -113,6 +114,7 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: b
                 && (intends || server.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
         ),
         acknowledging: !exited && facts.semi_sync.replica.is_some_and(|replica| replica.active),
+        unmanaged_semi_sync: None,
         errant: server.errant.clone(),
         given: match examined(server) {
             Some(examined) if examined.heartbeats => server.given.union(&examined.extra),

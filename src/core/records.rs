@@ -520,6 +520,9 @@ pub struct ServerRecord {
     /// Its IO thread is connected as one that acknowledges, at this moment.
     #[serde(default)]
     pub acknowledging: bool,
+    /// Connected semi-sync replicas outside the sync set, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unmanaged_semi_sync: Option<super::unmanaged::Report>,
     /// Transactions that the primary does not have.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub errant: GtidSet,

@@ -14,6 +14,7 @@ use super::records::{AgentRecord, DurabilityMode, HistoryRecord, Lease, MemberSt
 use super::rows::shut_out;
 use super::rows::switchover::unfit_to_lead;
 use super::time::Wall;
+use super::unmanaged;
 use super::view::{Ensemble, Node};
 
 /// The cluster at one moment; the JSON form of `status --json`.
@@ -127,6 +128,7 @@ pub fn status(cluster: &str, ensemble: &Ensemble, ages: &Ages) -> Status {
         .into_iter()
         .chain(returning)
         .chain(warnings(&members))
+        .chain(unmanaged_replicas(ensemble).into_iter().map(|line| format!("{line}; hint: {}", unmanaged::HINT)))
         .chain(distrusted(topology, ensemble))
         .collect();
     Status {
@@ -315,6 +317,16 @@ fn warnings(members: &[MemberStatus]) -> Vec<String> {
             )
         })
         .collect()
+}
+
+/// Returns one line for each server that has unmanaged semi-sync replicas.
+#[must_use]
+pub fn unmanaged_replicas(ensemble: &Ensemble) -> Vec<String> {
+    let lines = ensemble.agents.iter().filter_map(|(name, agent)| {
+        let report = agent.record.server.as_ref()?.unmanaged_semi_sync.as_ref()?;
+        Some(format!("{name}: {}", report.describe()))
+    });
+    lines.collect()
 }
 
 /// Who could not take over now, whatever it is that speaks against it.

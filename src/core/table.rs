@@ -19,6 +19,7 @@ use super::rows::{
     shut_out, switchover, terms,
 };
 use super::time::Moment;
+use super::unmanaged;
 use super::view::View;
 
 /// A row: decides or passes.
@@ -40,6 +41,7 @@ pub static TABLE: &[Row] = &[
     row("S2", "another server has our UUID: leave, nothing changed", safety::duplicate_uuid),
     row("S3", "a writable stranger in an existing cluster: leave, nothing changed", safety::foreign_writable),
     row("S4", "writable without a lease that holds: fence", safety::writable_without_lease),
+    row("U1", "primary with an unmanaged semi-sync replica: raise the ack count", unmanaged::raise_ack_count),
     row("F11", "ZooKeeper just lost, and the primary does not answer: stop the IO thread early", outage::freeze_blind),
     row("S5", "ZooKeeper cannot be asked: decide nothing", safety::no_zookeeper),
     row("S6", "topology cannot be read: roles stay", safety::unreadable_topology),
@@ -71,6 +73,7 @@ pub static TABLE: &[Row] = &[
     row("D7", "primary: its file asks for async, or for lossless again", terms::change_mode),
     row("D8", "primary: its file asks for another number of acknowledgements", terms::change_k),
     row("D5", "primary: acknowledgements are missing: degrade, or stop waiting", durability::degrade),
+    row("U2", "primary: unmanaged replicas block commits: disconnect them", unmanaged::disconnect_stalled),
     row("D6", "primary: commits wait, a replica acknowledges again: a marker", durability::mark),
     row("D1", "primary: commits do not wait as recorded: switch semi-sync on", durability::keep_waiting),
     row("D2", "primary: degraded, and enough acknowledge: restore", durability::restore),
@@ -146,6 +149,7 @@ pub(super) fn decide(memory: &mut Memory, view: &View, now: Moment) -> Decision 
         memory.growth.note(|| facts.received(), *at);
     }
     memory.progress.note(&case);
+    memory.unmanaged.observe(&case);
     failsafe::note(&case, memory);
     rejoin::forget(&case, memory);
     restart::forget(&case, memory);
@@ -176,6 +180,7 @@ pub(super) fn decide(memory: &mut Memory, view: &View, now: Moment) -> Decision 
         proof: case.connected().map(|_| failsafe::length(&case)),
         acknowledged_until: failsafe::until(&case),
         unfit: fitness::own(&case, memory),
+        unmanaged: unmanaged::report(&case),
         permission: permission::record(&case),
         outcome,
     };

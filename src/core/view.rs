@@ -19,6 +19,7 @@ use super::rejoin::{self, Copy, CopySeen, Ended, Wish};
 use super::rewind::ServerFiles;
 use super::time::{Moment, Wall};
 use super::unit::{OwnEnd, Start, UnitSeen};
+use super::unmanaged::DumpThread;
 
 /// All that one step may look at.
 #[derive(Debug, Clone)]
@@ -289,6 +290,9 @@ pub struct Server {
     pub lifted: Option<Moment>,
     /// The last heartbeat that came back. Whether it was acknowledged stands in it.
     pub heartbeat: Option<Heartbeat>,
+    /// The heartbeats before it, newest first and without GTID sets. The failsafe relies on them while the ack count
+    /// is being raised for an unmanaged replica.
+    pub earlier_heartbeats: Vec<Heartbeat>,
     /// When the heartbeat was sent that waits for its acknowledgement still; none where none does.
     pub unacknowledged: Option<Moment>,
     /// Fenced by hand: the marker of the verb `fence` stands in `state_dir`.
@@ -378,6 +382,15 @@ pub struct LockedFor {
 }
 
 impl Server {
+    /// Records a heartbeat that has returned.
+    pub fn record_heartbeat(&mut self, beat: Heartbeat) {
+        const EARLIER: usize = 4;
+        if let Some(previous) = self.heartbeat.replace(beat) {
+            self.earlier_heartbeats.insert(0, Heartbeat { executed: GtidSet::new(), ..previous });
+            self.earlier_heartbeats.truncate(EARLIER);
+        }
+    }
+
     /// An action begins: what it switches on may be on from here on, and nothing is known of the accounts that an earlier one has locked or unlocked, so that a
     /// member that is being let in can never pass for one that is shut out.
     pub fn action_begins(&mut self, action: &MysqlAction) {
@@ -480,6 +493,8 @@ pub struct Heartbeat {
     /// How many acknowledgements it has waited for: semi-sync waited for so many, whatever came, both before it was sent
     /// and after it had returned (interleaving 9). None where that is not known.
     pub acknowledged_by: Option<u32>,
+    /// The semi-sync replicas that were connected before it was sent or after it returned.
+    pub ack_senders: BTreeSet<String>,
 }
 
 /// An action on MySQL that failed.
@@ -590,6 +605,8 @@ pub struct ServerFacts {
     pub log_filters: Vec<String>,
     /// UUIDs of connected replicas.
     pub replicas: Vec<String>,
+    /// The connections that read its binary log.
+    pub dump_threads: Vec<DumpThread>,
     /// The life of this server: boot id and mysqld's start.
     pub incarnation: String,
     /// How often this server has held less than it had shown before ([`super::holdings`]).

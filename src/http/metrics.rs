@@ -70,6 +70,12 @@ fn of_the_cluster(page: &mut Page, question: &Question<'_>) {
         "Replicas that acknowledge to this primary at this moment; absent elsewhere.",
         acknowledging,
     );
+    let unmanaged = question.sight.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
+    page.gauge(
+        "unmanaged_semi_sync_replicas",
+        "Semi-sync replicas of this server that are outside the sync set.",
+        topology.and(case.facts()).map(|_| unmanaged as f64),
+    );
     let prospect = prospects::failover(&case, question.is_cooling());
     page.head("failover_ready", "gauge", "Whether a failover would succeed now, and why not.");
     let ready = flag(prospect == prospects::Prospect::Ready);

@@ -332,6 +332,9 @@ impl Control {
             MysqlAction::EndClientConnections => self.end_client_connections().await,
             MysqlAction::ShutOut { member, users } => accounts::shut_out(self, member, users).await,
             MysqlAction::LetIn { member } => accounts::let_in(self, member).await,
+            MysqlAction::DisconnectReplicas { replicas } => {
+                super::dump_threads::disconnect(&mut self.line, replicas).await
+            }
             MysqlAction::FindLocked => accounts::find_locked(&mut self.line).await,
             MysqlAction::Clone(order) => copy::begin(self, &order.address, &order.server_uuid).await,
             MysqlAction::EndCopy => copy::end(self).await,

@@ -210,6 +210,7 @@ impl Reader {
                 .filter_map(|row| row.text("Replica_UUID"))
                 .filter(|uuid| !uuid.is_empty())
                 .collect(),
+            dump_threads: super::dump_threads::read(connection, limit).await?,
             incarnation: incarnation.to_owned(),
             relay_log_recovery: settings.relay_log_recovery,
             synced_commits: settings.synced_commits,

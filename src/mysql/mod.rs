@@ -17,6 +17,7 @@
 //! | `relay_log` | recovers from damaged relay logs |
 //! | [`setup`] | reads what does not move with the primary role |
 //! | `delay` | takes the delay from a replica that alone has what others need |
+//! | `dump_threads` | lists connected replicas and whether they use semi-sync |
 //! | [`executed`] | what another server has, asked once |
 //! | [`grants`] | what our account may do, by itself and by its roles |
 //! | [`leave`] | a server leaves the product's care |
@@ -41,6 +42,7 @@ pub mod connect;
 pub mod control;
 pub mod copy;
 mod delay;
+mod dump_threads;
 pub mod events;
 pub mod executed;
 pub mod facts;

@@ -24,6 +24,7 @@ use super::job::Job;
 use crate::core::gtid::GtidSet;
 use crate::core::health::Outcome;
 use crate::core::time::Moment;
+use crate::core::unmanaged::{DumpThread, ack_senders};
 use crate::core::view::{Heartbeat, ServerFacts};
 use crate::core::write_progress::WriteProgress;
 use crate::host::clock;
@@ -121,9 +122,11 @@ impl FactReader {
         self.facts.read_with_lock_wait(connection, incarnation, READ_LIMIT.max(limit), limit / 4).await
     }
 
-    /// Returns the number of acknowledgements that every commit waits for, if that is known.
-    async fn ack_count(&mut self, limit: Duration) -> Option<u32> {
-        self.facts.semi_sync(self.line.open(limit).await.ok()?, limit).await?.waits_for_any()
+    /// Returns the number of acknowledgements that every commit waits for and the connected replicas, if known.
+    async fn ack_state(&mut self, limit: Duration) -> Option<(u32, Vec<DumpThread>)> {
+        let connection = self.line.open(limit).await.ok()?;
+        let threads = super::dump_threads::read(connection, limit).await.ok()?;
+        Some((self.facts.semi_sync(connection, limit).await?.waits_for_any()?, threads))
     }
 }
 
@@ -160,7 +163,13 @@ impl Prober {
             facts: None,
             diagnosis: None,
             progress: WriteProgress::default(),
-            before: Heartbeat { sent: Moment(0), executed: GtidSet::new(), epoch: 0, acknowledged_by: None },
+            before: Heartbeat {
+                sent: Moment(0),
+                executed: GtidSet::new(),
+                epoch: 0,
+                acknowledged_by: None,
+                ack_senders: Default::default(),
+            },
             sequence: 0,
             target,
             admin,
@@ -274,6 +283,7 @@ impl Prober {
             executed: facts.executed.clone(),
             epoch: beat.epoch,
             acknowledged_by: facts.semi_sync.waits_for_any(),
+            ack_senders: ack_senders(&facts.dump_threads),
         };
         self.sequence += 1;
         let sql = format!(
@@ -298,15 +308,19 @@ impl Prober {
     /// Checks that semi-sync was not switched off while the heartbeat was in flight. `None` if the reader is busy.
     async fn confirm_heartbeat(&self, limit: Duration) -> Option<Heartbeat> {
         let mut reader = self.reader.idle()?;
-        let expected = self.before.acknowledged_by;
-        if expected.is_some() && reader.ack_count(limit).await != expected {
-            return Some(Heartbeat { acknowledged_by: None, ..self.before.clone() });
+        let mut heartbeat = self.before.clone();
+        if let Some(before) = heartbeat.acknowledged_by {
+            let Some((after, threads)) = reader.ack_state(limit).await else {
+                return Some(Heartbeat { acknowledged_by: None, ..heartbeat });
+            };
+            heartbeat.acknowledged_by = Some(before.min(after));
+            heartbeat.ack_senders.extend(ack_senders(&threads));
         }
         // Connect in advance: logins may hang once commits are waiting (interleaving 16).
         if let Some(mut line) = self.local.idle() {
             let _ = line.open(limit).await;
         }
-        Some(self.before.clone())
+        Some(heartbeat)
     }
 
     /// The beginning of a write, which also finds it in the process list.

@@ -32,7 +32,7 @@ fn with_p(mut world: World) -> World {
 }
 
 /// db1 has written for half a minute without ZooKeeper; its last heartbeat was sent a second ago and is acknowledged.
-fn outage() -> World {
+pub(crate) fn outage() -> World {
     with_p(primary()).with(|w| {
         w.held().until = NOW - T * 3;
         w.view.ensemble.session = Session::Lost { since: NOW - T * 4 };

@@ -45,6 +45,7 @@ pub(crate) fn all() -> Vec<Scenario> {
     followers(&mut case);
     super::durability::scenarios(&mut case);
     super::shut_out::scenarios(&mut case);
+    super::unmanaged::scenarios(&mut case);
     super::hooks::scenarios(&mut case);
     super::operator::scenarios(&mut case);
     super::repair::scenarios(&mut case);

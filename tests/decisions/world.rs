@@ -57,7 +57,7 @@ pub(crate) fn seen<T>(record: T, owner: i64, age: Duration) -> Seen<T> {
 
 /// A heartbeat of epoch 7 that one member has acknowledged.
 pub(crate) fn beat_at(sent: Moment) -> Heartbeat {
-    Heartbeat { sent, executed: gtids(9), epoch: 7, acknowledged_by: Some(1) }
+    Heartbeat { sent, executed: gtids(9), epoch: 7, acknowledged_by: Some(1), ack_senders: Default::default() }
 }
 
 /// What one agent sees and remembers.
@@ -337,6 +337,7 @@ fn facts(name: &str) -> ServerFacts {
         files: None,
         heartbeat_age: Some(Duration::from_millis(500)),
         heartbeat_table: true,
+        dump_threads: Vec::new(),
         semi_sync: SemiSync {
             source: Some(SemiSyncSource { on: !replicates, count: 1, strict: true }),
             replica: Some(SemiSyncReplica { enabled: replicates, active: replicates }),
@@ -370,6 +371,7 @@ fn agent(name: &str) -> AgentRecord {
         rejoin: None,
         pre_promote: None,
         server: Some(ServerRecord {
+            unmanaged_semi_sync: None,
             server_uuid: uuid(name),
             server_id: 1,
             version: "9.7.0".into(),

@@ -48,7 +48,8 @@ pub(crate) fn acknowledged(scope: &Scope, world: &World, server: Server) -> Opti
     let host = world.host(server);
     let enough = |write: u8| {
         let by = servers().filter(|sender| host.acks[*sender as usize] & bit(write) != 0).count();
-        by >= usize::from(scope.k)
+        let unmanaged = host.unmanaged.unwrap_or_default();
+        by + usize::from(unmanaged.acks & bit(write) != 0) >= usize::from(unmanaged.ack_count(scope))
     };
     let done = (0..scope.writes).filter(|write| host.waiting & bit(*write) != 0 && enough(*write));
     let done = done.fold(0, |all, write| all | bit(write));
@@ -59,6 +60,7 @@ pub(crate) fn acknowledged(scope: &Scope, world: &World, server: Server) -> Opti
     next.acknowledged |= done;
     let host = next.host_mut(server);
     host.waiting &= !done;
+    host.unmanaged.iter_mut().for_each(|replica| replica.acks &= !done);
     host.acks.iter_mut().for_each(|acks| *acks &= !done);
     Some(next)
 }

@@ -33,7 +33,7 @@ pub(crate) fn heartbeat_received(world: &World, server: Server) -> Option<World>
 /// It returns: acknowledged by k, it proves that they were not frozen when it was sent.
 pub(crate) fn heartbeat_done(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (age, by) = world.host(server).heartbeat?;
-    if by.count_ones() < u32::from(scope.k) {
+    if !world.host(server).unmanaged.unwrap_or_default().heartbeat_counts(scope, by.count_ones()) {
         return None;
     }
     let from = if scope.keeps(Rule::ProofFromSending) { age } else { 0 };

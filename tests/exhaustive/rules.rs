@@ -65,6 +65,14 @@ pub(crate) enum Rule {
     ProofFromSending,
     /// Failsafe: `master` is taken back by a transaction on the version of `topology`.
     TakeBackVersion,
+    /// The ack count is raised for an unmanaged replica.
+    RaiseAckCount,
+    /// The ack count is lowered only when members have received every waiting commit.
+    DrainBeforeLowering,
+    /// The failsafe does not count an unmanaged replica's acknowledgement.
+    DiscountUnmanaged,
+    /// An assumption, not a rule: no client commit completes between an unknown replica's arrival and its detection.
+    NoCommitBeforeDetection,
 }
 
 /// What is searched.
@@ -93,6 +101,8 @@ pub(crate) struct Scope {
     pub(crate) switches: bool,
     /// Members leave and join S while the primary works.
     pub(crate) sync_changes: bool,
+    /// db1 has an unmanaged semi-sync replica that connects and disconnects at any time.
+    pub(crate) unmanaged: bool,
     /// `failover.failsafe`.
     pub(crate) failsafe: bool,
     /// Members freeze already at T − P.
@@ -158,6 +168,7 @@ impl Scope {
             relay: false,
             switches: false,
             sync_changes: false,
+            unmanaged: false,
             failsafe: false,
             early_freeze: false,
             heals: false,

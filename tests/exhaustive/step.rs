@@ -10,7 +10,7 @@ use stateright::{Model, Property};
 use crate::promises;
 use crate::rules::Scope;
 use crate::world::{Server, World, servers};
-use crate::{ensemble, faults, mysql, proof, race, role, symmetry, sync_set, time};
+use crate::{ensemble, faults, mysql, proof, race, role, symmetry, sync_set, time, unmanaged};
 
 /// One thing that happens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,6 +67,7 @@ pub(crate) enum What {
     HeartbeatDone,
     TakeBack,
     FenceOld,
+    Unmanaged(unmanaged::Event),
     // faults
     Crash,
     PowerLost,
@@ -200,6 +201,7 @@ impl Scope {
             What::HeartbeatDone => proof::heartbeat_done(self, world, server),
             What::TakeBack => proof::take_back(self, world, server),
             What::FenceOld => proof::fence_old(self, world, server),
+            What::Unmanaged(event) => unmanaged::step(self, world, server, event),
             What::Crash => faults::crash(self, world, server),
             What::PowerLost => faults::power(self, world, server),
             What::Pause => faults::pause(self, world, server),
@@ -215,12 +217,14 @@ impl Model for Scope {
     type Action = Step;
 
     fn init_states(&self) -> Vec<World> {
-        vec![World::new(self.lease, self.faults)]
+        let mut world = World::new(self.lease, self.faults);
+        world.host_mut(0).unmanaged = self.unmanaged.then(Default::default);
+        vec![world]
     }
 
     fn actions(&self, _: &World, steps: &mut Vec<Step>) {
         steps.push(Step::Tick);
-        for what in ALL {
+        for what in ALL.iter().chain(unmanaged::STEPS.iter().filter(|_| self.unmanaged)) {
             steps.extend(servers().map(|server| Step::Of(server, *what)));
         }
     }
@@ -280,6 +284,7 @@ impl fmt::Display for Step {
             What::HeartbeatDone => "its heartbeat returns acknowledged",
             What::FenceOld => "makes the old primary read-only over the network",
             What::TakeBack => "sends a transaction that takes master back",
+            What::Unmanaged(event) => return write!(f, "db{server}: unmanaged replica: {event:?}"),
             What::Crash => "FAULT: mysqld is killed",
             What::PowerLost => "FAULT: the host loses its power, and what was not applied",
             What::Pause => "FAULT: the host stands still",

@@ -117,6 +117,8 @@ pub(crate) struct Host {
     pub(crate) waiting: Writes,
     /// Acknowledgements on their way to this server, by sender.
     pub(crate) acks: [Writes; SERVERS],
+    /// An unmanaged semi-sync replica of this server.
+    pub(crate) unmanaged: Option<crate::unmanaged::Replica>,
     /// The channel's source.
     pub(crate) source: Option<Server>,
     /// The IO thread runs.
@@ -206,6 +208,7 @@ impl World {
             relay: 0,
             waiting: 0,
             acks: [0; SERVERS],
+            unmanaged: None,
             source: Some(0),
             io: true,
             semi: true,
@@ -307,6 +310,8 @@ impl Host {
         self.mode = Mode::ReadOnly;
         self.waiting = 0;
         self.acks = [0; SERVERS];
+        // Its state does not matter while read-only, and every state is reachable again afterwards.
+        self.unmanaged = self.unmanaged.map(|_| Default::default());
         self.heartbeat = None;
         self.proof = 0;
         self.thawing = false;

@@ -18,7 +18,7 @@ use crate::world::{NOW, World, gtids, primary, replica, request, seen, unadopted
 use crate::{Asked, tool};
 
 /// Contract, section 4, word by word.
-const NAMES: [&str; 20] = [
+const NAMES: [&str; 21] = [
     "role",
     "phase_code",
     "epoch",
@@ -34,6 +34,7 @@ const NAMES: [&str; 20] = [
     "last_failover_timestamp_seconds",
     "failover_ready",
     "sync_replicas_connected",
+    "unmanaged_semi_sync_replicas",
     "guard_up",
     "degraded",
     "errant_transactions",

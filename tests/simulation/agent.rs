@@ -325,6 +325,7 @@ impl World {
             sent: now,
             executed: server.executed.gtids(),
             epoch: self.agents[i].decision.as_ref().map_or(0, |decision| decision.epoch),
+            ack_senders: Default::default(),
             acknowledged_by: Some(server.acknowledgements).filter(|count| *count > 0),
         };
         let (waits, tx) = match (server.answers(), writes) {

@@ -340,6 +340,7 @@ impl Mysqld {
             files: None,
             heartbeat_age: self.newest.map(|newest| Duration::from_millis(now.saturating_sub(newest))),
             heartbeat_table: true,
+            dump_threads: Vec::new(),
             semi_sync: SemiSync {
                 source: Some(SemiSyncSource {
                     on: self.acknowledgements > 0,

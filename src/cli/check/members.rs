@@ -7,6 +7,7 @@ use crate::config::Config;
 use crate::core::prospects::Prospect;
 use crate::core::records::{AgentRecord, DurabilityMode, Mode};
 use crate::core::view::{Ensemble, IoThread, ServerFacts};
+use crate::core::{status, unmanaged};
 use crate::mysql::connect::Line;
 use crate::mysql::fault::Fault;
 use crate::mysql::{accounts, executed};
@@ -155,6 +156,15 @@ pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &
     let good = forecast.ready || meant || config.failover.mode == Mode::Observe;
     let mend = "'mysql-ha-agent status' says what is in the way, 'promote --dry-run' for whom; 'resume' ends a pause";
     report.should("failover-ready", good, forecast.text, mend);
+}
+
+/// Warns about semi-sync replicas outside the sync set. Fails while the primary's ack count does not cover them.
+pub(super) fn semi_sync_replicas(report: &mut Report, ensemble: &Ensemble) {
+    let lines = status::unmanaged_replicas(ensemble);
+    let exposed = unmanaged::on_primary(ensemble).is_some_and(|found| !found.protected);
+    let verdict = if exposed { Verdict::Fail } else { Verdict::Warn };
+    let found = if lines.is_empty() { "none reported outside the sync set".to_owned() } else { lines.join("; ") };
+    report.add("semi-sync-replicas", lines.is_empty(), verdict, found, unmanaged::HINT);
 }
 
 /// Whether a replica's threads run, and by GTIDs.

@@ -43,6 +43,7 @@ use crate::core::reason::Reason;
 use crate::core::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};
 use crate::core::rejoin;
 use crate::core::time::Moment;
+use crate::core::unmanaged::member_acks;
 use crate::core::view::{self, IoThread};
 
 /// How long a failed action rests before it is tried again.
@@ -207,10 +208,10 @@ pub(super) fn record(
 }
 
 /// Commits do not wait as the record says, or as it is about to say.
-pub fn keep_waiting(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn keep_waiting(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
-    let count = terms::higher_k(case, durability).unwrap_or(durability.k());
+    let count = memory.unmanaged.ack_count(terms::higher_k(case, durability).unwrap_or(durability.k()));
     if durability.degraded || case.facts()?.semi_sync.waits_for_exactly(count) || !rested(case) {
         return None;
     }
@@ -225,6 +226,7 @@ pub fn keep_waiting(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 /// after it has come back holds until this agent asks for something else.
 pub(super) fn settled(case: &Case<'_>, memory: &mut Memory, count: u32) -> Result<Moment, Option<MysqlAction>> {
     let Some((facts, read)) = &case.view.server.facts else { return Err(None) };
+    let count = memory.unmanaged.ack_count(count);
     let asked = memory.setting.filter(|setting| setting.count == count);
     let setting = memory.setting.insert(asked.unwrap_or(Setting { count, asked: case.now, since: None }));
     let source = facts.semi_sync.source;
@@ -249,7 +251,7 @@ pub(super) fn settled(case: &Case<'_>, memory: &mut Memory, count: u32) -> Resul
 /// back while semi-sync was off for a moment, by somebody's hand, proves nothing, though every reading shows it on (interleaving 9).
 pub(super) fn acknowledged_since<'a>(case: &Case<'a>, since: Moment, count: u32) -> Option<&'a GtidSet> {
     let beat = case.view.server.heartbeat.as_ref()?;
-    let acknowledged = beat.acknowledged_by.is_some_and(|by| by >= count);
+    let acknowledged = member_acks(&case.topology()?.record, beat) >= count;
     (beat.sent > since && acknowledged).then_some(&beat.executed)
 }
 

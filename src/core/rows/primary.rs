@@ -353,7 +353,7 @@ pub fn open(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         Some(failure) => format!("makes this server writable; the last try failed: {}", failure.why),
         None => "makes this server writable".to_owned(),
     };
-    let outcome = opens(case, &topology.record, Outcome::wait(Role::Replica, Reason::Opening, text).urgent());
+    let outcome = opens(case, memory, &topology.record, Outcome::wait(Role::Replica, Reason::Opening, text).urgent());
     if !outcome.actions.is_empty() {
         // Record it first. Otherwise a restarted agent could vote while this server still has commits in flight.
         memory.opened_incarnation = case.facts().map(|facts| facts.incarnation.clone());
@@ -362,11 +362,11 @@ pub fn open(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// With the opening, once our lease says `opened`, which rides in the next renewal (`Decision::want_opened`), and a failed try has rested.
-fn opens(case: &Case<'_>, topology: &Topology, outcome: Outcome) -> Outcome {
+fn opens(case: &Case<'_>, memory: &Memory, topology: &Topology, outcome: Outcome) -> Outcome {
     let failed = case.view.server.failure_of(MysqlKind::Open);
     let rests = failed.is_some_and(|failure| case.now.since(failure.at) < OPEN_AGAIN);
     match case.lease() {
-        Some(held) if held.opened && !rests => outcome.mysql(open_action(case, held, topology)),
+        Some(held) if held.opened && !rests => outcome.mysql(open_action(case, memory, held, topology)),
         _ => outcome,
     }
 }
@@ -379,10 +379,10 @@ fn give_up(case: &Case<'_>, topology: &Seen<Topology>, why: &str) -> Option<Outc
     Some(Outcome::wait(Role::Replica, Reason::CannotOpen, text).write(Purpose::Release, ops).urgent())
 }
 
-fn open_action(case: &Case<'_>, held: &Held, topology: &Topology) -> MysqlAction {
+fn open_action(case: &Case<'_>, memory: &Memory, held: &Held, topology: &Topology) -> MysqlAction {
     let durability = &topology.durability;
     let acknowledgements = match durability.mode {
-        DurabilityMode::Lossless if !durability.degraded => durability.sync_replicas,
+        DurabilityMode::Lossless if !durability.degraded => memory.unmanaged.ack_count(durability.sync_replicas),
         _ => 0,
     };
     // A paused lease is long, and what was decided long ago must not land (interleaving 14).
@@ -530,7 +530,7 @@ pub fn read_only_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome
     let outcome =
         Outcome::wait(Role::Primary, Reason::Opening, "still holds the lease: making the server writable again")
             .urgent();
-    Some(opens(case, &topology.record, outcome))
+    Some(opens(case, memory, &topology.record, outcome))
 }
 
 /// Read-only by hand, and an operator promotes another: the role passes on as after a loss, with the votes that takes. That the variable
