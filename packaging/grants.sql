@@ -17,6 +17,9 @@ GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, ALTER, DROP ON `mysql_ha`.* TO 'my
 -- What stands in the way of read-only: metadata locks, threads, transactions, and where a variable's value comes from.
 GRANT SELECT ON performance_schema.* TO 'mysql_ha_agent';
 
+-- SHOW VIEW lists all tables in information_schema without access to their rows. `check` looks for MEMORY tables.
+GRANT SHOW VIEW ON *.* TO 'mysql_ha_agent';
+
 -- RELOAD: RESET REPLICA and FLUSH.
 -- PROCESS: the sessions of others, to tell a waiting commit or a backup's lock from a dead server.
 -- SHUTDOWN: CLONE INSTANCE restarts the server that it has rebuilt.
@@ -59,8 +62,11 @@ GRANT INSERT ON mysql.plugin TO 'mysql_ha_agent';
 CREATE USER IF NOT EXISTS 'agent'@'%' IDENTIFIED BY '@AGENT_PASSWORD@';
 GRANT 'mysql_ha_agent' TO 'agent'@'%';
 ALTER USER 'agent'@'%' DEFAULT ROLE 'mysql_ha_agent';
+-- Open sessions outlive a password, so default_password_lifetime would take effect in the middle of a failover.
+ALTER USER 'agent'@'%' PASSWORD EXPIRE NEVER;
 
 -- The account with which servers replicate (`mysql.replication`). In `lossless` one for each host is better (repl_db1, repl_db2, …,
 -- each named in that host's agent.yaml): only then can a server that cannot be reached be shut out, by locking its account.
 CREATE USER IF NOT EXISTS 'repl'@'%' IDENTIFIED BY '@REPL_PASSWORD@';
+ALTER USER 'repl'@'%' PASSWORD EXPIRE NEVER;
 GRANT REPLICATION SLAVE ON *.* TO 'repl'@'%';

@@ -26,6 +26,8 @@ mod operator;
 mod plugins;
 #[path = "decisions/prestart.rs"]
 mod prestart;
+#[path = "decisions/readiness.rs"]
+mod readiness;
 #[path = "decisions/rejoin.rs"]
 mod rejoin;
 #[path = "decisions/repair.rs"]

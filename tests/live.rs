@@ -28,6 +28,7 @@ mod live_cases {
     pub(crate) mod outages;
     pub(crate) mod partitions;
     pub(crate) mod peers;
+    pub(crate) mod readiness;
     pub(crate) mod readme;
     pub(crate) mod rejoin;
     pub(crate) mod repairs;

@@ -246,6 +246,7 @@ pub(crate) fn topology(epoch: u64) -> Record {
         handover: None,
         forced: None,
         kept_since: None,
+        filters: Vec::new(),
         closing: false,
         lost: GtidSet::new(),
     }))

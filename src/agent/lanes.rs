@@ -197,6 +197,7 @@ impl MysqlLane {
             // It is ours also if this process dies, or its time is over, while the statement waits.
             self.shared.server.change(|server| server.fence_begins(started));
         }
+        hands.control().no_ops = self.shared.server.look(|server| server.no_ops.clone());
         let result = match self.noted(&mut hands, &action).await {
             Ok(true) => hands.control().execute(&action).await,
             // Begun already: what comes of that is asked of the server.

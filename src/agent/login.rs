@@ -17,11 +17,11 @@ const LOOK: Duration = Duration::from_secs(30);
 /// How long one try may take.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// Tries it again and again.
-pub async fn watch_login(server: ServerCell, target: Target) {
+/// Tries to log in periodically, as the agent (`target`) and with the `replication` account.
+pub async fn watch_login(server: ServerCell, target: Target, replication: Option<Target>) {
     loop {
         let refused = match Connection::open(&target, LIMIT).await {
-            Ok(_) => None,
+            Ok(_) => expired_password(replication.as_ref()).await,
             Err(fault @ (Fault::RefusedPassword { .. } | Fault::Tls { .. })) => Some(fault.to_string()),
             // Of the account that says nothing: the probes tell of a server that does not answer.
             Err(_) => server.look(|server| server.login_refused.clone()),
@@ -36,5 +36,18 @@ pub async fn watch_login(server: ServerCell, target: Target) {
             server.change(|server| server.login_refused = refused);
         }
         sleep(LOOK).await;
+    }
+}
+
+/// Reports an expired replication password. Other refusals are expected: the account may be limited to other hosts.
+async fn expired_password(replication: Option<&Target>) -> Option<String> {
+    let target = replication?;
+    match Connection::open(target, LIMIT).await {
+        Err(Fault::RefusedPassword { message, .. }) if message.contains("expired") => Some(format!(
+            "the password of the replication account '{}' has expired; set it again on the primary with \
+             ALTER USER … IDENTIFIED BY … PASSWORD EXPIRE NEVER",
+            target.user()
+        )),
+        _ => None,
     }
 }

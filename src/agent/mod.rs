@@ -19,6 +19,7 @@
 //! | [`note`] | the lines kept in `state_dir`, and their one writer |
 //! | [`shared`] | what the tasks share, and who writes which part |
 //! | [`diverged`] | what is found out and kept of transactions that our server alone holds |
+//! | [`no_ops`] | finds errant transactions that change no data |
 //! | [`last_seen`] | what `prestart` has to know of our server once it is dead |
 //! | [`room`] | how much room the server's disks have |
 //! | [`mod@unit`] | mysqld's systemd unit, where our own hand has ended mysqld |
@@ -41,6 +42,7 @@ pub mod lanes;
 pub mod last_seen;
 pub mod log;
 pub mod login;
+pub mod no_ops;
 pub mod note;
 pub mod rejoin;
 pub mod reload;

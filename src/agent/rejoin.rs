@@ -14,8 +14,9 @@ use tracing::{info, warn};
 use super::shared::{ServerCell, Shared, now};
 use super::watcher::{Watched, incarnation};
 use crate::core::action::MysqlAction;
+use crate::core::left_out::LeftOut;
 use crate::core::rejoin::{Begin, Copy, CopySeen, Ended, Wish};
-use crate::core::view::{Channel, Server, ServerFacts};
+use crate::core::view::Server;
 use crate::host::state_dir::{self, StateDirError};
 use crate::mysql::connect::{Line, Target};
 use crate::mysql::copy;
@@ -76,14 +77,11 @@ impl Rejoins {
         if self.shared.server.look(|server| server.rejoin != wish) {
             info!(event = "rejoin", ?wish, "what is asked for");
             self.shared.server.change(|server| {
-                // Refused while a filter is in force (row C3): what it has left out must not be forgotten by that. At once and not only with the wish's
-                // end, which comes beside a primary alone: without one this server's vote may be what is missing.
-                let filters = |channel: &Channel| !channel.filters.is_empty();
-                let whole = |facts: &ServerFacts| !facts.channel.as_ref().is_some_and(filters);
+                // Do not wait for the request to end. That needs a primary, whose election may need this vote.
                 if wish.as_ref().is_some_and(|wish| wish.data_complete)
-                    && server.facts.as_ref().is_some_and(|(facts, _)| whole(facts))
+                    && let Some((facts, _)) = &server.facts
                 {
-                    server.left_out = None;
+                    server.left_out = LeftOut::after_data_complete(facts);
                 }
                 server.rejoin = wish;
             });

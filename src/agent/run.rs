@@ -18,6 +18,7 @@ use super::kept::{keep_holdings, keep_marker, opened_epoch, watch_fence_marker};
 use super::lanes::{MysqlLane, ZookeeperLane, write_notes};
 use super::last_seen::Noting;
 use super::login::watch_login;
+use super::no_ops::watch_no_ops;
 use super::note::{self, Note};
 use super::rejoin::{self, Rejoins};
 use super::reload::reloads;
@@ -120,6 +121,12 @@ pub fn account(config: &Config, place: Place, user: &str, password: &Secret) -> 
         Some(tls) => target.with_tls(files("mysql.tls", tls)),
         None => target,
     }
+}
+
+/// Returns this server as replicas reach it: at its advertised address, with the replication account.
+fn replication_target(config: &Config) -> Option<Target> {
+    let place = Place::tcp(&config.mysql.advertise.to_string()).ok()?;
+    Some(account(config, place, &config.mysql.replication.user, &config.mysql.replication.password))
 }
 
 /// Where a configured address leads.
@@ -379,11 +386,12 @@ impl Start {
         }
         tokio::spawn(write_notes(writer.clone(), noted));
         tokio::spawn(watch_room(shared.server.clone()));
-        tokio::spawn(watch_login(shared.server.clone(), own_target(&config)));
+        tokio::spawn(watch_login(shared.server.clone(), own_target(&config), replication_target(&config)));
         if notes_it {
             let (state_dir, mysqld) = (config.state_dir.clone(), mysqld.clone());
             let endpoint = config.mysql.endpoint.clone();
             tokio::spawn(Noting { state_dir, shared: shared.clone(), mysqld, endpoint, ensemble: viewer.view() }.run());
+            tokio::spawn(watch_no_ops(shared.server.clone(), viewer.view(), own_target(&config)));
             let (state_dir, schema) = (config.state_dir.clone(), config.heartbeat.schema.clone());
             let login = own_target(&config).option_file();
             tokio::spawn(Examining { state_dir, shared: shared.clone(), ensemble: viewer.view(), schema, login }.run());

@@ -164,8 +164,7 @@ fn note_left_out(left_out: Option<&LeftOut>, notes: Option<&Notes>) {
     match left_out {
         Some(LeftOut { filters, .. }) => warn!(
             event = "left_out",
-            filters,
-            "the server filters what it applies: it lacks data that its GTIDs claim, and is not promoted until it is rebuilt"
+            filters, "the server has replication filters: it can be promoted only if all members share them"
         ),
         None => info!(event = "left_out", "the server's data counts as whole again"),
     }

@@ -9,6 +9,7 @@ mod hooks;
 mod members;
 pub mod monitor;
 mod privileges;
+mod readiness;
 mod rewind;
 mod security;
 mod settings;
@@ -284,6 +285,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
             settings::settings(config, &mut line, report, &facts).await;
             security::replication(config, &mut line, report).await;
             privileges::privileges(config, &mut line, report).await;
+            readiness::check(config, &mut line, report, &facts).await;
             members::replicates(report, &facts);
             Some(*facts)
         }
@@ -327,10 +329,12 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
         Ok(target) => target,
         Err(bad) => return report.must(RULE, false, bad.to_string(), MEND),
     };
-    match grants::of_session(&mut Line::new(target), LIMIT).await {
+    let mut line = Line::new(target);
+    match grants::of_session(&mut line, LIMIT).await {
         Ok(grants) => {
             let granted = grants.has("REPLICATION SLAVE");
             report.must(RULE, granted, format!("{} can log in at {place}", replication.user), MEND);
+            readiness::password_expiry("replication-password", &mut line, report).await;
         }
         // In the fault's own words it would be the agent's account.
         Err(Fault::RefusedPassword { message, .. }) => {

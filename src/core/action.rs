@@ -101,6 +101,15 @@ pub enum MysqlAction {
         /// These transactions, none with a tag.
         set: GtidSet,
     },
+    /// Commit an empty transaction on the primary for each GTID of `set` that it lacks ([`super::no_ops`]).
+    ReconcileNoOps {
+        /// `host:port` of the primary.
+        address: String,
+        /// The primary's UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// Errant transactions that change no data.
+        set: GtidSet,
+    },
     /// Semi-sync's replica side on or off; takes effect by a restart of the IO thread, which is done where it runs.
     Acknowledge {
         /// Which.
@@ -211,6 +220,7 @@ pub enum MysqlKind {
     Compare,
     FollowTarget,
     GiveHeartbeats,
+    ReconcileNoOps,
     Acknowledge,
     AwaitAcknowledgements,
     LoadSemiSync,
@@ -255,6 +265,7 @@ impl MysqlAction {
             | Self::Compare { address, .. }
             | Self::FollowTarget { address, .. }
             | Self::GiveHeartbeats { address, .. }
+            | Self::ReconcileNoOps { address, .. }
             | Self::FenceRemote { address, .. }
             | Self::Reach { address, .. } => Some(address),
             _ => None,
@@ -274,6 +285,7 @@ impl MysqlAction {
             Self::Compare { .. } => MysqlKind::Compare,
             Self::FollowTarget { .. } => MysqlKind::FollowTarget,
             Self::GiveHeartbeats { .. } => MysqlKind::GiveHeartbeats,
+            Self::ReconcileNoOps { .. } => MysqlKind::ReconcileNoOps,
             Self::Acknowledge { .. } => MysqlKind::Acknowledge,
             Self::AwaitAcknowledgements { .. } => MysqlKind::AwaitAcknowledgements,
             Self::LoadSemiSync { .. } => MysqlKind::LoadSemiSync,

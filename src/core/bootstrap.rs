@@ -97,6 +97,7 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
         handover: None,
         forced: None,
         kept_since: None,
+        filters: Vec::new(),
         closing: false,
         lost: GtidSet::new(),
     })

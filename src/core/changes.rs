@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use super::action::{Op, Path, Record};
 use super::case::Case;
+use super::filters;
 use super::fitness;
 use super::gtid::GtidSet;
 use super::memory::Memory;
+use super::no_ops;
 use super::reason::Reason;
 use super::records::{AgentRecord, Durability, DurabilityMode, Handover, Member, MemberState, Mode, Topology};
 
@@ -40,9 +42,11 @@ pub fn adopted(case: &Case<'_>, reason: Reason) -> Option<Topology> {
         handover: None,
         forced: None,
         kept_since: None,
+        filters: Vec::new(),
         closing: false,
         lost: GtidSet::new(),
     };
+    topology.filters = filters::to_record(&topology, case);
     // Every replica may acknowledge: an operator may have set it so.
     if own.durability == DurabilityMode::Lossless {
         topology.durability.sync = topology.members.keys().filter(|name| **name != own.name).cloned().collect();
@@ -173,7 +177,13 @@ pub fn held_beyond_published(case: &Case<'_>) -> Option<GtidSet> {
     // The lease that stands there still may be the last holder's.
     let current = primary.epoch == topology.epoch && case.lease_node()?.record.epoch == topology.epoch;
     let facts = case.facts().filter(|_| current && topology.primary.is_some())?;
-    Some(facts.received().subtract(&acknowledged(topology, case)).of_others(&primary.server_uuid))
+    Some(
+        facts
+            .received()
+            .subtract(&acknowledged(topology, case))
+            .subtract(&no_ops::known(case))
+            .of_others(&primary.server_uuid),
+    )
 }
 
 /// What a replica holds, as its agent tells, and our server does not, which takes writes; none where that was told after our server was read: it
@@ -184,7 +194,8 @@ pub fn held_beyond_ours(case: &Case<'_>, name: &str) -> Option<GtidSet> {
     let told = case.view.ensemble.agents.get(name)?;
     // Also what waits here for the acknowledgement of this very replica.
     let ours = own.executed.union(&own.committing);
-    let extra = told.record.server.as_ref()?.received().subtract(&ours).of_others(&own.server_uuid);
+    let replica = told.record.server.as_ref()?;
+    let extra = replica.received().subtract(&ours).subtract(&replica.no_ops).of_others(&own.server_uuid);
     (extra.is_empty() || told.first_seen <= *asked).then_some(extra)
 }
 
@@ -266,6 +277,7 @@ pub fn members_changed(topology: &Topology, case: &Case<'_>, memory: &mut Memory
     // The switch that was about to come has not.
     next.closing = false;
     next.members = members_now(topology, case, &quiet(topology, case, memory));
+    next.filters = filters::to_record(&next, case);
     let own = next.members.get(case.me()).map(|member| member.server_uuid.clone());
     let durability = &mut next.durability;
     if durability.mode == DurabilityMode::Lossless {

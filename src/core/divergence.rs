@@ -213,6 +213,7 @@ mod tests {
             handover: None,
             forced: None,
             kept_since: Some(5),
+            filters: Vec::new(),
             closing: false,
             lost: GtidSet::new(),
         }

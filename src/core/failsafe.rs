@@ -103,7 +103,9 @@ pub fn until(case: &Case<'_>) -> Option<Moment> {
     let server = &case.view.server;
     let beats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
     let beat = beats.take_while(|beat| beat.acknowledged_by.is_some()).find(|beat| proves(topology, beat))?;
-    let counts = case.view.own.failsafe && topology.epoch == held.epoch && case.others_master().is_none();
+    // An unlogged heartbeat returns without an acknowledgement.
+    let logged = case.facts().is_none_or(|facts| facts.heartbeat_not_logged.is_none());
+    let counts = logged && case.view.own.failsafe && topology.epoch == held.epoch && case.others_master().is_none();
     counts.then(|| beat.sent + lease_length(held.proof))
 }
 

@@ -94,6 +94,9 @@ impl Server {
             return; // interleaving 7
         }
         self.holdings.take(&mut facts, asked, now);
+        if self.facts.as_ref().is_some_and(|(before, _)| !super::no_ops::proofs_survive(before, &facts)) {
+            self.no_ops = Default::default();
+        }
         self.left_out = LeftOut::after(self.left_out.take(), &facts);
         if facts.super_read_only {
             if self.fenced.is_none() {

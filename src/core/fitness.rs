@@ -9,6 +9,7 @@
 //! it takes no part in a race ([`takes_no_part`]): without its vote the quorum is not reached where it may be the only one that has
 //! acknowledged (with k of |S| acknowledging, the votes of all but k − 1 are needed), and nobody is promoted rather than with a hole.
 //! It counts so also when the filter is gone, until the data is replaced ([`super::left_out`]).
+//! Filters that all members share are exempt ([`super::filters`]).
 //! That it does not last the primary sees to: it never joins S, and one that gets a filter while it is in S is asked to leave it.
 //!
 //! **Last resort.** What may be true of all servers at once, and does not make the data wrong, keeps a server from leading only while another could lead:
@@ -176,6 +177,9 @@ pub fn own(case: &Case<'_>, memory: &Memory) -> Vec<Unfit> {
     let Some(facts) = case.facts() else { return Vec::new() };
     let mut all = settings(facts, case.view.own.durability);
     all.extend(filters(case, facts));
+    if let Some((problem, fix)) = &facts.heartbeat_not_logged {
+        all.push(Unfit::new(Fault::BinaryLog, format!("{problem}; {fix}")));
+    }
     all.extend(anothers_address(case, facts));
     if let Some(delay) = facts.channel.as_ref().map(|channel| channel.delay).filter(|delay| !delay.is_zero()) {
         let why = format!(
@@ -199,8 +203,11 @@ pub fn own(case: &Case<'_>, memory: &Memory) -> Vec<Unfit> {
 
 /// Replication filters count from when they were first seen ([`super::left_out`]). Filters of the binary log count where another member has not the same: what all leave out alike is in no GTID of theirs.
 fn filters(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
-    let replication = facts.channel.as_ref().map(|channel| channel.filters.as_slice()).unwrap_or_default();
-    let known = case.view.server.left_out.as_ref().filter(|known| known.uuid == facts.server_uuid);
+    let shared = super::filters::shared(case);
+    let replication = facts.channel.as_ref().map(|channel| channel.filters.as_slice());
+    let replication = replication.filter(|filters| *filters != shared).unwrap_or_default();
+    let known = case.view.server.left_out.as_ref();
+    let known = known.filter(|known| known.uuid == facts.server_uuid && known.filters != shared.join(", "));
     let members = case.topology().map(|topology| &topology.record.members);
     let differs = |agent: &AgentRecord| {
         let member = members.is_some_and(|members| members.contains_key(&agent.name));
@@ -327,7 +334,8 @@ pub fn waits_for_nobody(agent: &AgentRecord) -> bool {
     has(agent, Fault::SemiSync)
 }
 
-fn has(agent: &AgentRecord, fault: Fault) -> bool {
+/// Returns whether `agent` has published this fault.
+pub(super) fn has(agent: &AgentRecord, fault: Fault) -> bool {
     agent.server.as_ref().is_some_and(|server| server.unfit.iter().any(|unfit| unfit.fault == fault))
 }
 

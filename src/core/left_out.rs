@@ -30,7 +30,7 @@ use super::view::ServerFacts;
 pub struct LeftOut {
     /// Whose data: `server_uuid`.
     pub uuid: String,
-    /// The filters it was seen with last, in words.
+    /// Every set of filters that it has applied with, separated by ` | `.
     pub filters: String,
 }
 
@@ -40,10 +40,22 @@ impl LeftOut {
     pub fn after(known: Option<Self>, facts: &ServerFacts) -> Option<Self> {
         // With the applier stopped a filter has left out nothing yet.
         let applies = facts.channel.as_ref().filter(|channel| channel.sql_running && !channel.filters.is_empty());
-        match applies {
-            Some(channel) => Some(Self { uuid: facts.server_uuid.clone(), filters: channel.filters.join(", ") }),
-            None => known.filter(|known| known.uuid == facts.server_uuid),
-        }
+        let known = known.filter(|known| known.uuid == facts.server_uuid);
+        let Some(current) = applies.map(|channel| channel.filters.join(", ")) else { return known };
+        // Keep earlier filters: changing to the cluster's shared filters does not restore what they dropped.
+        let filters = match known {
+            Some(known) if format!(" | {} | ", known.filters).contains(&format!(" | {current} | ")) => known.filters,
+            Some(known) => format!("{} | {current}", known.filters),
+            None => current,
+        };
+        Some(Self { uuid: facts.server_uuid.clone(), filters })
+    }
+
+    /// Returns the state after `rejoin --data-complete`: only the filters still in effect are remembered.
+    #[must_use]
+    pub fn after_data_complete(facts: &ServerFacts) -> Option<Self> {
+        let channel = facts.channel.as_ref().filter(|channel| !channel.filters.is_empty())?;
+        Some(Self { uuid: facts.server_uuid.clone(), filters: channel.filters.join(", ") })
     }
 
     /// For the next process.

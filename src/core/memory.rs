@@ -103,6 +103,8 @@ pub struct Memory {
     pub progress: Progress,
     /// What our server holds and the primary is not known to have, and whether that has been compared.
     pub compared: Option<Compared>,
+    /// When this replica last tried to commit its no-ops on the primary.
+    pub reconciled_at: Option<Moment>,
     /// Transactions that our server alone holds, as they were last seen.
     pub diverged: Option<Diverged>,
 }

@@ -184,6 +184,7 @@ fn adopted(
         handover: None,
         forced: None,
         kept_since: None,
+        filters: Vec::new(),
         closing: false,
         lost: GtidSet::new(),
     })

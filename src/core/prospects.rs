@@ -44,11 +44,13 @@ pub enum Prospect {
     NoQuorum,
     /// `failover.cooldown`: it would begin only later.
     Cooldown,
+    /// Every candidate refuses new logins of the agent or of replicas, so a failover may leave writes blocked.
+    LoginRefused,
 }
 
 impl Prospect {
     /// All of them.
-    pub const ALL: [Prospect; 12] = [
+    pub const ALL: [Prospect; 13] = [
         Prospect::Ready,
         Prospect::NoZookeeper,
         Prospect::NotAdopted,
@@ -61,6 +63,7 @@ impl Prospect {
         Prospect::TooFarBehind,
         Prospect::NoQuorum,
         Prospect::Cooldown,
+        Prospect::LoginRefused,
     ];
 
     /// The label.
@@ -79,6 +82,7 @@ impl Prospect {
             Prospect::TooFarBehind => "too_far_behind",
             Prospect::NoQuorum => "no_quorum",
             Prospect::Cooldown => "cooldown",
+            Prospect::LoginRefused => "login_refused",
         }
     }
 }
@@ -105,7 +109,12 @@ pub fn failover(case: &Case<'_>, cooling: bool) -> Prospect {
     }
     let Some(topology) = case.topology().map(|seen| &seen.record) else { return Prospect::NotAdopted };
     let Some(primary) = &topology.primary else { return Prospect::NoPrimary };
-    failover_from(case, topology, primary, cooling)
+    // Refused logins are only reported. They impair a failover, but must not keep it from being attempted.
+    let refuses_logins = |agent: &&AgentRecord| fitness::has(agent, fitness::Fault::LoginRefused);
+    match failover_from(case, topology, primary, cooling) {
+        Prospect::Ready if takers(case, topology, primary).iter().all(refuses_logins) => Prospect::LoginRefused,
+        prospect => prospect,
+    }
 }
 
 fn failover_from(case: &Case<'_>, topology: &Topology, primary: &str, cooling: bool) -> Prospect {
@@ -226,6 +235,7 @@ fn in_words(case: &Case<'_>, prospect: Prospect, lost: Option<u64>) -> String {
             let names = names.map(|(topology, primary)| takers(case, topology, primary)).unwrap_or_default();
             let names: Vec<&str> = names.iter().map(|agent| agent.name.as_str()).collect();
             let lost = match lost {
+                Some(0) if has_filters(case) => "only writes that the filters exclude would be lost".to_owned(),
                 Some(0) => "nothing that was acknowledged would be lost".to_owned(),
                 Some(count) => format!("about {count} transactions would be lost, by what was last published"),
                 None => "what would be lost is not known".to_owned(),
@@ -238,6 +248,7 @@ fn in_words(case: &Case<'_>, prospect: Prospect, lost: Option<u64>) -> String {
         Prospect::Paused => "paused: nobody is promoted before 'resume', or the pause's end",
         Prospect::Degraded => "degraded: acknowledged writes may be on the primary alone",
         Prospect::UnmanagedReplica => "writes acknowledged only by an unmanaged semi-sync replica would be lost",
+        Prospect::LoginRefused => "a password is expired or wrong on every candidate: run 'mysql-ha-agent check'",
         Prospect::NoCandidate => "no other server could take over",
         Prospect::NotAutomatic => "failover.mode lets nobody of those that could promote itself",
         Prospect::TooFarBehind => "async: all that could are older than failover.max_lag",
@@ -254,6 +265,12 @@ fn in_words(case: &Case<'_>, prospect: Prospect, lost: Option<u64>) -> String {
         Prospect::Cooldown => "failover.cooldown: the last failover was just before; it would wait for its end",
     };
     text.to_owned()
+}
+
+/// Returns whether some of the primary's writes are deliberately not replicated.
+fn has_filters(case: &Case<'_>) -> bool {
+    let primary = case.last_writer().and_then(|name| case.agent(name)?.server.as_ref());
+    !super::filters::shared(case).is_empty() || primary.is_some_and(|server| !server.log_filters.is_empty())
 }
 
 /// Those that could lead a race, whatever their mode.

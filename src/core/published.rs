@@ -120,6 +120,8 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: b
             Some(examined) if examined.heartbeats => server.given.union(&examined.extra),
             _ => server.given.clone(),
         },
+        no_ops: server.no_ops.clone(),
+        filters: facts.replication_filters().to_vec(),
         log_filters: facts.log_filters.clone(),
         left_out: server.left_out.as_ref().map(|left_out| left_out.filters.clone()),
         unfit: Vec::new(),

@@ -310,6 +310,9 @@ pub struct Topology {
     /// claimed may be restarted, or die, before it has written its history.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub lost: GtidSet,
+    /// Replication filters that all members share ([`super::filters`]).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filters: Vec<String>,
 }
 
 impl Topology {
@@ -530,6 +533,12 @@ pub struct ServerRecord {
     /// have them from there.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub given: GtidSet,
+    /// Transactions that change no data and that the primary is not yet known to have ([`super::no_ops`]).
+    #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
+    pub no_ops: GtidSet,
+    /// Its replication filters. On a primary, those it would have as a replica.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filters: Vec<String>,
     /// Filters of its binary log (`binlog_do_db` and such), in words.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log_filters: Vec<String>,

@@ -313,7 +313,9 @@ fn only_copy(case: &Case<'_>) -> Option<String> {
     if server.errant.is_empty() {
         return None;
     }
-    let Some(examined) = server.examined.as_ref().filter(|examined| examined.extra == server.errant) else {
+    let Some(examined) =
+        server.examined.as_ref().filter(|examined| examined.extra == server.errant && !server.scanning_no_ops)
+    else {
         return Some("its binary log is being looked through for them".to_owned());
     };
     (!examined.can_be_spared()).then(|| {

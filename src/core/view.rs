@@ -265,6 +265,10 @@ pub struct Server {
     pub examined: Option<Examined>,
     /// Heartbeats that our server alone held and that a primary has got from it.
     pub given: GtidSet,
+    /// Transactions that change no data and that the primary is not yet known to have. Never part of `errant`.
+    pub no_ops: GtidSet,
+    /// A binary log scan is running, which may move transactions from `errant` to `no_ops`.
+    pub scanning_no_ops: bool,
     /// How much room the disk has that the server writes to; none where that is not known.
     pub room: Option<Room>,
     /// Why it would not let our agent in anew, in words; what is open may go on.
@@ -472,7 +476,7 @@ impl Server {
             self.given = self.given.union(set);
         }
         match (extra, kind) {
-            (Some(extra), _) => self.errant = extra,
+            (Some(extra), _) => self.errant = extra.subtract(&self.no_ops),
             // What an opened server holds is what everybody goes on from: told apart from a claim before it that was never opened, it
             // would take no part in the next race (found by simulation, seed 505313).
             (None, MysqlKind::Follow | MysqlKind::FollowTarget | MysqlKind::Open) => self.errant = GtidSet::new(),
@@ -603,6 +607,10 @@ pub struct ServerFacts {
     pub no_performance_schema: bool,
     /// Filters of the binary log (`binlog_do_db` and such), in words.
     pub log_filters: Vec<String>,
+    /// Why `log_filters` exclude the heartbeat, and the fix. `None` if heartbeats are logged.
+    pub heartbeat_not_logged: Option<(String, String)>,
+    /// The global replication filters, which a new channel inherits.
+    pub global_filters: Vec<String>,
     /// UUIDs of connected replicas.
     pub replicas: Vec<String>,
     /// The connections that read its binary log.

@@ -188,6 +188,8 @@ pub struct Control {
     pub(crate) settings: Settings,
     reader: facts::Reader,
     pub(super) option_store: OptionStore,
+    /// Errant transactions that change no data. Comparisons with the primary ignore them.
+    pub(crate) no_ops: GtidSet,
     /// Counts copies after which nobody restarts mysqld ([`Control::copied`]).
     pub(crate) copied: watch::Sender<u32>,
     /// Markers committed so far: each has a row of its own, as one before may still hold its lock.
@@ -227,6 +229,7 @@ impl Control {
             settings,
             reader,
             option_store: OptionStore::default(),
+            no_ops: GtidSet::new(),
             copied,
             markers: 0,
             newest_at_close: None,
@@ -300,6 +303,9 @@ impl Control {
             }
             MysqlAction::GiveHeartbeats { address, server_uuid, set } => {
                 heartbeats::give(self, address, server_uuid, set).await
+            }
+            MysqlAction::ReconcileNoOps { address, server_uuid, set } => {
+                super::no_ops::reconcile(self, address, server_uuid, set).await
             }
             MysqlAction::Acknowledge { on } => super::semisync::acknowledge(self, *on).await,
             MysqlAction::AwaitAcknowledgements { count } => {

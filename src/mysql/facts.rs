@@ -9,6 +9,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::core::filters;
 use crate::core::gtid::GtidSet;
 use crate::core::rewind::ServerFiles;
 use crate::core::view::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
@@ -78,6 +79,7 @@ struct Settings {
     synced_commits: bool,
     files: Option<ServerFiles>,
     log_filters: Vec<String>,
+    global_filters: Vec<String>,
     source_side: Option<Generation>,
     replica_side: Option<Generation>,
 }
@@ -205,6 +207,8 @@ impl Reader {
             no_replica_updates: !globals.is_on("log_replica_updates"),
             no_performance_schema: !globals.is_on("performance_schema"),
             log_filters: settings.log_filters.clone(),
+            heartbeat_not_logged: filters::heartbeat_not_logged(&settings.log_filters, &self.schema),
+            global_filters: settings.global_filters.clone(),
             replicas: replicas
                 .iter()
                 .filter_map(|row| row.text("Replica_UUID"))
@@ -309,6 +313,7 @@ async fn read_settings(
         synced_commits: row.is_on("synced"),
         files: files(&row),
         log_filters,
+        global_filters: global_filters(connection, limit).await?,
         source_side: loaded(Generation::source),
         replica_side: loaded(Generation::replica),
     })
@@ -357,10 +362,25 @@ const FILTERS: [&str; 7] = [
 
 /// Those columns that are not empty, with what they say.
 fn set_ones(row: &Row, columns: &[&str]) -> Vec<String> {
-    let one = |column: &&str| {
-        Some(row.text_or_empty(column)).filter(|text| !text.is_empty()).map(|text| format!("{column}: {text}"))
-    };
-    columns.iter().filter_map(one).collect()
+    columns.iter().filter_map(|column| filter(column, &row.text_or_empty(column))).collect()
+}
+
+/// Formats a filter so that equivalent settings compare equal. Order matters only for rewrite rules.
+fn filter(name: &str, list: &str) -> Option<String> {
+    let mut values: Vec<&str> = list.split(',').collect();
+    if name != "Replicate_Rewrite_DB" {
+        values.sort_unstable();
+        values.dedup();
+    }
+    (!list.is_empty()).then(|| format!("{name}: {}", values.join(",")))
+}
+
+/// Reads the global replication filters, which `SHOW REPLICA STATUS` does not show on a primary.
+async fn global_filters(connection: &mut Connection, limit: Duration) -> Result<Vec<String>, Fault> {
+    const SQL: &str = "SELECT FILTER_NAME, FILTER_RULE FROM performance_schema.replication_applier_global_filters";
+    let rows = connection.rows(SQL, limit).await?;
+    let find = |name: &str| rows.iter().find(|row| row.text_or_empty("FILTER_NAME").eq_ignore_ascii_case(name));
+    Ok(FILTERS.iter().filter_map(|name| filter(name, &find(name)?.text_or_empty("FILTER_RULE"))).collect())
 }
 
 /// What keeps some of the server's writes out of its binary log; no variable tells that.

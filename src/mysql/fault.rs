@@ -144,9 +144,13 @@ impl Fault {
 
     fn of_server(at: String, code: u16, message: String) -> Self {
         match code {
-            // Denied, denied without password, host not allowed, blocked for connections that were broken off, must change password, expired,
-            // locked.
-            1045 | 1698 | 1130 | 1129 | 1820 | 1862 | 3118 => Self::RefusedPassword { at, message },
+            // The password has expired. MySQL's message for 1820 does not say so, and both can be localized.
+            1820 | 1862 => {
+                let message = "the password has expired: ALTER USER … IDENTIFIED BY … PASSWORD EXPIRE NEVER".into();
+                Self::RefusedPassword { at, message }
+            }
+            // Denied, denied without password, host not allowed, blocked for connections that were broken off, locked.
+            1045 | 1698 | 1130 | 1129 | 3118 => Self::RefusedPassword { at, message },
             // The server's limit, the account's two limits, the operating system's limit on threads.
             1040 | 1203 | 1226 | 1135 => Self::TooManyConnections { at, message },
             // 1290 is said for every option that forbids a statement; only read-only is meant here.

@@ -13,7 +13,7 @@ use crate::core::gtid::GtidSet;
 use crate::core::view::{Channel, IoThread};
 
 use super::channel_options::{self, ChannelOptions};
-use super::connect::{Connection, Line, Place, Row, literal};
+use super::connect::{Connection, Line, Place, Row, Target, literal};
 use super::control::{Control, ControlError, Doing, Done, MAX_INTERVALS_IN_SQL, STEP, applier_error};
 use super::facts;
 use super::fault::{Fault, code};
@@ -55,7 +55,7 @@ pub(crate) async fn follow(
     // In a planned switch nothing needs comparing: a login, on the server that is to become the primary at this moment, is
     // spared. That the right server answers is seen once the IO thread is connected (`Channel::source_uuid`).
     if !settled {
-        let primary = connect_to(control, address, server_uuid, STEP).await?;
+        let primary = connect_to_compare(control, address, server_uuid).await?;
         let extra = extra_here(primary, address, &own).await?;
         if !extra.is_empty() {
             return Ok(Done::Diverged { extra });
@@ -89,7 +89,7 @@ pub(crate) async fn follow(
 /// See [`crate::core::action::MysqlAction::Compare`].
 pub(crate) async fn compare(control: &mut Control, address: &str, server_uuid: &str) -> Result<Done, ControlError> {
     let own = to_compare(control, server_uuid, &GtidSet::new()).await?;
-    let primary = connect_to(control, address, server_uuid, STEP).await?;
+    let primary = connect_to_compare(control, address, server_uuid).await?;
     let extra = extra_here(primary, address, &own).await?;
     Ok(if extra.is_empty() { Done::Done } else { Done::Diverged { extra } })
 }
@@ -97,7 +97,7 @@ pub(crate) async fn compare(control: &mut Control, address: &str, server_uuid: &
 /// What is held here, but for what the primary certainly has or is about to have.
 async fn to_compare(control: &mut Control, server_uuid: &str, promised: &GtidSet) -> Result<GtidSet, ControlError> {
     let position = control.position().await?;
-    let own = position.received().subtract(promised);
+    let own = position.received().subtract(promised).subtract(&control.no_ops.of_others(server_uuid));
     if position.channel.as_ref().is_none_or(|channel| channel.source_uuid != server_uuid) {
         return Ok(own);
     }
@@ -147,8 +147,31 @@ pub(crate) async fn connect_to(
     server_uuid: &str,
     limit: Duration,
 ) -> Result<Connection, ControlError> {
-    let target = control.line.target().at(address)?;
-    let mut connection = Connection::open(&target, limit).await.doing("connecting to another server of the cluster")?;
+    connect_as(&control.line.target().at(address)?, address, server_uuid, limit).await
+}
+
+/// Connects to the primary to read its GTID sets, which needs no privileges.
+///
+/// Falls back to the replication account if the agent's is refused (expired, locked or changed). Otherwise no replica
+/// would attach to a new primary, and its commits would block until it degrades.
+async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str) -> Result<Connection, ControlError> {
+    match connect_to(control, address, server_uuid, STEP).await {
+        Err(refused @ ControlError::Fault { fault: Fault::RefusedPassword { .. }, .. }) if can_be_tried(control) => {
+            let account = own_account(control);
+            let target = control.line.target().account_at(address, &account.user, &account.password)?;
+            connect_as(&target, address, server_uuid, STEP).await.or(Err(refused))
+        }
+        result => result,
+    }
+}
+
+async fn connect_as(
+    target: &Target,
+    address: &str,
+    server_uuid: &str,
+    limit: Duration,
+) -> Result<Connection, ControlError> {
+    let mut connection = Connection::open(target, limit).await.doing("connecting to another server of the cluster")?;
     let row = connection.row("SELECT @@server_uuid AS uuid", limit).await.doing("asking for server_uuid")?;
     let found = row.text_or_empty("uuid");
     if found.eq_ignore_ascii_case(server_uuid) {

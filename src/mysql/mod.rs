@@ -19,6 +19,7 @@
 //! | `delay` | takes the delay from a replica that alone has what others need |
 //! | `dump_threads` | lists connected replicas and whether they use semi-sync |
 //! | [`executed`] | what another server has, asked once |
+//! | [`no_ops`] | reads and reconciles errant transactions that change no data |
 //! | [`grants`] | what our account may do, by itself and by its roles |
 //! | [`leave`] | a server leaves the product's care |
 //! | `xa` | keeps two-phase commits from slipping through a planned switch |
@@ -53,6 +54,7 @@ pub mod grants;
 mod heartbeats;
 mod job;
 pub mod leave;
+pub mod no_ops;
 pub mod open;
 mod partial_transaction;
 pub mod probe;

@@ -199,6 +199,8 @@ impl Prober {
         }
         if let Some(beat) = beat {
             self.send_heartbeat(beat, started, limit);
+        } else if facts.is_some() {
+            self.keep_heartbeat_connected(limit / 4).await;
         }
         let writes = self.heartbeat.is_pending();
         let (outcome, heartbeat) = if writes { self.await_heartbeat(limit).await } else { (Outcome::Success, None) };
@@ -295,6 +297,14 @@ impl Prober {
             self.sequence
         );
         self.heartbeat.start(move |mut line| async move { write_logged(&mut line, &sql, limit * LOGIN_PROBES).await });
+    }
+
+    /// Keeps the idle connection open, so that a promotion needs no new login. The password may have expired by then.
+    async fn keep_heartbeat_connected(&self, limit: Duration) {
+        if let Some(mut line) = self.heartbeat.idle() {
+            let ping = async { heartbeats::open(&mut line, limit, limit).await?.run(PING, limit).await };
+            let _ = tokio::time::timeout(limit, ping).await;
+        }
     }
 
     async fn await_heartbeat(&mut self, limit: Duration) -> (Outcome, Option<Heartbeat>) {

@@ -571,8 +571,17 @@ fn planned_switch(case: Add<'_>) {
             w.agent("db2").healthy = false;
         }),
     );
-    case("W1", "switchover_refused", "Progress", "to a server that was written to by hand", {
+    let written = || {
         asked().with(|w| w.agent("db2").executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap())
+    };
+    case("W1", "switchover", "", "to a server whose errant transaction is not classified yet", {
+        written().with(|w| {
+            w.memory.switch = Some(switch(None));
+            w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW;
+        })
+    });
+    case("W1", "switchover_refused", "Progress", "to a server that was written to by hand", {
+        written().with(|w| w.agent("db2").errant = format!("{}:1", uuid("db2")).parse().unwrap())
     });
     // What its agent says as it points a server that has just come back at the primary, then with its IO thread still connecting.
     let returning = |reason| {

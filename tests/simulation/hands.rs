@@ -258,7 +258,9 @@ impl World {
                 panic!("server {i} is rebuilt: {action:?}")
             }
             // Asked for by whoever sees a replica refused with an error, or has read its binary log: there is neither here.
-            MysqlAction::FindLocked | MysqlAction::GiveHeartbeats { .. } => panic!("server {i}: {action:?}"),
+            MysqlAction::FindLocked | MysqlAction::GiveHeartbeats { .. } | MysqlAction::ReconcileNoOps { .. } => {
+                panic!("server {i}: {action:?}")
+            }
             MysqlAction::DisconnectReplicas { .. } => panic!("server {i} has no unmanaged replicas"),
             // Every server has them from its start.
             MysqlAction::LoadSemiSync { .. } => panic!("server {i} lacks plugins"),

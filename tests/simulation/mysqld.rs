@@ -333,6 +333,8 @@ impl Mysqld {
             no_replica_updates: false,
             no_performance_schema: false,
             log_filters: vec![],
+            heartbeat_not_logged: None,
+            global_filters: vec![],
             replicas: vec![],
             incarnation: format!("boot{boot}/{}", self.life),
             relay_log_recovery: false,

@@ -16,6 +16,7 @@ use crate::core::failsafe;
 use crate::core::fitness;
 use crate::core::gtid::GtidSet;
 use crate::core::memory::{Memory, Race};
+use crate::core::no_ops;
 use crate::core::outcome::Outcome;
 use crate::core::permission::{self, Permission};
 use crate::core::reason::Reason;
@@ -198,7 +199,7 @@ pub fn take_handover(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     race.led.get_or_insert(now);
     race.received = handover.final_set.clone();
     // All that the old primary ever had is in there: written here by hand, the rest would be everybody's from now on.
-    let extra = facts.received().subtract(&handover.final_set);
+    let extra = facts.received().subtract(&handover.final_set).subtract(&no_ops::known(case));
     if !extra.is_empty() {
         let text = format!("planned switch: holds transactions of its own ({extra}): does not take over");
         return Some(Outcome::wait(Role::Replica, Reason::Diverged, text).urgent());
@@ -302,7 +303,7 @@ fn own_transactions(case: &Case<'_>) -> Option<GtidSet> {
     if floor.is_empty() {
         return None;
     }
-    let known = changes::acknowledged(topology, case);
+    let known = changes::acknowledged(topology, case).union(&no_ops::known(case));
     let extra = case.facts()?.received().subtract(&known).of_others(&writer.server_uuid);
     let everyone = case.view.ensemble.agents.values().filter_map(|agent| agent.record.server.as_ref());
     let extra = everyone.fold(extra, |extra, has| extra.subtract(&has.given));

@@ -341,7 +341,8 @@ pub fn follow(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     // Taken as said, it would be forgotten with the next reading, and whoever said it would count on this server.
     let filters =
         facts.channel.as_ref().map(|channel| channel.filters.join(", ")).filter(|filters| !filters.is_empty());
-    if let Some(filters) = filters.filter(|_| wish.data_complete) {
+    let shared = crate::core::filters::shared(case).join(", ");
+    if let Some(filters) = filters.filter(|filters| wish.data_complete && *filters != shared) {
         return end(
             false,
             format!(

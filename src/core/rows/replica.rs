@@ -8,6 +8,7 @@ use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose};
 use crate::core::case::Case;
 use crate::core::changes;
 use crate::core::memory::{Compared, Diverged, FollowAttempt, Memory};
+use crate::core::no_ops;
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{Handover, Master, Member, MemberState, Progress, Role};
@@ -414,6 +415,9 @@ pub fn following(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let retry = case.view.server.failed_at().is_none_or(|at| case.now.since(at) > COMPARE_AGAIN);
     if !facts.persisted_read_only && retry {
         return Some(outcome.mysql(MysqlAction::PersistReadOnly));
+    }
+    if let Some(reconcile) = no_ops::reconcile(case, memory, primary) {
+        return Some(outcome.mysql(reconcile));
     }
     Some(if named_by_a_switch(case) { outcome.mysql(MysqlAction::FlushBinaryLog) } else { outcome })
 }

@@ -88,7 +88,17 @@ pub struct Against {
 #[must_use]
 pub fn unfit(case: &Case<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Against> {
     let lasting = |why| Against { why, passes: false };
-    unfit_as_it_stands(case, topology, to, allow_newer).map(lasting).or_else(|| does_not_follow(case, topology, to))
+    unfit_as_it_stands(case, topology, to, allow_newer)
+        .map(lasting)
+        .or_else(|| unclassified_errant(case, to))
+        .or_else(|| does_not_follow(case, topology, to))
+}
+
+/// The target has extra transactions that its agent has not classified yet. It will report them as errant or as no-ops.
+/// Transactions too recent to show here are caught by the target itself, against the final set.
+fn unclassified_errant(case: &Case<'_>, to: &str) -> Option<Against> {
+    let extra = changes::held_beyond_ours(case, to).filter(|extra| !extra.is_empty())?;
+    Some(Against { why: format!("{to} holds transactions of its own: {extra}"), passes: true })
 }
 
 /// What does not mend itself.
@@ -102,10 +112,6 @@ fn unfit_as_it_stands(case: &Case<'_>, topology: &Topology, to: &str, allow_newe
     let server = case.agent(to)?.server.as_ref()?;
     if let Some(unfit) = server.unfit.first() {
         return Some(format!("{to} is not to be trusted with the role: {}", unfit.why));
-    }
-    // Told too late to be compared: the target itself does it once more, with the final set.
-    if let Some(extra) = changes::held_beyond_ours(case, to).filter(|extra| !extra.is_empty()) {
-        return Some(format!("{to} holds transactions of its own: {extra}"));
     }
     let error = server.source.as_ref()?.error.as_ref()?;
     Some(format!("replication of {to} has failed: {error}"))

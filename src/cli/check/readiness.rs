@@ -1,0 +1,106 @@
+//! Settings that look harmless in normal operation but spoil a later failover. See `docs/readiness.md`.
+
+use super::{LIMIT, Report};
+use crate::config::Config;
+use crate::core::filters::{heartbeat_not_applied, heartbeat_not_logged};
+use crate::core::view::ServerFacts;
+use crate::mysql::connect::{Line, literal};
+use crate::mysql::fault::Fault;
+use crate::mysql::grants;
+
+const RUN_GRANTS: &str = "run packaging/grants.sql on the primary";
+
+pub(super) async fn check(config: &Config, line: &mut Line, report: &mut Report, facts: &ServerFacts) {
+    filters(&config.heartbeat.schema, report, facts);
+    password_expiry("password-expiry", line, report).await;
+    if let Err(error) = memory_tables(line, report).await {
+        report.should("memory-tables", false, error.to_string(), RUN_GRANTS);
+    }
+    if let Err(error) = replication_settings(line, report).await {
+        report.should("binlog-format", false, error.to_string(), RUN_GRANTS);
+    }
+}
+
+fn filters(schema: &str, report: &mut Report, facts: &ServerFacts) {
+    let (log, replication) = (facts.log_filters.as_slice(), facts.replication_filters());
+    for (rule, filters, failure) in [
+        ("binlog-filters", log, heartbeat_not_logged(log, schema)),
+        ("replication-filters", replication, heartbeat_not_applied(replication, schema)),
+    ] {
+        match failure {
+            Some((problem, fix)) => report.must(rule, false, problem, fix),
+            None if filters.is_empty() => report.must(rule, true, "none", ""),
+            None => {
+                let settings = filters.iter().filter_map(|filter| filter.split_once(": "));
+                let settings: Vec<_> = settings.map(|(name, list)| format!("{}={list}", name.to_lowercase())).collect();
+                let found = format!("{}: filtered writes do not survive a failover", settings.join(", "));
+                report.should(rule, false, found, "keep the filters identical in my.cnf on all members, or use none");
+            }
+        }
+    }
+}
+
+/// Warns if the password of the account that `line` logs in with will expire. Needs no privileges.
+pub(super) async fn password_expiry(rule: &'static str, line: &mut Line, report: &mut Report) {
+    match password_lifetime(line).await {
+        Ok((account, None)) => report.should(rule, true, format!("the password of {account} has no time limit"), ""),
+        Ok((account, Some(lifetime))) => report.should(
+            rule,
+            false,
+            format!("the password of {account} will expire ({lifetime}); a failover needs new logins"),
+            format!("on the primary: ALTER USER {account} PASSWORD EXPIRE NEVER"),
+        ),
+        Err(error) => report.should(rule, false, error.to_string(), RUN_GRANTS),
+    }
+}
+
+/// Returns the quoted account name, and the setting that limits its password's lifetime.
+async fn password_lifetime(line: &mut Line) -> Result<(String, Option<String>), Fault> {
+    let row = line.row("SELECT CURRENT_USER() AS account, @@default_password_lifetime AS days", LIMIT).await?;
+    let definition = line.row("SHOW CREATE USER CURRENT_USER()", LIMIT).await?.first_text().unwrap_or_default();
+    let policy = definition.split_once(" PASSWORD EXPIRE ").unwrap_or_default().1;
+    let lifetime = match policy.split(' ').collect::<Vec<_>>().as_slice() {
+        ["NEVER", ..] => None,
+        ["INTERVAL", days, ..] => Some(format!("PASSWORD EXPIRE INTERVAL {days} DAY")),
+        _ => row.number("days").filter(|days| *days > 0).map(|days| format!("default_password_lifetime={days}")),
+    };
+    let account = row.text_or_empty("account");
+    let (user, host) = account.rsplit_once('@').unwrap_or_default();
+    Ok((format!("{}@{}", literal(user), literal(host)), lifetime))
+}
+
+/// After a restart MySQL logs that it emptied each MEMORY table (manual: "Replication and MEMORY Tables").
+async fn memory_tables(line: &mut Line, report: &mut Report) -> Result<(), Fault> {
+    const SQL: &str = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS name FROM information_schema.TABLES \
+                       WHERE ENGINE = 'MEMORY' ORDER BY name LIMIT 10";
+    let tables: Vec<String> = line.rows(SQL, LIMIT).await?.iter().map(|row| row.text_or_empty("name")).collect();
+    let found = if !tables.is_empty() {
+        format!("MEMORY tables create errant transactions after a replica restarts, such as {}", tables.join(", "))
+    } else if grants::of_session(line, LIMIT).await?.has("SHOW VIEW") {
+        "none".to_owned()
+    } else {
+        format!("none visible; to let this check see all tables, {RUN_GRANTS}")
+    };
+    report.should("memory-tables", tables.is_empty(), found, "on the primary: ALTER TABLE … ENGINE=InnoDB");
+    Ok(())
+}
+
+async fn replication_settings(line: &mut Line, report: &mut Report) -> Result<(), Fault> {
+    const SQL: &str = "SELECT @@global.binlog_format AS format, @@global.replica_skip_errors AS skip, \
+                       @@global.replica_exec_mode AS mode";
+    let row = line.row(SQL, LIMIT).await?;
+    let [format, skip, mode] = ["format", "skip", "mode"].map(|column| row.text_or_empty(column));
+    report.should(
+        "binlog-format",
+        format != "STATEMENT",
+        format!("binlog_format={format}"),
+        "set binlog_format=ROW on all members: with STATEMENT, temporary tables on a replica are errant transactions",
+    );
+    report.should(
+        "skipped-errors",
+        matches!(skip.as_str(), "" | "OFF") && mode == "STRICT",
+        format!("replica_skip_errors={skip}, replica_exec_mode={mode}"),
+        "remove both from my.cnf: a replica that skips errors can be promoted without acknowledged writes",
+    );
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! Errant no-ops, shared filters and refused logins.
+
+use std::time::Duration;
+
+use mysql_ha_agent::core::action::{Op, Record};
+use mysql_ha_agent::core::case::Case;
+use mysql_ha_agent::core::failsafe;
+use mysql_ha_agent::core::fitness::{Fault, Unfit};
+use mysql_ha_agent::core::gtid::GtidSet;
+use mysql_ha_agent::core::left_out::LeftOut;
+use mysql_ha_agent::core::no_ops::Scan;
+use mysql_ha_agent::core::prospects::forecast;
+use mysql_ha_agent::core::reason::Reason;
+
+use super::world::{NOW, T, World, beat_at, gtids, handed_over, names, primary, replica, uuid, voted, write};
+
+const SHARED: &str = "Replicate_Ignore_DB: scratch";
+
+fn gtid(origin: &str) -> GtidSet {
+    format!("{}:1", uuid(origin)).parse().unwrap()
+}
+
+fn execute(world: &mut World, origin: &str) {
+    world.topology().durability.floor = gtids(1);
+    world.facts().executed = world.facts().executed.union(&gtid(origin));
+}
+
+fn flush(world: &mut World) {
+    execute(world, "db2");
+    world.view.server.no_ops = gtid("db2");
+}
+
+#[test]
+fn only_proven_no_ops_are_tolerated_in_a_promotion() {
+    for world in [voted(), handed_over("db2")] {
+        let diverged = |change: fn(&mut World)| world.clone().with(change).step().outcome.reason == Reason::Diverged;
+        assert!(diverged(|w| execute(w, "db2")));
+        assert!(!diverged(flush));
+        assert!(diverged(|w| {
+            flush(w);
+            execute(w, "db3");
+        }));
+        assert!(!diverged(|w| {
+            execute(w, "db3");
+            w.agent("db3").no_ops = gtid("db3");
+        }));
+    }
+}
+
+#[test]
+fn no_ops_are_published_before_they_are_reconciled() {
+    let mut world = replica().with(flush);
+    assert!(names(&world.step()).is_empty());
+    world.agent("db2").no_ops = gtid("db2");
+    assert!(names(&world.clone().with(|w| w.topology().closing = true).step()).is_empty());
+    assert_eq!(names(&world.step()), ["ReconcileNoOps"]);
+    assert!(names(&world.step()).is_empty(), "attempts are spaced out");
+}
+
+#[test]
+fn a_restart_invalidates_proofs() {
+    let mut world = replica().with(flush);
+    let mut facts = world.facts().clone();
+    facts.incarnation = "db2/2".into();
+    let later = NOW + Duration::from_secs(1);
+    world.view.server.take_reading(facts, later, None, later);
+    assert!(world.view.server.no_ops.is_empty());
+}
+
+#[test]
+fn an_empty_transaction_that_may_replace_a_real_one_is_not_proven() {
+    let scan = Scan { empty: gtid("db2").union(&gtid("db3")).union(&gtid("db9")), ..Scan::default() };
+    let proven = |world: World| scan.proven(&world.view.server, &world.view.ensemble);
+    assert_eq!(proven(replica()), gtid("db2").union(&gtid("db9")));
+    assert_eq!(proven(replica().with(|w| apply_with(w, SHARED))), gtid("db2"));
+}
+
+fn apply_with(world: &mut World, filter: &str) {
+    world.channel().filters = vec![filter.into()];
+    world.view.server.left_out = LeftOut::after(world.view.server.left_out.take(), world.facts());
+}
+
+#[test]
+fn shared_filters_do_not_hide_an_earlier_filter() {
+    let mut world = voted().with(|w| w.topology().filters = vec![SHARED.into()]);
+    for (filter, excluded) in [(SHARED, false), ("Replicate_Ignore_DB: app", true), (SHARED, true)] {
+        apply_with(&mut world, filter);
+        assert_eq!(world.clone().step().row == "R6", excluded, "{filter}");
+    }
+    world.view.server.left_out = LeftOut::after_data_complete(world.facts());
+    assert_ne!(world.step().row, "R6");
+}
+
+#[test]
+fn filters_are_recorded_once_every_member_has_them() {
+    let mut world = primary().with(|w| w.facts().global_filters = vec![SHARED.into()]);
+    world.agent("db2").filters = vec![SHARED.into()];
+    assert!(names(&world.step()).is_empty());
+    world.agent("db3").filters = vec![SHARED.into()];
+    let records = |op: &Op| matches!(op, Op::Set(_, Record::Topology(next), _) if next.filters == [SHARED]);
+    assert!(write(&world.step()).ops.iter().any(records));
+    world.topology().filters = vec![SHARED.into()];
+    world.agent("db3").filters.clear();
+    assert!(names(&world.step()).is_empty(), "one deviating replica changes nothing for the others");
+}
+
+#[test]
+fn an_unlogged_heartbeat_does_not_extend_the_failsafe() {
+    let mut world = primary().with(|w| w.held().proof = T);
+    world.view.own.failsafe = true;
+    world.view.server.heartbeat = Some(beat_at(NOW));
+    assert!(failsafe::until(&Case { view: &world.view, now: NOW }).is_some());
+    world.facts().heartbeat_not_logged = Some(Default::default());
+    assert!(failsafe::until(&Case { view: &world.view, now: NOW }).is_none());
+}
+
+#[test]
+fn failover_is_not_ready_when_every_candidate_refuses_logins() {
+    let mut world = primary();
+    for (name, reason) in [("db2", "ready"), ("db3", "login_refused")] {
+        world.agent(name).unfit = vec![Unfit { fault: Fault::LoginRefused, why: "expired".into() }];
+        assert_eq!(forecast(&Case { view: &world.view, now: NOW }, false).reason, reason);
+    }
+}
