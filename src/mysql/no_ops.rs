@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::connect::{Line, Target, literal, within};
+use super::connect::{Connection, Line, Target, identifier, literal, within};
 use super::control::{Control, ControlError, Doing, Done, STEP};
 use super::facts;
 use super::fault::Fault;
@@ -22,10 +22,9 @@ const FIRST_EVENT: u64 = 4;
 /// Time between two checkpoints. A new errant transaction is normally noticed sooner than this.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3);
 /// An attempt starts no further commit after this time, so that other actions do not wait long.
-///
-/// The primary may not send a replica a GTID that it already has. If no other replica acknowledges, each commit
-/// therefore waits for the next write or heartbeat.
 const BATCH_TIME: Duration = Duration::from_millis(500);
+/// How long a commit may wait before a marker is written behind it.
+const MARKER_DELAY: Duration = Duration::from_millis(20);
 /// Timeout for committing one batch.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -178,6 +177,7 @@ pub(super) async fn reconcile(
         // An earlier commit still waits for its acknowledgement. Do not pile up sessions behind it.
         return Ok(Done::NotYet { missing });
     }
+    let mut markers = connect_to(control, address, server_uuid, BATCH_TIMEOUT).await?;
     let started = Instant::now();
     let commit = async {
         for gtid in missing.each().take_while(|_| started.elapsed() < BATCH_TIME) {
@@ -185,14 +185,33 @@ pub(super) async fn reconcile(
             if primary.row("SELECT @@global.read_only AS read_only", STEP).await?.is_on("read_only") {
                 break;
             }
-            let assign = format!("SET gtid_next = {}", literal(&gtid));
-            for sql in [assign.as_str(), "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC"] {
-                primary.run(sql, STEP).await?;
-            }
+            primary.run(&format!("SET gtid_next = {}", literal(&gtid)), STEP).await?;
+            primary.run("BEGIN", STEP).await?;
+            commit_with_markers(&mut primary, &mut markers, &control.settings.schema).await?;
+            primary.run("SET gtid_next = AUTOMATIC", STEP).await?;
         }
         Ok(Done::Done)
     };
     within(BATCH_TIMEOUT, address, commit).await.doing("committing empty transactions on the primary")
+}
+
+/// Commits on `primary`, and writes markers on a second connection for as long as the commit waits.
+///
+/// A replica that had the GTID when it connected never receives it, so it never acknowledges it. Clients in the same
+/// commit group would wait too. The acknowledgement of any later transaction releases them all.
+async fn commit_with_markers(primary: &mut Connection, markers: &mut Connection, schema: &str) -> Result<(), Fault> {
+    let marker = format!(
+        "REPLACE INTO {}.heartbeat (server_uuid, name, epoch, sequence, written_at) \
+         VALUES ('marker-no-op', 'marker', 0, 0, UTC_TIMESTAMP(6))",
+        identifier(schema)
+    );
+    let mut commit = std::pin::pin!(primary.run("COMMIT", STEP));
+    loop {
+        match tokio::time::timeout(MARKER_DELAY, &mut commit).await {
+            Ok(result) => return result,
+            Err(_) => markers.run(&marker, STEP).await?,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -69,10 +69,10 @@ fn old_no_ops_are_reconciled_but_data_changes_stay_errant() {
             host.execute(&["SET GLOBAL super_read_only=OFF", "ANALYZE TABLE app.t", "OPTIMIZE TABLE app.t"]).await;
             host.execute(&["FLUSH LOGS", last, "FLUSH LOGS", "SET GLOBAL super_read_only=ON"]).await;
         }
-        cluster.host("db2").execute(&["FLUSH STATUS"; 300]).await;
+        cluster.host("db2").execute(&["FLUSH STATUS"; 260]).await;
         cluster.start_agents();
         cluster.wait_for_topology("the set is adopted", LIMIT, |topology| topology["primary"] == "db1").await;
-        // Only db2 acknowledges, and it skips its own GTIDs. Without a client, each would wait for a heartbeat.
+        // Only db2 acknowledges, and it skips its own GTIDs. That must not stall a client.
         let writer = Writer::start(&cluster, WriterOptions { rate: Some(100), ..WriterOptions::default() });
         reconciled(&cluster, "db2", "db1").await;
         println!("longest write gap: {:?}", writer.stop().await.longest_gap().length());
