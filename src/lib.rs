@@ -5,7 +5,8 @@
 //! | [`core`] | every decision, pure | std, serde derives |
 //! | [`binlog`] | binary log files, read from their bytes | core types |
 //! | [`zookeeper`] | the tree, the only user of the ZooKeeper client crate | core types, tls |
-//! | [`mysql`] | the MySQL protocol, probes and control | core types, tls |
+//! | [`mysql`] | probes and control, the only user of the MySQL client crate | core types, tls |
+//! | `driver` | turns panics of the MySQL client crate into errors | nothing |
 //! | [`tls`] | certificate files, and failed handshakes in words | nothing |
 //! | [`datasource`] | the client side: connections that follow `topology` | core, tls, zookeeper |
 //! | [`config`] | the file as typed → the validated configuration | core |
@@ -27,6 +28,8 @@ pub mod config;
 pub mod core;
 #[cfg(feature = "datasource")]
 pub mod datasource;
+#[cfg(feature = "datasource")]
+mod driver;
 #[cfg(feature = "agent")]
 pub mod guard;
 #[cfg(feature = "agent")]

@@ -11,13 +11,14 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("tls", &[]),
     ("zookeeper", &["core", "tls"]),
     // The host's clock and the process behind the socket: the fence ends in a SIGKILL.
-    ("mysql", &["core", "host", "tls"]),
+    ("mysql", &["core", "driver", "host", "tls"]),
     ("host", &["core"]),
     ("http", &["core"]),
     // `cli::exit` alone: the exit codes of the contract.
     // `binlog`: what our server alone holds is looked for in its files while it runs.
-    ("agent", &["binlog", "core", "config", "zookeeper", "mysql", "host", "http", "tls", "cli::exit"]),
-    ("datasource", &["core", "tls", "zookeeper"]),
+    ("agent", &["binlog", "driver", "core", "config", "zookeeper", "mysql", "host", "http", "tls", "cli::exit"]),
+    ("driver", &[]),
+    ("datasource", &["core", "driver", "tls", "zookeeper"]),
     // Never ZooKeeper: what can stop an agent must not stop the guard.
     (
         "guard",
@@ -39,7 +40,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
 ];
 
 /// Client crates and the only folders that may name them.
-const ONLY_IN: &[(&str, &[&str])] = &[("zookeeper_client", &["zookeeper"]), ("mysql_async", &["datasource"])];
+const ONLY_IN: &[(&str, &[&str])] =
+    &[("zookeeper_client", &["zookeeper"]), ("mysql_async", &["mysql", "datasource", "driver"])];
 
 /// What would make a decision depend on anything but its arguments, or have an effect.
 const NOT_IN_CORE: &[&str] = &[

@@ -45,6 +45,9 @@ pub fn on_panic() -> PanicFlag {
     let raise = flag.clone();
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
+        if crate::driver::catches_panic() {
+            return;
+        }
         // HTTP watches over nothing: a fault in an answer to a stranger must not make the server read-only.
         if std::thread::current().name() != Some(HTTP_THREAD) {
             raise.raised.store(true, Ordering::Release);

@@ -14,13 +14,13 @@ use mysql_async::{BinaryProtocol, Conn, Params, QueryResult, Statement, TextProt
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
-use super::driver::contained;
 use super::error::is_read_only;
 use super::pool::{Maker, give_back};
 use super::reading::Reading;
 use super::routing::RoutingDataSource;
 use super::source::{NamedDataSource, StateDataSource, ZkStateDataSource};
 use super::statement::{Shown, shown};
+use crate::driver::contained;
 
 /// How long a server may take to hear that a connection ends.
 const CLOSING: Duration = Duration::from_secs(1);

@@ -12,7 +12,6 @@ use mysql_async::{Opts, OptsBuilder};
 use tokio::runtime::Handle;
 
 use super::connection::{Connection, Origin};
-use super::driver;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener, Listeners, locked};
 use super::search::{Doubts, Search};
@@ -21,6 +20,7 @@ use super::source::{
     Connecting, DataSource, NamedDataSource, PATIENCE, StateDataSource, ZkStateDataSource, at, with_user,
 };
 use super::watcher::{Sink, ZkWatcher};
+use crate::driver;
 
 /// What [`GroupDataSource::open`] opens, with the server that it leads to.
 pub type Opening<'a, T> = Pin<Box<dyn Future<Output = Result<(T, Origin), Error>> + Send + 'a>>;

@@ -62,7 +62,6 @@
 //! | ZooKeeper is lost | the last picture stays in use, its age can be read; a server that refuses writes is a reason to look again, no truth | `without_zookeeper_the_last_topology_stays`, `a_refused_write_is_a_reason_to_look_again` |
 
 mod connection;
-mod driver;
 mod error;
 mod group;
 mod listener;

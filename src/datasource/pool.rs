@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
 use super::connection::{Connection, Opened, close};
-use super::driver::contained;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener};
 use super::routing::outside;
 use super::source::{Connecting, DataSource};
+use crate::driver::contained;
 
 /// A connection that was taken within this time is given again without asking whether its server is still there.
 const FRESH: Duration = Duration::from_millis(500);

@@ -12,12 +12,12 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
-use super::driver;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener, Listeners};
 use super::search::{Doubts, Search};
 use super::state::DsState;
 use super::watcher::{Sink, ZkWatcher};
+use crate::driver;
 
 /// How long a caller waits who says nothing of it: longer than a failover whose host is lost takes with the agents' defaults.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);

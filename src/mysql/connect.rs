@@ -1,6 +1,6 @@
 //! Connections: one statement at a time, each with a limit.
 //!
-//! Two rules on top of [`super::wire`]:
+//! Two rules that the client crate does not keep for us:
 //! - a connection whose statement timed out is closed and never used again: it would answer the next statement with
 //!   the rows of the old one;
 //! - closing it leaves the statement running on the server. Where that matters, [`Connection::run_or_kill`] ends it
@@ -11,12 +11,13 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::net::{TcpStream, UnixStream};
+use mysql_async::prelude::{FromValue, Queryable};
+use mysql_async::{ClientIdentity, Conn, Opts, OptsBuilder, SslOpts};
 use tokio::time::timeout;
 
 use super::fault::{Fault, code};
-use super::wire::{self, Client, Stream, Transport};
-use crate::tls::files::Files;
+use crate::driver;
+use crate::tls::files::{Files, Material};
 
 /// How long a statement that was killed may take to say so.
 const KILL_GRACE: Duration = Duration::from_millis(200);
@@ -145,39 +146,29 @@ impl Target {
         text
     }
 
-    /// Connects, logs in and sets up the session.
-    async fn connect(&self, lock_wait: u64) -> Result<Client, Fault> {
-        let transport = match (&self.place, &self.tls) {
-            (Place::Socket(_), _) => Transport::Socket,
-            (Place::Tcp { .. }, None) => Transport::Plain,
-            (Place::Tcp { host, .. }, Some(files)) => {
-                let connector =
-                    files.connector().await.map_err(|why| Fault::Tls { at: self.place.to_string(), why })?;
-                Transport::Tls(connector, host)
-            }
+    async fn opts(&self, lock_wait: u64) -> Result<Opts, Fault> {
+        let opts = OptsBuilder::default()
+            .user(Some(self.user.clone()))
+            .pass(Some(self.password.clone()))
+            // Otherwise a connection to another host would be swapped for one to a local socket of the same name.
+            .prefer_socket(false)
+            // Given, so that the client does not spend a round trip on asking for them.
+            .max_allowed_packet(Some(64 << 20))
+            .wait_timeout(Some(1 << 24))
+            .stmt_cache_size(Some(0))
+            .setup(vec![session(lock_wait)]);
+        let (host, port) = match &self.place {
+            Place::Socket(path) => return Ok(opts.socket(Some(path.to_string_lossy())).into()),
+            Place::Tcp { host, port } => (host, port),
         };
-        let connecting = async {
-            let mut client = Client::login(self.stream().await?, transport, &self.user, &self.password).await?;
-            client.query(session(lock_wait)).await?;
-            Ok(client)
-        };
-        // Boxed: the TLS handshake is large, and would be part of the future of every statement.
-        Box::pin(connecting).await.map_err(|error| self.fault(error))
-    }
-
-    async fn stream(&self) -> std::io::Result<Box<dyn Stream>> {
-        match &self.place {
-            Place::Socket(path) => Ok(Box::new(UnixStream::connect(path).await?)),
-            Place::Tcp { host, port } => {
-                let stream = TcpStream::connect((host.as_str(), *port)).await?;
-                stream.set_nodelay(true)?;
-                Ok(Box::new(stream))
-            }
-        }
+        let opts = opts.ip_or_hostname(host.clone()).tcp_port(*port).tcp_nodelay(true);
+        let Some(files) = &self.tls else { return Ok(opts.into()) };
+        let bad = |bad: crate::tls::files::BadFile| Fault::Tls { at: self.place.to_string(), why: bad.to_string() };
+        Ok(opts.ssl_opts(secured(&*files.current().await.map_err(bad)?)).into())
     }
 
     /// In the words of TLS where the files and the server's name belong to it.
-    fn fault(&self, error: wire::Error) -> Fault {
+    fn fault(&self, error: mysql_async::Error) -> Fault {
         let host = match &self.place {
             Place::Tcp { host, .. } => host.as_str(),
             Place::Socket(_) => "",
@@ -185,6 +176,16 @@ impl Target {
         Fault::of_tls(&error, &self.place.to_string(), host, self.tls.as_ref())
             .unwrap_or_else(|| Fault::of(error, &self.place.to_string(), true))
     }
+}
+
+/// The authorities of the file and nobody else, and the server's name has to stand in its certificate.
+fn secured(material: &Material) -> SslOpts {
+    let bytes = |pem: &str| pem.as_bytes().to_vec().into();
+    let identity = material.identity.as_ref().map(|(chain, key)| ClientIdentity::new(bytes(chain), bytes(key)));
+    SslOpts::default()
+        .with_disable_built_in_roots(true)
+        .with_root_certs(vec![bytes(&material.ca)])
+        .with_client_identity(identity)
 }
 
 /// The `SET` clause for the encoding that [`literal`] and [`identifier`] assume. The handshake is not enough:
@@ -207,7 +208,7 @@ impl fmt::Debug for Target {
 
 /// A row by column names. Values are text, as `SHOW` statements and plain queries give them.
 #[derive(Debug)]
-pub struct Row(wire::Row);
+pub struct Row(mysql_async::Row);
 
 impl Row {
     /// The column as text; none for NULL or no such column.
@@ -219,7 +220,7 @@ impl Row {
     /// The first column as text: for statements whose column names carry data (`SHOW GRANTS`).
     #[must_use]
     pub fn first_text(&self) -> Option<String> {
-        String::from_utf8(self.0.first()?.to_vec()).ok()
+        self.0.get_opt(0).and_then(Result::ok)
     }
 
     /// The column as text, empty for NULL or no such column.
@@ -242,18 +243,18 @@ impl Row {
 
     /// Returns a binary column, or `None` if it is NULL or missing.
     pub(super) fn bytes(&self, column: &str) -> Option<Vec<u8>> {
-        self.0.get(column).map(<[u8]>::to_vec)
+        self.value(column)
     }
 
-    fn value<T: std::str::FromStr>(&self, column: &str) -> Option<T> {
-        str::from_utf8(self.0.get(column)?).ok()?.parse().ok()
+    fn value<T: FromValue>(&self, column: &str) -> Option<T> {
+        self.0.get_opt(column).and_then(Result::ok)
     }
 }
 
 /// An open connection.
 pub struct Connection {
     /// None once a statement broke it.
-    conn: Option<Box<Client>>,
+    conn: Option<Conn>,
     at: String,
     id: u32,
 }
@@ -279,8 +280,10 @@ impl Connection {
     /// See [`Fault`].
     pub async fn open_waiting(target: &Target, limit: Duration, lock_wait: u64) -> Result<Self, Fault> {
         let at = target.place.to_string();
-        match timeout(limit, target.connect(lock_wait)).await {
-            Ok(Ok(conn)) => Ok(Self { id: conn.id(), conn: Some(Box::new(conn)), at }),
+        let opening =
+            async { driver::connect(target.opts(lock_wait).await?).await.map_err(|error| target.fault(error)) };
+        match timeout(limit, opening).await {
+            Ok(Ok(conn)) => Ok(Self { id: conn.id(), conn: Some(conn), at }),
             Ok(Err(fault)) => Err(fault),
             Err(_) => Err(Fault::Timeout { at, after: limit }),
         }
@@ -327,7 +330,7 @@ impl Connection {
         };
         // The connection is put back only after an answer. Whoever drops this future half way (a limit, a select)
         // leaves a closed connection behind and not one with an answer still to come.
-        match timeout(limit, conn.query(sql)).await {
+        match timeout(limit, driver::contained(conn.query::<mysql_async::Row, _>(sql))).await {
             Ok(Ok(rows)) => {
                 self.conn = Some(conn);
                 Ok(rows.into_iter().map(Row).collect())

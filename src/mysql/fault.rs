@@ -3,7 +3,8 @@
 use std::io;
 use std::time::Duration;
 
-use super::wire::Error;
+use mysql_async::{DriverError, Error, IoError};
+
 use crate::tls::files::Files;
 use crate::tls::words;
 
@@ -110,30 +111,30 @@ impl Fault {
         // ER_SECURE_TRANSPORT_REQUIRED.
         const PLAIN_REFUSED: u16 = 3159;
         let why = match (error, files) {
-            (Error::Server { code: PLAIN_REFUSED, message }, None) => {
-                format!("it lets nobody in without TLS ({message}): set mysql.tls.ca_file")
+            (Error::Server(server), None) if server.code == PLAIN_REFUSED => {
+                format!("it lets nobody in without TLS ({}): set mysql.tls.ca_file", server.message)
             }
-            (Error::NoTls, _) => {
+            (Error::Driver(DriverError::NoClientSslFlagFromServer), _) => {
                 "it has no TLS: give mysqld ssl_ca, ssl_cert and ssl_key, or remove mysql.tls".to_owned()
             }
-            (Error::Io(error), Some(files)) => words::of_io(error, host, files)?,
+            (Error::Io(IoError::Io(error)), Some(files)) => words::of_io(error, host, files)?,
+            (Error::Io(IoError::Tls(error)), _) => format!("TLS failed: {error}; look at the files of mysql.tls"),
             _ => return None,
         };
         Some(Self::Tls { at: at.to_owned(), why })
     }
 
-    /// Sorts an error of the client. `connecting`: while the connection was being made.
+    /// Sorts an error of the client crate. `connecting`: while the connection was being made.
     pub(crate) fn of(error: Error, at: &str, connecting: bool) -> Self {
         let at = at.to_owned();
         match error {
-            Error::Server { code, message } => Self::of_server(at, code, message),
-            Error::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                Self::Lost { at, why: "closed by the server".into() }
-            }
-            Error::Io(error) => Self::of_io(at, &error, connecting),
+            // A real server sends at most MYSQL_ERRMSG_SIZE bytes.
+            Error::Server(error) => Self::of_server(at, error.code, format!("{:.512}", error.message)),
+            Error::Io(IoError::Io(error)) => Self::of_io(at, &error, connecting),
+            Error::Driver(DriverError::ConnectionClosed) => Self::Lost { at, why: "closed by the server".into() },
             // MySQL hides which accounts there are: for one that is missing it asks for the password by a plugin that the name decides,
             // `sha256_password` for some (seen on 9.7).
-            Error::AuthPlugin(name) => {
+            Error::Driver(DriverError::UnknownAuthPlugin { name }) => {
                 let message =
                     format!("there is no such account, or it is made with {name} instead of caching_sha2_password");
                 Self::RefusedPassword { at, message }
@@ -197,7 +198,11 @@ mod tests {
     use super::*;
 
     fn server(code: u16, message: &str) -> Fault {
-        Fault::of(Error::Server { code, message: message.into() }, "db1:3306", false)
+        Fault::of(
+            Error::Server(mysql_async::ServerError { code, message: message.into(), state: "HY000".into() }),
+            "db1:3306",
+            false,
+        )
     }
 
     #[test]
@@ -205,7 +210,7 @@ mod tests {
         assert!(matches!(server(1045, "Access denied"), Fault::RefusedPassword { .. }));
         assert!(matches!(server(1040, "Too many connections"), Fault::TooManyConnections { .. }));
         assert!(matches!(server(1135, "Can't create a new thread"), Fault::TooManyConnections { .. }));
-        let io = |kind, connecting| Fault::of(Error::Io(io::Error::from(kind)), "db1:3306", connecting);
+        let io = |kind, connecting| Fault::of(Error::Io(IoError::Io(io::Error::from(kind))), "db1:3306", connecting);
         assert!(matches!(io(io::ErrorKind::ConnectionRefused, true), Fault::Refused { .. }));
         assert!(matches!(io(io::ErrorKind::ConnectionReset, false), Fault::Lost { .. }));
     }

@@ -3,7 +3,6 @@
 //! | module | does |
 //! | --- | --- |
 //! | [`connect`], [`fault`] | connections with a limit on every statement, errors that say what to do |
-//! | [`wire`] | the client/server protocol, safe against hostile servers |
 //! | [`wording`] | what differs between versions; servers that are not for us |
 //! | [`facts`] | one complete reading of a server; changes nothing |
 //! | [`probe`] | the heartbeat: single tries and what each showed |
@@ -28,8 +27,8 @@
 //! | `spared` | whom that leaves connected |
 //! | [`stop`] | the same before mysqld is stopped, with another end |
 //!
-//! What may not live here: decisions (they are in [`crate::core`]) and ZooKeeper.
-//! From [`crate::host`] the clock and the mysqld process are used, for the last
+//! What may not live here: decisions (they are in [`crate::core`]) and ZooKeeper. This is the only user of the MySQL
+//! client crate, and no type of that crate leaves it. From [`crate::host`] the clock and the mysqld process are used, for the last
 //! rung of the ladder.
 
 pub mod accounts;
@@ -63,6 +62,5 @@ mod semisync;
 pub mod setup;
 mod spared;
 pub mod stop;
-pub mod wire;
 pub mod wording;
 mod xa;

@@ -123,16 +123,6 @@ impl PartialEq for Files {
 impl Eq for Files {}
 
 impl Files {
-    /// Returns a TLS client that trusts only the authorities in these files.
-    ///
-    /// # Errors
-    /// The files cannot be used.
-    pub async fn connector(&self) -> Result<tokio_rustls::TlsConnector, String> {
-        let material = self.current().await.map_err(|bad| bad.to_string())?;
-        let config = material.client().map_err(|_| format!("the files of {} cannot be used", self.section()))?;
-        Ok(Arc::new(config).into())
-    }
-
     /// The files that `section` of the configuration names: `ca_file`, and `cert_file` with its `key_file`. None is opened yet.
     #[must_use]
     pub fn new(section: &'static str, ca: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Self {

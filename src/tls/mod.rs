@@ -1,7 +1,7 @@
 //! TLS: the files that an operator names, and what is wrong where a connection does not come about.
 //!
 //! What lives here: reading certificates and keys, checking them, and the words for each way in which they fail. What may
-//! not: connections that carry anything, which the clients make (`src/zookeeper`, `src/mysql`), and decisions.
+//! not: connections that carry anything, which the client crates make (`src/zookeeper`, `src/mysql`), and decisions.
 //!
 //! | module | holds |
 //! | --- | --- |

@@ -14,16 +14,13 @@ use std::sync::LazyLock;
 
 use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::serving::Sight;
-use mysql_ha_agent::mysql::wire::{Client, Transport};
 use mysql_ha_agent::{binlog, config, http};
-use tokio::runtime::{Builder, Runtime};
 
 static TARGET: LazyLock<fn(&[u8])> = LazyLock::new(|| match std::env::var("FUZZ_TARGET").as_deref() {
     Ok("binlog") => binlog_file,
     Ok("config") => configuration,
     Ok("gtid") => gtid_sets,
     Ok("http") => http_request,
-    Ok("mysql") => mysql_replies,
     Ok("records") => records::fuzz,
     _ => panic!("set FUZZ_TARGET to the name of a directory in tests/fuzz/seeds"),
 });
@@ -98,12 +95,4 @@ fn http_request(data: &[u8]) {
     if let Ok(Some((method, target))) = http::server::parsed(data) {
         records::request(&REPLICA, &[], &method, &target);
     }
-}
-
-/// The input is everything that a server sends during a login and one query.
-fn mysql_replies(data: &[u8]) {
-    static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Builder::new_current_thread().build().unwrap());
-    let stream = Box::new(tokio::io::join(Cursor::new(data.to_vec()), tokio::io::sink()));
-    let session = async { Client::login(stream, Transport::Plain, "agent", "secret").await?.query("SELECT 1").await };
-    let _ = RUNTIME.block_on(session);
 }

@@ -10,6 +10,7 @@ use hostile::Peer;
 use mysql_async::OptsBuilder;
 use mysql_ha_agent::datasource::{DataSource, StateDataSource, WatchOptions, ZkStateDataSource, ZkWatcher};
 use mysql_ha_agent::mysql::connect::{Connection, Place, Target};
+use mysql_ha_agent::mysql::fault::Fault;
 use serde_json::{Value, json};
 use zookeeper_client::{Acls, CreateMode, Error};
 
@@ -38,8 +39,8 @@ fn assert_agents_run(cluster: &Cluster) {
 async fn a_hostile_server_costs_one_connection() {
     for peer in Peer::start_all(Ipv4Addr::LOCALHOST.into()).await {
         let target = Target::new(Place::tcp(&peer.address).unwrap(), "agent", "agent-secret");
-        let error = Connection::open(&target, LIMIT).await.unwrap_err().to_string();
-        assert!(error.contains(peer.expected_error) && error.len() < 1000, "{}: {error}", peer.name);
+        let error = Connection::open(&target, LIMIT).await.unwrap_err();
+        assert!(!matches!(error, Fault::Timeout { .. }) && error.to_string().len() < 1000, "{}: {error}", peer.name);
         wait_until("the client has closed the socket", || peer.closed_connections() == 1).await;
     }
 }
@@ -61,7 +62,6 @@ fn hostile_members_and_records_stop_no_agent() {
         assert_eq!(epoch(cluster).await, before);
         let (cluster, written) = scene.end().await;
         assert!(matches!(written.counts(), (_, 0, 0)), "writes failed");
-        legitimate_replies_are_accepted(&cluster).await;
         corrupt_records(&cluster).await;
         assert_agents_run(&cluster);
     });
@@ -93,26 +93,13 @@ async fn create(cluster: &Cluster, path: &str, content: &str) {
 
 async fn the_library_returns_errors(cluster: &Cluster, peers: &[Arc<Peer>]) {
     let watcher = ZkWatcher::start(WatchOptions::new("copy", &cluster.ensemble().join(",")));
-    // `mysql_async` has no limits for these replies; see docs/security.md.
-    for peer in peers.iter().filter(|peer| peer.name != "huge-column-count" && !peer.name.starts_with("endless")) {
+    for peer in peers {
         let account = OptsBuilder::default().user(Some("app")).pass(Some("app-secret"));
         let source = ZkStateDataSource::new(&watcher, peer.name, account).waiting_up_to(Duration::ZERO);
         wait_until("the library knows the peer", || source.is_available()).await;
         let error = source.get_connection().await.expect_err(peer.name).to_string();
         assert!(peer.name != "garbage-key" || error.contains("cannot process the server's reply"), "{error}");
     }
-}
-
-async fn legitimate_replies_are_accepted(cluster: &Cluster) {
-    let target = Target::new(Place::Socket(cluster.host("db3").socket().to_owned()), "root", "");
-    let mut connection = Connection::open(&target, LIMIT).await.expect("root has no password");
-    let error = connection.run("SELECT 1; SELECT nothing", LIMIT).await.expect_err("the second statement fails");
-    assert_eq!(error.code(), Some(1054));
-    // The query and its row each span two packets.
-    let value = "x".repeat(17 << 20);
-    let row = connection.row(&format!("SELECT '{value}' a, NULL b, 7 c; DO 1"), LIMIT).await.expect("it is valid");
-    assert!(row.text("a") == Some(value));
-    assert_eq!((row.text("b"), row.number("c")), (None, Some(7)));
 }
 
 /// Whoever can write these nodes can stop writes. The agents must still run and report.

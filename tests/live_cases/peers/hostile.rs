@@ -16,12 +16,11 @@ const GREETING: &[u8] = b"\n9.0.0\0\x01\0\0\0aaaaaaaa\0\xff\xf7\x2d\x02\0\xff\x0
 enum Step {
     Receive,
     Send(Vec<u8>),
-    SendForever(Vec<u8>),
 }
 
-/// Each attack's name, the agent's error for it, and the script.
-fn attacks() -> Vec<(&'static str, &'static str, Vec<Step>)> {
-    use Step::{Receive, SendForever};
+/// Each attack's name and script. Resource exhaustion is not covered: see docs/security.md.
+fn attacks() -> Vec<(&'static str, Vec<Step>)> {
+    use Step::Receive;
     let send = |payload: &[u8]| Step::Send(payload.to_vec());
     let login = |rest: &[Step]| [&[send(GREETING), Receive], rest].concat();
     let key = |key: &[u8]| login(&[send(b"\x01\x04"), Receive, send(key)]);
@@ -31,29 +30,25 @@ fn attacks() -> Vec<(&'static str, &'static str, Vec<Step>)> {
     let native = switch("mysql_native_password");
     let padded = |start: &[u8]| [start, &[b'x'; 0xffff]].concat();
     vec![
-        ("short-greeting", "truncated", vec![send(&GREETING[..20])]),
-        ("garbage-key", "public key", key(b"\x01garbage")),
-        ("empty-key", "public key", key(b"")),
-        ("invalid-der", "public key", key(b"\x01-----BEGIN PUBLIC KEY-----\nMAA=\n-----END PUBLIC KEY-----\n")),
-        ("huge-key", "too large", key(&padded(b"\x01"))),
-        ("cleartext", "mysql_clear_password", login(&[switch("mysql_clear_password")])),
-        ("ed25519", "client_ed25519", login(&[switch("client_ed25519")])),
-        ("empty-nonce", "truncated", login(&[send(b"\xfecaching_sha2_password\0")])),
-        ("second-switch", "unexpected packet", login(&[native.clone(), Receive, native])),
-        ("local-infile", "local file", query(&[send(b"\xfb/etc/passwd")])),
-        ("no-columns", "column count", query(&[send(b"\xfc\0\0")])),
-        ("huge-column-count", "column count", query(&[send(b"\xfe\0\0\0\0\0\0\x01\0")])),
-        ("short-column", "truncated", query(&[send(b"\x01"), send(b"\x09def")])),
-        ("short-row", "truncated", rows(send(b"\xfd\xff\xff\xffx"))),
-        ("long-error", "error 1025", query(&[send(&padded(b"\xff\x01\x04#HY000"))])),
-        ("endless-rows", "too large", rows(SendForever(padded(b"\xfc\xff\xff")))),
-        ("endless-results", "too large", query(&[SendForever(padded(b"\0\0\0\x0a\0\0\0"))])),
+        ("short-greeting", vec![send(&GREETING[..20])]),
+        ("garbage-key", key(b"\x01garbage")),
+        ("empty-key", key(b"")),
+        ("invalid-der", key(b"\x01-----BEGIN PUBLIC KEY-----\nMAA=\n-----END PUBLIC KEY-----\n")),
+        ("huge-key", key(&padded(b"\x01"))),
+        ("cleartext", login(&[switch("mysql_clear_password")])),
+        ("ed25519", login(&[switch("client_ed25519")])),
+        ("empty-nonce", login(&[send(b"\xfecaching_sha2_password\0")])),
+        ("second-switch", login(&[native.clone(), Receive, native])),
+        ("local-infile", query(&[send(b"\xfb/etc/passwd")])),
+        ("no-columns", query(&[send(b"\xfc\0\0")])),
+        ("short-column", query(&[send(b"\x01"), send(b"\x09def")])),
+        ("short-row", rows(send(b"\xfd\xff\xff\xffx"))),
+        ("long-error", query(&[send(&padded(b"\xff\x01\x04#HY000"))])),
     ]
 }
 
 pub(super) struct Peer {
     pub(super) name: &'static str,
-    pub(super) expected_error: &'static str,
     pub(super) address: String,
     /// The client's address and all it sent, for each connection that it has closed.
     closed: Mutex<Vec<(IpAddr, Vec<u8>)>>,
@@ -63,10 +58,10 @@ impl Peer {
     /// Starts one server for each attack. They end with the runtime.
     pub(super) async fn start_all(ip: IpAddr) -> Vec<Arc<Self>> {
         let mut peers = Vec::new();
-        for (name, expected_error, script) in attacks() {
+        for (name, script) in attacks() {
             let listener = TcpListener::bind((ip, 0)).await.expect("a port is free");
             let address = listener.local_addr().expect("it is bound").to_string();
-            let peer = Arc::new(Self { name, expected_error, address, closed: Mutex::default() });
+            let peer = Arc::new(Self { name, address, closed: Mutex::default() });
             peers.push(peer.clone());
             tokio::spawn(async move {
                 while let Ok((stream, client)) = listener.accept().await {
@@ -103,9 +98,6 @@ async fn play(mut stream: TcpStream, script: &[Step], received: &mut Vec<u8>) ->
                 (&mut stream).take((header & 0xff_ffff).into()).read_to_end(received).await?;
             }
             Step::Send(payload) => write_packet(&mut stream, &mut sequence, payload).await?,
-            Step::SendForever(payload) => loop {
-                write_packet(&mut stream, &mut sequence, payload).await?;
-            },
         }
     }
     stream.read_to_end(received).await.map(drop)

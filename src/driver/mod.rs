@@ -1,0 +1,49 @@
+//! Turns panics of `mysql_async` into errors. It panics on some malformed replies, such as an invalid public key.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::task::Poll;
+
+use mysql_async::{Conn, Error, Opts, Result};
+
+thread_local! {
+    static CATCHING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Tells a panic hook whether this thread's panic will be returned as an error.
+#[cfg(feature = "agent")]
+pub(crate) fn catches_panic() -> bool {
+    CATCHING.get()
+}
+
+/// Logs in. A panic counts as an I/O error, so the search for a server continues.
+pub(crate) async fn connect(options: Opts) -> Result<Conn> {
+    catch_panic(Conn::new(options)).await.unwrap_or_else(|why| Err(io::Error::other(why).into()))
+}
+
+/// Runs a call on an open connection. A panic becomes an error that is never retried.
+pub(crate) async fn contained<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
+    catch_panic(call).await.unwrap_or_else(|why| Err(Error::Other(why.into())))
+}
+
+async fn catch_panic<T>(call: impl Future<Output = T>) -> std::result::Result<T, String> {
+    let mut call = pin!(call);
+    // Unwind safety: the driver marks a connection as disconnected until a command has completed.
+    poll_fn(|context| {
+        let outer = CATCHING.replace(true);
+        let polled = catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(context)));
+        CATCHING.set(outer);
+        match polled {
+            Ok(poll) => poll.map(Ok),
+            Err(panic) => {
+                let message = panic.downcast_ref::<String>().map(String::as_str);
+                let message = message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("panic");
+                Poll::Ready(Err(format!("cannot process the server's reply: {message:.200}")))
+            }
+        }
+    })
+    .await
+}
