@@ -17,15 +17,21 @@ impl ServerFacts {
 
 /// Returns the value of [`Topology::filters`] that the primary should record.
 ///
-/// Filters become shared once all members have them, and stay shared while the primary has them. A replica that
-/// deviates later therefore disqualifies only itself.
+/// Filters become shared once all members have them. They stay shared while the primary has them, and under an
+/// unfiltered primary while any member may have them: promoting that server must not disqualify all the others.
 pub(super) fn to_record(topology: &Topology, case: &Case<'_>) -> Vec<String> {
     let Some(own) = case.facts().map(ServerFacts::replication_filters) else { return topology.filters.clone() };
     let agrees = |name: &String| {
         let server = case.agent(name).and_then(|agent| agent.server.as_ref());
         name == case.me() || server.is_some_and(|server| server.filters == own)
     };
-    if topology.filters == own || topology.members.keys().all(agrees) { own.to_vec() } else { Vec::new() }
+    if topology.members.keys().all(agrees) {
+        own.to_vec()
+    } else if own.is_empty() || topology.filters == own {
+        topology.filters.clone()
+    } else {
+        Vec::new()
+    }
 }
 
 /// Returns the replication filters that all members share. Before adoption, compares the running agents.

@@ -102,6 +102,8 @@ fn filters_are_recorded_once_every_member_has_them() {
     world.topology().filters = vec![SHARED.into()];
     world.agent("db3").filters.clear();
     assert!(names(&world.step()).is_empty(), "one deviating replica changes nothing for the others");
+    world.facts().global_filters.clear();
+    assert!(names(&world.step()).is_empty(), "nor does an unfiltered primary");
 }
 
 #[test]
@@ -121,4 +123,13 @@ fn failover_is_not_ready_when_every_candidate_refuses_logins() {
         world.agent(name).unfit = vec![Unfit { fault: Fault::LoginRefused, why: "expired".into() }];
         assert_eq!(forecast(&Case { view: &world.view, now: NOW }, false).reason, reason);
     }
+}
+
+#[test]
+fn leader_does_not_yield_for_a_no_op() {
+    let mut world = voted();
+    world.vote(2).received = world.facts().received().union(&gtid("db3"));
+    assert_eq!(names(&world.clone().step()), ["Withdraw"]);
+    world.agent("db3").no_ops = gtid("db3");
+    assert_eq!(world.step().row, "R12");
 }

@@ -16,6 +16,7 @@ use crate::core::election::{self, Lock};
 use crate::core::failsafe;
 use crate::core::fitness;
 use crate::core::memory::{Claim, Memory, Race};
+use crate::core::no_ops;
 use crate::core::outcome::Outcome;
 use crate::core::permission::{self, ASK_AGAIN, Permission};
 use crate::core::reason::Reason;
@@ -155,7 +156,12 @@ fn next_superset<'a>(case: &Case<'_>, race: &mut Race, counted: &[Lock<'a>]) -> 
     let received = case.facts().filter(|_| consent::told(case).is_none())?.received();
     let lock = own_lock(case)?;
     let mut found = None;
-    for vote in rivals(case, counted).filter(|vote| vote.received != received && vote.received.contains(&received)) {
+    // No-ops are quick to fetch and say nothing about who is ahead.
+    let no_ops = no_ops::known(case);
+    let (required, known) = (received.subtract(&no_ops), received.union(&no_ops));
+    for vote in
+        rivals(case, counted).filter(|vote| vote.received.contains(&required) && !known.contains(&vote.received))
+    {
         // While we still hold the recorded lock, the withdrawal has not taken effect.
         if *race.yielded_to.entry(vote.name.clone()).or_insert(lock) == lock {
             found = found.or(Some(vote.name.as_str()));
@@ -192,7 +198,8 @@ fn far_ahead(case: &Case<'_>, counted: &[Lock<'_>]) -> Option<(String, u64)> {
     let ours = all.subtract(&facts.executed).count();
     let theirs = |name: &str| Some(all.subtract(&case.agent(name)?.server.as_ref()?.executed).count());
     // What the other has published is a moment old: it has less to do than that says.
-    let whole = |vote: &Vote| vote.received.contains(&facts.received());
+    let required = facts.received().subtract(&no_ops::known(case));
+    let whole = |vote: &Vote| vote.received.contains(&required);
     let less = |vote: &Vote| theirs(&vote.name).is_some_and(|theirs| theirs + fitness::FAR < ours);
     let other = rivals(case, counted).find(|vote| whole(vote) && less(vote))?;
     Some((other.name.clone(), ours))

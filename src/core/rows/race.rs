@@ -404,17 +404,22 @@ fn own_vote(case: &Case<'_>, memory: &Memory, facts: &ServerFacts, priority: u32
 }
 
 fn rank(case: &Case<'_>, facts: &ServerFacts) -> u32 {
+    let no_ops = no_ops::known(case);
     let others: Vec<Standing<'_>> = case
         .others()
         .filter(|agent| case.topology().is_some_and(|topology| is_candidate(&topology.record, agent)))
         .filter_map(|agent| {
             let server = agent.server.as_ref()?;
-            Some(Standing { name: &agent.name, priority: agent.priority, received: server.received() })
+            Some(Standing {
+                name: &agent.name,
+                priority: agent.priority,
+                received: server.received().subtract(&no_ops),
+            })
         })
         .collect();
     let published = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
     // Compared as all see it, by what was published: a fresher reading of our own would put every agent first.
-    let received = published.map_or_else(|| facts.received(), ServerRecord::received);
+    let received = published.map_or_else(|| facts.received(), ServerRecord::received).subtract(&no_ops);
     election::rank(&Standing { name: case.me(), priority: case.view.own.priority, received }, &others)
 }
 
