@@ -335,14 +335,12 @@ impl Watcher {
     /// Refines an outcome with what only the host can see: a full disk or a clean shutdown.
     async fn with_host_evidence(&self, outcome: Outcome) -> Outcome {
         match &outcome {
-            Outcome::Slow { why } | Outcome::Stalled { why } => {
-                match self.shared.server.look(|server| server.room.clone()) {
-                    Some(disk) if disk.total > 0 && disk.free < DISK_FULL => {
-                        Outcome::Failure { why: format!("the disk under {} is full: {why}", disk.path) }
-                    }
-                    _ => outcome,
+            Outcome::Stalled { why } => match self.shared.server.look(|server| server.room.clone()) {
+                Some(disk) if disk.total > 0 && disk.free < DISK_FULL => {
+                    Outcome::Failure { why: format!("the disk under {} is full: {why}", disk.path) }
                 }
-            }
+                _ => outcome,
+            },
             Outcome::Failure { .. } => match self.shutdown_phase().await {
                 Some(Shutdown::Draining) => Outcome::ShuttingDown,
                 Some(Shutdown::Disconnected) => Outcome::Exited,

@@ -56,6 +56,12 @@ impl WriteProgress {
         self.syncing_until = None;
     }
 
+    /// Returns whether a counter has grown since the last [`Self::take`]. An assumed `fsync` does not count.
+    #[must_use]
+    pub fn has_advanced(&self) -> bool {
+        self.advanced
+    }
+
     /// Returns whether the server has made progress since the last call.
     pub fn take(&mut self, now: Moment) -> bool {
         std::mem::take(&mut self.advanced) || self.syncing_until.is_some_and(|until| now < until)

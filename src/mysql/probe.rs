@@ -264,7 +264,8 @@ impl Prober {
             self.progress.reset();
             return outcome;
         };
-        if self.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.disk_full) {
+        // The error log does not say whether the full disk is one that commits need.
+        if !self.progress.has_advanced() && self.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.disk_full) {
             Outcome::Failure { why: format!("mysqld reports a full disk: {why}") }
         } else if self.progress.take(clock::now()) {
             Outcome::Slow { why }
