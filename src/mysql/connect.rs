@@ -11,6 +11,7 @@ use std::future::Future;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use mysql_async::prelude::{FromValue, Queryable};
 use mysql_async::{ClientIdentity, Conn, Opts, OptsBuilder, SslOpts};
 use tokio::time::timeout;
@@ -146,7 +147,7 @@ impl Target {
         text
     }
 
-    async fn opts(&self, lock_wait: u64) -> Result<Opts, Fault> {
+    async fn opts(&self) -> Result<Opts, Fault> {
         let opts = OptsBuilder::default()
             .user(Some(self.user.clone()))
             .pass(Some(self.password.clone()))
@@ -155,8 +156,7 @@ impl Target {
             // Given, so that the client does not spend a round trip on asking for them.
             .max_allowed_packet(Some(64 << 20))
             .wait_timeout(Some(1 << 24))
-            .stmt_cache_size(Some(0))
-            .setup(vec![session(lock_wait)]);
+            .stmt_cache_size(Some(0));
         let (host, port) = match &self.place {
             Place::Socket(path) => return Ok(opts.socket(Some(path.to_string_lossy())).into()),
             Place::Tcp { host, port } => (host, port),
@@ -251,6 +251,30 @@ impl Row {
     }
 }
 
+/// A connection with an unfinished statement. Dropping it closes the socket at once.
+///
+/// `mysql_async` would read the rest of the result in a background task, with no timeout and no way to catch a panic.
+struct InFlight(Option<Conn>);
+
+impl InFlight {
+    async fn query(&mut self, sql: &[u8]) -> mysql_async::Result<Vec<mysql_async::Row>> {
+        driver::contained(self.0.as_mut().expect("present until finished").query(sql)).await
+    }
+
+    fn finish(mut self) -> Conn {
+        self.0.take().expect("present until finished")
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        if let Some(conn) = self.0.take() {
+            // The first poll marks the connection as disconnected, which prevents the background task.
+            let _ = driver::contained(conn.disconnect()).now_or_never();
+        }
+    }
+}
+
 /// An open connection.
 pub struct Connection {
     /// None once a statement broke it.
@@ -280,8 +304,12 @@ impl Connection {
     /// See [`Fault`].
     pub async fn open_waiting(target: &Target, limit: Duration, lock_wait: u64) -> Result<Self, Fault> {
         let at = target.place.to_string();
-        let opening =
-            async { driver::connect(target.opts(lock_wait).await?).await.map_err(|error| target.fault(error)) };
+        let opening = async {
+            let conn = driver::connect(target.opts().await?).await.map_err(|error| target.fault(error))?;
+            let mut conn = InFlight(Some(conn));
+            conn.query(session(lock_wait).as_bytes()).await.map_err(|error| target.fault(error))?;
+            Ok(conn.finish())
+        };
         match timeout(limit, opening).await {
             Ok(Ok(conn)) => Ok(Self { id: conn.id(), conn: Some(conn), at }),
             Ok(Err(fault)) => Err(fault),
@@ -325,20 +353,21 @@ impl Connection {
 
     /// Executes a statement that is already encoded in the session's `character_set_client`.
     pub(super) async fn query_encoded(&mut self, sql: &[u8], limit: Duration) -> Result<Vec<Row>, Fault> {
-        let Some(mut conn) = self.conn.take() else {
+        let Some(conn) = self.conn.take() else {
             return Err(Fault::Lost { at: self.at.clone(), why: "closed after an earlier failure".into() });
         };
         // The connection is put back only after an answer. Whoever drops this future half way (a limit, a select)
         // leaves a closed connection behind and not one with an answer still to come.
-        match timeout(limit, driver::contained(conn.query::<mysql_async::Row, _>(sql))).await {
+        let mut conn = InFlight(Some(conn));
+        match timeout(limit, conn.query(sql)).await {
             Ok(Ok(rows)) => {
-                self.conn = Some(conn);
+                self.conn = Some(conn.finish());
                 Ok(rows.into_iter().map(Row).collect())
             }
             Ok(Err(error)) => {
                 let fault = Fault::of(error, &self.at, false);
                 if !fault.breaks() {
-                    self.conn = Some(conn);
+                    self.conn = Some(conn.finish());
                 }
                 Err(fault)
             }

@@ -37,7 +37,10 @@ fn attacks() -> Vec<(&'static str, Vec<Step>)> {
         ("huge-key", key(&padded(b"\x01"))),
         ("cleartext", login(&[switch("mysql_clear_password")])),
         ("ed25519", login(&[switch("client_ed25519")])),
-        ("empty-nonce", login(&[send(b"\xfecaching_sha2_password\0")])),
+        (
+            "empty-nonce",
+            login(&[send(b"\xfecaching_sha2_password\0"), Receive, send(b"\x01\x04"), Receive, send(b"\x01key")]),
+        ),
         ("second-switch", login(&[native.clone(), Receive, native])),
         ("local-infile", query(&[send(b"\xfb/etc/passwd")])),
         ("no-columns", query(&[send(b"\xfc\0\0")])),
