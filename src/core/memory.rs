@@ -290,7 +290,8 @@ pub struct Race {
     /// How many others could have led then.
     pub rivals: usize,
     /// The voters with more transactions that we yielded to, each with the sequence of the lock we withdrew.
-    pub yielded_to: BTreeMap<String, i64>,
+    /// `None` for a voter that was ahead but not eligible.
+    pub yielded_to: BTreeMap<String, Option<i64>>,
     /// When the old primary was to be made read-only over the network before this agent freezes.
     pub closing: Option<Moment>,
 }

@@ -150,8 +150,8 @@ pub fn give_way(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 /// Returns an eligible voter that has received a strict superset of our transactions, and records that we yield to it.
 ///
-/// We yield to each voter only once. If we lead again, that voter could not be promoted (its hook refused, for
-/// example), and yielding again would interrupt the fetch that ends the election.
+/// We decide once per voter, so that nothing interrupts the fetch that ends the election. If we lead again, that voter
+/// could not be promoted. One that becomes eligible later may be a delayed replica that lifted its delay for our fetch.
 fn next_superset<'a>(case: &Case<'_>, race: &mut Race, counted: &[Lock<'a>]) -> Option<&'a str> {
     let received = case.facts().filter(|_| consent::told(case).is_none())?.received();
     let lock = own_lock(case)?;
@@ -159,11 +159,11 @@ fn next_superset<'a>(case: &Case<'_>, race: &mut Race, counted: &[Lock<'a>]) -> 
     // No-ops are quick to fetch and say nothing about who is ahead.
     let no_ops = no_ops::known(case);
     let (required, known) = (received.subtract(&no_ops), received.union(&no_ops));
-    for vote in
-        rivals(case, counted).filter(|vote| vote.received.contains(&required) && !known.contains(&vote.received))
-    {
+    let votes = counted.iter().map(|(_, lock)| &lock.record).filter(|vote| vote.name != case.me());
+    for vote in votes.filter(|vote| vote.received.contains(&required) && !known.contains(&vote.received)) {
+        let withdraw = (vote.priority > 0).then_some(lock);
         // While we still hold the recorded lock, the withdrawal has not taken effect.
-        if *race.yielded_to.entry(vote.name.clone()).or_insert(lock) == lock {
+        if *race.yielded_to.entry(vote.name.clone()).or_insert(withdraw) == Some(lock) {
             found = found.or(Some(vote.name.as_str()));
         }
     }
