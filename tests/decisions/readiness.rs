@@ -131,5 +131,5 @@ fn leader_does_not_yield_for_a_no_op() {
     world.vote(2).received = world.facts().received().union(&gtid("db3"));
     assert_eq!(names(&world.clone().step()), ["Withdraw"]);
     world.agent("db3").no_ops = gtid("db3");
-    assert_eq!(world.step().row, "R12");
+    assert_eq!(names(&world.step()), ["Fetch"]);
 }
