@@ -327,7 +327,7 @@ impl Prober {
             heartbeat.acknowledged_by = Some(before.min(after));
             heartbeat.ack_senders.extend(ack_senders(&threads));
         }
-        // Connect in advance: logins may hang once commits are waiting (interleaving 16).
+        // Connect in advance: logins may hang once commits are waiting.
         if let Some(mut line) = self.local.idle() {
             let _ = line.open(limit).await;
         }
