@@ -264,25 +264,36 @@ fn left_alone_in_an_outage(machine: &Machine, manager: &Manager, zookeeper: &zoo
     takes_writes(machine, || ());
 }
 
-/// What the sandbox must not forbid: the guard ends a mysqld of another account by SIGKILL, the agent starts its unit again. That agent is the next
-/// one: the first stands still as well, until systemd ends it for its watchdog.
+/// The sandbox must let the guard kill a mysqld of another user, and let the agent start its unit again.
 fn works_in_its_sandbox(machine: &Machine) {
     let mysqld = || machine.shell("systemctl is-active mysql || true");
+    let journal = || machine.shell("journalctl --no-pager --lines=60 --unit=mysql --unit='mysql-ha*'");
+    // Ask the local agent: the records in ZooKeeper may be stale.
+    let is_primary = || match machine.try_shell("mysql-ha-agent preremove") {
+        (false, _) if mysqld() == "active" => Ok(()),
+        (_, output) => Err(output + &journal()),
+    };
+    // The default watchdog fires at about the time the lease expires. If it wins, the new agent renews the lease,
+    // and a primary without a successor is not fenced.
+    let drop_ins = "/run/systemd/system/mysql-ha-agent.service.d";
+    machine.shell(&format!(
+        "mkdir -p {drop_ins} && printf '[Service]\\nWatchdogSec=15s\\n' > {drop_ins}/watchdog.conf && \
+         systemctl daemon-reload && systemctl restart mysql-ha-agent"
+    ));
+    wait_for("the restarted agent holds the lease", is_primary);
+
     let before = agents_pid(machine);
     machine.shell("systemctl kill --kill-whom=main --signal STOP mysql mysql-ha-agent");
     wait_for("the guard ends the frozen mysqld", || match mysqld().as_str() {
         "failed" => Ok(()),
-        state => Err(state.to_owned()),
+        state => Err(format!("{state}\n{}", journal())),
     });
     wait_for("systemd starts another agent", || match agents_pid(machine) {
         pid if pid == "0" || pid == before => Err(pid),
         _ => Ok(()),
     });
-    // By this host's own word: what ZooKeeper has may be from before.
-    wait_for("mysqld runs again, and has the role", || match machine.try_shell("mysql-ha-agent preremove") {
-        (false, _) if mysqld() == "active" => Ok(()),
-        (_, said) => Err(said + &machine.shell("journalctl --no-pager --lines=30 --unit=mysql --unit='mysql-ha*'")),
-    });
+    wait_for("mysqld runs again, and has the role", is_primary);
+    machine.shell(&format!("rm {drop_ins}/watchdog.conf && systemctl daemon-reload"));
 }
 
 /// `virtual-ip` in the sandbox of our units: with the drop-in beside it, and not without. The name of the unit makes the sandbox its own; its
