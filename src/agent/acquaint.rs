@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 use super::run::account;
 use crate::config::Config;
 use crate::core::view::Ensemble;
-use crate::mysql::connect::{Connection, Place};
+use crate::mysql::connect::Place;
 use crate::mysql::fault::Fault;
 
 /// How often at the least: a server that restarted unseen has forgotten the account.
@@ -65,5 +65,5 @@ async fn login(address: &str, config: &Config) -> Result<(), Fault> {
     let Ok(place) = Place::tcp(address) else { return Ok(()) };
     let replication = &config.mysql.replication;
     let target = account(config, place, &replication.user, &replication.password);
-    Connection::open(&target, LOGIN).await.map(drop)
+    target.try_login(LOGIN).await
 }

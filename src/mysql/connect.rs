@@ -14,6 +14,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use mysql_async::prelude::{FromValue, Queryable};
 use mysql_async::{ClientIdentity, Conn, Opts, OptsBuilder, SslOpts};
+use tokio::runtime::Builder;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::fault::{Fault, code};
@@ -145,6 +147,30 @@ impl Target {
             }
         }
         text
+    }
+
+    /// Logs in and disconnects, without sending a statement.
+    ///
+    /// This is safe with a hostile server: no result set is parsed, and the RSA encryption, whose cost the server
+    /// chooses, runs outside the runtime's worker threads. `limit` does not interrupt that computation.
+    ///
+    /// # Errors
+    /// See [`Fault`].
+    pub(crate) async fn try_login(self, limit: Duration) -> Result<(), Fault> {
+        let at = self.place.to_string();
+        let login = async move {
+            let exchange = async {
+                let conn = driver::connect(self.opts().await?).await.map_err(|error| self.fault(error))?;
+                driver::contained(conn.disconnect()).await.map_err(|error| self.fault(error))
+            };
+            within(limit, &self.place.to_string(), exchange).await
+        };
+        // A separate runtime, because the timers of the caller's would panic if it shut down meanwhile.
+        let thread = spawn_blocking(|| {
+            Builder::new_current_thread().enable_all().build().map(|runtime| runtime.block_on(login))
+        });
+        let result = thread.await.unwrap_or_else(|error| Err(error.into()));
+        result.unwrap_or_else(|error| Err(Fault::Lost { at, why: error.to_string() }))
     }
 
     async fn opts(&self) -> Result<Opts, Fault> {

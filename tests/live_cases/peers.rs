@@ -54,6 +54,7 @@ fn hostile_members_and_records_stop_no_agent() {
         let peers = add_hostile_members(cluster).await;
         wait_until("the agents have tried each peer", || peers.iter().all(|peer| peer.closed_connections() >= 3)).await;
         assert_agents_run(cluster);
+        assert!(!peers.iter().any(|peer| peer.was_queried()), "a hostile result set can abort the agent");
         let findings = check(cluster).await;
         for rule in ["zookeeper-auth", "mysql-peers"] {
             assert_eq!(findings[rule]["verdict"], "warn", "{findings}");

@@ -80,6 +80,12 @@ impl Peer {
         peers
     }
 
+    /// Returns whether a client has sent a statement on a connection that is now closed.
+    pub(super) fn was_queried(&self) -> bool {
+        let closed = self.closed.lock().expect("not poisoned");
+        closed.iter().any(|(_, received)| String::from_utf8_lossy(received).contains("SET SESSION"))
+    }
+
     /// Returns the number of closed connections. Panics if one carried a password or the requested file.
     pub(super) fn closed_connections(&self) -> usize {
         let closed = self.closed.lock().expect("not poisoned");
