@@ -1,5 +1,5 @@
-//! The client library on real servers: a cluster whose `topology` is written by the test itself, so that each interleaving comes when
-//! it is wanted, and one under its agents, with a writer that is to see no error whatever happens.
+//! Tests the client library on real servers. In one cluster the test writes `topology` itself, to control the order of
+//! events. The other runs real agents, with a writer that must never see an error.
 
 #[path = "datasource/agents.rs"]
 mod agents;

@@ -1,5 +1,5 @@
-//! The protocol of design section 2 for three servers, searched exhaustively: every order in which the steps can come,
-//! within bounds, with every rule in force; and, with one rule taken out at a time, the shortest way to a broken promise.
+//! A bounded model check of `docs/protocol.md` with three servers. It explores every order of steps with all rules
+//! enabled. It then disables one rule at a time and finds the shortest path to a violated guarantee.
 //!
 //! This is a model of the rules, not the code: a function here names the row or function of `src/core` whose rule it is, so
 //! that both can be compared. What is modelled and what is left out stands in `world.rs`, the steps in `step.rs` and the files
@@ -39,10 +39,10 @@
 //!
 //! # Not modelled
 //!
-//! Degrading and restoring (interleavings 5 in part and 16), the removal of an unreachable member by account lock and killed dump
-//! thread (6), the guard as a process of its own (that the server is read-only at the lease's end is one rule here, whoever
-//! does it), semi-sync's own time limit (9), `prestart` (11), `pause` (12), `async`, watermarks (17), and anything that several
-//! channels, zones or priorities bring in. These are for the simulation and the live tests.
+//! The simulation and the live tests cover the following (numbers refer to `docs/hazards.md`): degrading and restoring
+//! (16 and part of 5), eviction (6), the semi-sync timeout (9), `prestart` (11), `pause` (12), watermarks (17),
+//! `async`, multiple channels, zones and priorities. The guard is not a separate process here: a single rule makes the
+//! server read-only when its lease expires.
 
 #![allow(clippy::unwrap_used)] // a test ends by it
 

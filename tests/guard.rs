@@ -1,5 +1,5 @@
-//! The program `mysql-ha-agent guard` beside a real mysqld; the agent is the test, which writes the lease file. Each test is
-//! one of the interleavings in `src/guard/mod.rs`. With real agents: `tests/live_cases/guard.rs`.
+//! Runs `mysql-ha-agent guard` against a real mysqld. The test acts as the agent and writes the lease file. Each test
+//! covers one of the numbered cases in `src/guard/mod.rs`. `tests/live_cases/guard.rs` uses real agents.
 
 #![allow(clippy::unwrap_used)] // a test ends by it
 
@@ -99,7 +99,7 @@ async fn frozen_over_the_end_and_thawed() {
     assert!(last_open <= thawed + Duration::from_secs(1), "open {:?} after thawing", last_open.since(thawed));
 }
 
-/// 5, interleaving 14 of the design: whoever reopens it is answered again and again.
+/// 5: the guard fences every time writes are enabled again (`docs/hazards.md#14-late-write-enable`).
 #[tokio::test]
 async fn interleaving_14_reopened_and_fenced_again() {
     let bench = Bench::managed().await;
@@ -269,7 +269,8 @@ async fn a_server_that_is_not_under_our_care_is_left_alone() {
     }
 }
 
-/// 16, and interleaving 6 of the design: a replica's semi-sync is left alone, also by a fence; so is a read-only server.
+/// 16: the guard leaves a read-only server alone, and even a fence keeps replica-side semi-sync enabled
+/// (`docs/hazards.md#6-incomplete-eviction`).
 #[tokio::test]
 async fn interleaving_06_a_replica_keeps_its_semi_sync() {
     let bench = Bench::managed().await;
@@ -283,7 +284,8 @@ async fn interleaving_06_a_replica_keeps_its_semi_sync() {
     assert_eq!(bench.server.value("@@global.rpl_semi_sync_replica_enabled").await, "1");
 }
 
-/// Interleaving 10 of the design, by the guard: a commit that waits for its acknowledgement never returns success.
+/// When the guard fences, a commit that waits for an acknowledgement never succeeds
+/// (`docs/hazards.md#10-released-commits`).
 #[tokio::test]
 async fn interleaving_10_a_waiting_commit_never_returns_ok() {
     let bench = Bench::managed().await;

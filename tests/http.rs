@@ -1,5 +1,5 @@
-//! What the agent says over HTTP (contract, section 4): every path in every role, sockets under bad input, the metrics, and what is
-//! packaged for those who read them.
+//! Tests the HTTP API (`docs/reference/http.md`): every path in every role, malformed requests, the metrics, and the
+//! packaged files that use them.
 
 #![allow(clippy::unwrap_used)] // a test ends by it
 

@@ -1,4 +1,4 @@
-//! The layer rule of design section 3 and of `src/core/mod.rs`, held by reading the sources.
+//! Scans the sources to enforce the allowed dependencies between modules, including the rule in `src/core/mod.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("mysql", &["core", "driver", "host", "tls"]),
     ("host", &["core"]),
     ("http", &["core"]),
-    // `cli::exit` alone: the exit codes of the contract.
-    // `binlog`: what our server alone holds is looked for in its files while it runs.
+    // `cli::exit` provides the exit codes. `binlog` looks up errant transactions in the running server's files.
     ("agent", &["binlog", "driver", "core", "config", "zookeeper", "mysql", "host", "http", "tls", "cli::exit"]),
     ("driver", &[]),
     ("datasource", &["core", "driver", "tls", "zookeeper"]),

@@ -329,7 +329,8 @@ async fn interleaving_20_a_renewal_given_up_in_mid_call_is_not_forgotten() {
     assert_eq!(a.look().await.lease.record().unwrap().sequence, 3);
 }
 
-/// Interleaving 12: the lease is as long as the pause; from sending a shorter one on nobody relies on more.
+/// The lease lasts as long as the pause. The holder stops relying on it as soon as it sends a shorter one
+/// (`docs/hazards.md#12-unseen-resume`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn interleaving_12_a_paused_lease_is_long_and_shortened_from_sending_on() {
     let (server, mut a) = patient_holder().await;

@@ -101,7 +101,8 @@ impl ZookeeperLane {
                 tokio::time::sleep(pause_after(refused)).await;
             }
             Outcome::Unknown { why } => {
-                // It may have landed or may yet: nothing is decided before everything was read again (interleaving 20).
+                // The write may have been applied, or may still be. Read everything again before deciding
+                // (`docs/hazards.md#20-ambiguous-write`).
                 warn!(event = "unknown", ?purpose, %why, "no answer to a write to ZooKeeper; reading back");
                 let _ = self.viewer.refresh_all().await;
             }

@@ -299,7 +299,7 @@ mod tests {
         Some(Held { epoch: 1, until: Moment(until), opened, inherited: false, proof: Duration::ZERO })
     }
 
-    /// Interleaving 6 of the guard: whoever sees the lease here finds it in the file.
+    /// The lease is in the file before any task can see it (case 6 in `src/guard/mod.rs`).
     #[tokio::test]
     async fn a_lease_is_in_the_file_before_anything_is_decided_by_it() {
         let folder = tempfile::tempdir().unwrap();

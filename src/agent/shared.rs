@@ -21,8 +21,8 @@ use crate::host::beside::Beside;
 use crate::host::{clock, presence};
 use crate::http::tally::Tally;
 
-/// What is noted of a fence that may not have returned: its statement may be waiting still when the next process looks, or may
-/// have made the server read-only by then, and neither is anybody's hand (interleaving 9 of [`crate::core::fenced`]).
+/// Persisted for a fence that may not have returned. The next process may find the statement still waiting or already
+/// complete, and must not mistake either for an operator's change (case 9 in [`crate::core::fenced`]).
 const BEGUN: &str = "begun";
 
 /// What the next process is to know.
@@ -133,7 +133,7 @@ impl ServerCell {
         self.sender.send_if_modified(|server| {
             let before = server.clone();
             edit(server);
-            // In here, so that the note is handed over in the order of the changes (interleaving 11 of `core::fenced`).
+            // Queue the update here, so that changes are persisted in order (case 11 in `core::fenced`).
             if let Some(notes) = self.notes.as_ref().filter(|_| noted(server) != noted(&before)) {
                 notes.fence.set(noted(server));
             }
@@ -182,7 +182,8 @@ pub struct Shared {
     pub server: ServerCell,
     /// The present decision; none before the first step.
     pub decision: watch::Receiver<Option<Arc<Decision>>>,
-    /// Executed, read before the last acknowledged heartbeat was sent (interleaving 17).
+    /// The executed set, read before the last acknowledged heartbeat was sent
+    /// (`docs/hazards.md#17-inflated-watermark`).
     pub watermark: watch::Receiver<GtidSet>,
     /// Where the guard says what it has fenced.
     pub guard: GuardsFile,

@@ -74,8 +74,8 @@ impl Units {
         });
     }
 
-    /// The life that our own hand has ended, as far as is known by now: by our fences, by the guard's word, and by what `prestop` has
-    /// noted (interleavings 2 and 4).
+    /// Returns the mysqld incarnation that we terminated, according to our fences, the guard's report and the `prestop`
+    /// state file (cases 2 and 4 in [`crate::core::rows::restart`]).
     async fn end(&mut self) -> Option<OwnEnd> {
         let known = self.shared.server.look(|server| server.own_end.clone());
         let guards = match known {

@@ -1,4 +1,4 @@
-//! The command line as clap reads it: every verb of the contract (section 2) with its options.
+//! The clap definitions of all subcommands and their options (`docs/reference/cli.md`).
 //!
 //! What lives here: words, types of options, help texts. What may not: anything that acts. clap ends the process with
 //! code 2 on a usage error ([`super::exit::Exit::Usage`]) and prints help to stdout.

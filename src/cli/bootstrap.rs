@@ -1,8 +1,9 @@
 //! `bootstrap`: the first start of a cluster in which nothing replicates yet, or of one whose `topology` is lost while all its
 //! servers are read-only. This host's server becomes the primary.
 //!
-//! It writes one thing: a `topology` in which nobody takes writes and this server was the last that did. What follows is the agents'
-//! ordinary work: the last writer with its data needs nobody's vote (design, interleaving 13). Others join as they replicate from it.
+//! It only writes a `topology` that has no primary and names this server as the last writer. The agents then hold a
+//! normal election, in which the last writer needs no other vote (`docs/hazards.md#13-last-writer-lockout`). Other
+//! servers join once they replicate from it.
 
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// How a verb ended. The numbers are part of the contract (section 2) and never change.
+/// The exit code of a subcommand. The numbers are stable (`docs/reference/cli.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Exit {

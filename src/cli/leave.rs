@@ -1,11 +1,15 @@
 //! `leave`: this host's server leaves the product's care.
 //!
-//! A replica, in the order of the design (removing from S), so that at no moment a server that can acknowledge is not counted
-//! on: its agent is stopped (the lock on `state_dir` proves it) → semi-sync off here and the IO thread ended, both read back →
-//! two further heartbeats of the primary, acknowledged by others, so that what was acknowledged here alone is with them too →
-//! one transaction takes it out of `topology` (members, S; the floor is what the primary had executed by then, so that whoever
-//! lacks any of it is refused), at the version that was read and under the same `master`. If the heartbeats do not come, everything is undone.
-//! Last what we have persisted, and our files.
+//! A replica must stay in the sync set for as long as it can acknowledge (`docs/protocol.md#sync-set`). It leaves in
+//! this order:
+//!
+//! 1. Verify that its agent is stopped, by locking `state_dir`.
+//! 2. Disable semi-sync, stop the IO thread, and read both back.
+//! 3. Wait until other members acknowledge two more heartbeats. They then have everything that only this replica
+//!    acknowledged. If the wait fails, undo everything.
+//! 4. Remove it from the members and the sync set in one transaction, conditional on the `topology` version and the
+//!    same `master`. The primary's executed set becomes the floor.
+//! 5. Remove our persisted settings and files.
 //!
 //! The heartbeat's schema stays on a replica: dropped there, it would be a transaction of its own. The last server, which is the
 //! primary, drops it, and the whole tree in ZooKeeper goes.

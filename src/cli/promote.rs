@@ -492,8 +492,9 @@ fn hold_left(ensemble: &Ensemble, now: Moment) -> Option<Duration> {
     Some(held_until(ensemble.topology.here()?, &request.operation)?.until(now))
 }
 
-/// A request of the present epoch that has no answer yet. One of an epoch that has ended is void (interleaving 19).
-/// Nor does one stand in the way that waits for a race: whoever has asked for it may be gone.
+/// Returns true for an unanswered request of the current epoch. Older requests are void
+/// (`docs/hazards.md#19-abandoned-switchover`). A request that waits for an election does not count either, because its
+/// sender may be gone.
 fn under_way(request: &SwitchoverRequest, ensemble: &Ensemble) -> bool {
     let epoch = ensemble.topology.record().map_or(0, |topology| topology.epoch);
     if request.after_loss && request.progress == Progress::Requested {

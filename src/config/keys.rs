@@ -67,7 +67,7 @@ const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 const FILE: Kind = Text(rule::path);
 
-/// Every key, in the order of the contract.
+/// All configuration keys (`docs/reference/configuration.md`).
 #[rustfmt::skip] // one key a line: it is a table
 pub static KEYS: &[Key] = &[
     key("cluster", Text(rule::cluster), Required, NeedsRestart, "the replica set's name"),

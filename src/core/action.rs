@@ -36,8 +36,8 @@ pub enum Action {
 /// What to do on MySQL servers (one at a time).
 #[derive(Debug, Clone, PartialEq)]
 pub enum MysqlAction {
-    /// Stop the IO thread, so that nothing more is received or acknowledged, and switch semi-sync's replica side off, so that
-    /// whoever starts it again acknowledges nothing (interleaving 4); both read back.
+    /// Stop the IO thread and disable replica-side semi-sync, then read both back. The replica then acknowledges
+    /// nothing, even if someone restarts the thread (`docs/hazards.md#4-ack-after-vote`).
     StopIo,
     /// Start the applier alone, so that what was received is applied, and end whoever holds the lock that it waits for. Asked for only while
     /// there is no primary: writes stand still until it has come to its end.
@@ -52,9 +52,9 @@ pub enum MysqlAction {
     /// Take the channel's `SOURCE_DELAY` away, so that what was received is applied at once. Nothing of it is lost, and nothing more is received:
     /// the IO thread is stopped.
     LiftDelay,
-    /// Get `set` from a server that is not the primary: point the IO thread there with the applier running
-    /// (interleaving 15), wait until it is received, stop the IO thread. If `limit` expires first, the transfer
-    /// continues until another `Fetch` completes it or `StopIo` cancels it.
+    /// Fetch `set` from a server other than the primary: change the source with the applier running
+    /// (`docs/hazards.md#15-relay-log-purge`), wait until `set` is received, and stop the IO thread. If `limit` expires
+    /// first, the transfer continues until another `Fetch` completes it or `StopIo` cancels it.
     Fetch {
         /// `host:port` of the candidate that has it.
         from: String,
@@ -125,13 +125,14 @@ pub enum MysqlAction {
         /// Our server is a replica: `super_read_only`, which forbids it, is lifted for that moment, and `read_only` stays.
         lift: bool,
     },
-    /// Commit a transaction on a connection of its own and wait for nothing: a replica that has begun to acknowledge after it
-    /// had received what waits acknowledges only what comes later (interleaving 16).
+    /// Commit a marker on a separate connection, without waiting for the result. This releases blocked commits that a
+    /// replica received before it enabled semi-sync (`docs/hazards.md#16-stuck-commits`).
     CommitMarker,
     /// End replication for good on a server that takes writes; refused while a thread that receives runs or something
     /// received is not executed.
     ForgetSource,
-    /// Take writes: stop receiving for good, clear read-only by a statement that carries the lease's end (interleaving 14).
+    /// Enable writes: stop replication, then clear read-only with a statement that includes the lease deadline
+    /// (`docs/hazards.md#14-late-write-enable`).
     Open {
         /// The end of the lease less the fencing budget; past it the statement leaves the server read-only.
         not_after: super::time::Moment,
@@ -157,8 +158,8 @@ pub enum MysqlAction {
         /// Its replicas still acknowledge: commits in flight get half of the limit to end by themselves.
         acknowledged: bool,
     },
-    /// Look whether somebody accepts connections at `address`; nobody is a failure. Not whether the server is well: a login that
-    /// hangs under waiting commits (interleaving 16) is no dead host.
+    /// Check that `address` accepts connections, and fail if it does not. This is not a health check: logins can hang
+    /// behind blocked commits on a live host (`docs/hazards.md#16-stuck-commits`).
     Reach {
         /// `host:port`.
         address: String,
@@ -173,8 +174,9 @@ pub enum MysqlAction {
     CreateHeartbeatTable,
     /// End the client connections of a server that has become read-only (`fencing.kill_connections`).
     EndClientConnections,
-    /// Keep a member from acknowledging (interleaving 6): lock its accounts here, and mark them as locked for it; then end all of
-    /// their connections until none is left. Nothing of it is in the binary log, so it waits for nobody (interleaving 16).
+    /// Evict a member (`docs/hazards.md#6-incomplete-eviction`): lock its accounts on this server, mark them as locked
+    /// for it, and kill all their connections. Nothing is written to the binary log, so nothing waits for an
+    /// acknowledgement (`docs/hazards.md#16-stuck-commits`).
     ShutOut {
         /// The member.
         member: String,

@@ -1,7 +1,7 @@
 //! The first `topology` of a cluster that has none (`bootstrap`), or why there is not to be one.
 //!
-//! It says one thing: nobody takes writes, and this server was the last that did. The last writer with its data needs nobody's vote
-//! (interleaving 13), so what it does not hold is given up with it. Hence each rule here:
+//! The record says that there is no primary and that this server is the last writer. The last writer needs no other
+//! vote (`docs/hazards.md#13-last-writer-lockout`), so any transaction that it lacks is lost. Hence these rules:
 //!
 //! | what would be lost or broken | rule |
 //! | --- | --- |

@@ -80,8 +80,9 @@ impl<'a> Case<'a> {
         self.facts_at() >= self.view.server.fenced_at
     }
 
-    /// Our server, fenced, had opened and stays closed: its lease can be given up in so many words (interleaving 2). A statement of ours that opens it may
-    /// still be on its way (interleaving 12 of [`super::fenced`]).
+    /// Returns true if our server had writes enabled, is fenced and will stay read-only, so that its lease can be
+    /// released (`docs/hazards.md#2-early-release`). Our statement that enables writes may still be in flight (case 12
+    /// in [`super::fenced`]).
     #[must_use]
     pub fn stays_closed(&self, held: &Held) -> bool {
         held.opened && self.view.server.opening.is_none_or(|until| self.facts_at() > Some(until))
@@ -131,7 +132,7 @@ impl<'a> Case<'a> {
         self.view.held.as_ref().filter(|held| self.now + self.view.own.fencing_budget < held.until)
     }
 
-    /// Whether our server may take writes at this moment: under its lease, or because its replicas acknowledge (promise 7).
+    /// Returns true if our server may be writable now, under its lease or the failsafe (`docs/protocol.md#failsafe`).
     #[must_use]
     pub fn may_write(&self) -> bool {
         self.leased() || failsafe::until(self).is_some_and(|until| self.now + self.view.own.fencing_budget < until)
@@ -192,9 +193,9 @@ impl<'a> Case<'a> {
         lease.is_some_and(|lease| lease.epoch == topology.epoch && !lease.opened) && topology.primary.is_none()
     }
 
-    /// What the votes of a race are counted by: `topology.durability`. Where the epoch was never opened it does not matter in which
-    /// life a member holds what was acknowledged before (interleaving 7); the last writer may have been told apart from the
-    /// claimer's set, and would be waited for in vain (found by simulation).
+    /// Returns the `topology.durability` by which votes are counted. If writes were never enabled in this epoch, the
+    /// members' incarnations do not matter (`docs/hazards.md#7-relay-log-loss`). Otherwise the election could wait
+    /// forever for a last writer that has diverged from the claimer's set.
     ///
     /// A holder that died after it had opened and before it was published still stands in S as a replica. Its own commits waited for the
     /// others, and all that was acknowledged before stands in the floor: waited for, it would keep two that have everything from going on.

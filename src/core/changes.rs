@@ -110,9 +110,9 @@ pub fn taken_back(topology: &Topology, case: &Case<'_>) -> Topology {
     next
 }
 
-/// We hold `master` of the next epoch and do not take writes yet. The last writer stays: until we open, the old
-/// one may still be the only server with all writes (interleaving 13). The lease that names it is replaced by the same
-/// transaction, so `topology` takes it over here.
+/// Returns the topology for the next epoch, in which we hold `master` but are not writable yet. The last writer is
+/// unchanged, because it may still be the only server with all writes (`docs/hazards.md#13-last-writer-lockout`). Its
+/// name is copied from the lease, which the same transaction replaces.
 #[must_use]
 pub fn claimed(topology: &Topology, case: &Case<'_>, reason: Reason) -> Topology {
     let mut next = topology.clone();
@@ -129,7 +129,7 @@ pub fn claimed(topology: &Topology, case: &Case<'_>, reason: Reason) -> Topology
     };
     next.durability.sync.extend(shut_out_by_others(topology, case));
     if let Some(facts) = case.facts() {
-        // What the winner holds is the least that any later candidate must hold (interleaving 5).
+        // Any later candidate must have at least what the winner has (`docs/hazards.md#5-quorum-change`).
         next.durability.floor = facts.executed.clone();
         note_lives_at_claim(&mut next.durability, case);
         next.lost = expected(topology, case).subtract(&facts.executed);
@@ -231,9 +231,9 @@ pub fn published(topology: &Topology, case: &Case<'_>) -> Topology {
     next
 }
 
-/// In which life each member of S is counted on. Whoever joins is taken as it stands: it has acknowledged nothing yet that is
-/// asked of it, and what it acknowledges once it is recorded it receives in this life or a later one (interleaving 7). A known one
-/// changes only in row D12.
+/// Records the incarnation of each sync set member (`docs/hazards.md#7-relay-log-loss`). A new member's current
+/// incarnation is safe to record, because no commit depends on its earlier acknowledgements. Only rule D12 changes an
+/// existing entry.
 pub fn note_incarnations(durability: &mut Durability, case: &Case<'_>) {
     if durability.mode == DurabilityMode::Async {
         durability.incarnations.clear();

@@ -1,17 +1,16 @@
 //! Whether this agent may promote its server now: what the operator has said about it (`failover.mode`, `fence`, `pause`,
 //! `promote`), and `failover.cooldown`.
 //!
-//! **One principle:** whoever may not be promoted says so by voting with priority 0, and never by not voting: of every
-//! member of S the leader needs the vote (interleaving 4). The last writer is different from all others: when it takes
-//! its own role back nothing changes, so mode and cooldown do not keep it from doing so. Read-only that was set there by hand does,
-//! also where the promotion for which it gave the role up has come to nothing: only a person takes that back.
+//! **An ineligible member still votes, with priority 0,** because the leader may need the vote of every sync set member
+//! (`docs/hazards.md#4-ack-after-vote`). The failover mode and the cooldown do not stop the last writer from resuming
+//! its role, since that is no role change. A manually set read-only does stop it, even if the promotion of another
+//! server has failed. Only an operator can undo that.
 //!
-//! **Nobody freezes before somebody may lead.** Where the mode or the cooldown keeps everybody from racing, no IO thread
-//! is stopped and no vote is cast (row O6). What a replica goes on receiving, and acknowledging, from a server that has
-//! lost its role is in its received set when it votes later, so it is in the quorum's union (interleaving 3 is about what
-//! is acknowledged *after* the vote). Nothing is started either: a thread that was stopped stays stopped (interleaving 4).
-//! A member that has voted and finds that nobody leads any more removes its lock, and only following a primary
-//! starts its IO thread again.
+//! **IO threads keep running until a member may lead.** If the mode or the cooldown rules out every candidate, no
+//! member stops its IO thread or votes (rule O6). Whatever a replica acknowledges meanwhile is part of its later vote.
+//! Only acknowledgements *after* a vote are unsafe (`docs/hazards.md#3-stale-votes`). A stopped thread stays stopped
+//! (`docs/hazards.md#4-ack-after-vote`). A voter that finds no leader removes its lock, and restarts its IO thread only
+//! to replicate from a primary.
 //!
 //! **Cooldown** counts on this agent's own monotonic clock, from when it first saw the present epoch opened; wall clocks,
 //! `topology.since` among them, may jump. A restart of the agent finds the moment again in `state_dir` if it is of the same boot;
@@ -21,7 +20,7 @@
 //! neither its holder fences nor do the others race for want of renewals, also when sessions expire. What was thought
 //! through before the code:
 //!
-//! | interleaving | rule |
+//! | hazard | rule |
 //! | --- | --- |
 //! | pause set while the primary is cut off from ZooKeeper | its lease does not carry it: it fences itself at the end of T, the others race; the verb says that the pause is not in force |
 //! | the answer to the renewal that acknowledges is lost | the holder counts on the old end until it knows; the others wait the long one |

@@ -1,5 +1,5 @@
-//! When `lossless` degrades to asynchronous, and when it is restored: counters fed by the acknowledgements that come and those
-//! that are missing (`degrade.*`; design section 2, "Degrade and restore").
+//! Counts successful and missing acknowledgements to decide when `lossless` degrades to asynchronous replication and
+//! when it is restored (`docs/protocol.md#degrading`).
 //!
 //! One count for each period at the most, whatever the number of commits that wait. A success clears the failures below the
 //! threshold, a failure clears the successes: what flaps does neither. An acknowledgement is a success however late it comes: `lossless`

@@ -5,12 +5,12 @@
 //! locks; the transaction that claims `master` checks each lock that was counted, so a leader that was wrong about
 //! them fails instead of winning.
 //!
-//! **Every vote is cast by the member's own agent.** A leader could also stop the IO thread of a member whose agent is gone over the
-//! network and count what it reads there. It does not: that agent may hang in the midst of following, and start the thread again
-//! when it goes on, after it was counted, for a primary that writes on acknowledgements; and in which life that server holds what it
-//! shows, only its agent knows (interleaving 7). What it would gain is small: a member whose agent is gone for a
-//! session timeout leaves S where it has an account of its own (`rows/shut_out.rs`), so its vote is missed only where it and
-//! the primary are lost within about that time.
+//! **Only a member's own agent casts its vote.** The leader does not stop the IO thread of an agentless member remotely
+//! and count its GTIDs. That agent may merely be stalled, and could restart the thread after the count, for a primary
+//! that runs on the failsafe. Also, only that agent knows the server's incarnation
+//! (`docs/hazards.md#7-relay-log-loss`). Remote votes would gain little: a member with its own replication account is
+//! evicted once its agent has been gone for a session timeout (`rows/shut_out.rs`). Its vote is missed only if the
+//! primary fails within about that time.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,8 @@ pub fn counted<'a>(locks: impl DoubleEndedIterator<Item = Lock<'a>>, topology_ve
     let mut seen = BTreeSet::new();
     let mut counted: Vec<Lock<'a>> = locks
         .rev()
-        // A vote of an earlier version may have been followed by acknowledgements (interleaving 3).
+        // A member that voted under an earlier version may have acknowledged commits since
+        // (`docs/hazards.md#3-stale-votes`).
         .filter(|(_, lock)| lock.record.frozen && lock.record.topology_version == topology_version)
         .filter(|(_, lock)| seen.insert(lock.record.name.clone()))
         .collect();
@@ -62,11 +63,11 @@ pub fn best_source<'a>(counted: &[Lock<'a>], me: &str, missing: &GtidSet) -> Opt
 
 /// What is missing for a promotion without loss, in words; none where the votes are enough.
 ///
-/// A commit waited for k acknowledgements of members of S, so at least k of them hold it; of any
-/// |S| − k + 1 members one does. A frozen one can acknowledge nothing more, so the union of so many frozen
-/// received sets holds every acknowledged commit. The last writer with its data holds all it ever acknowledged and
-/// needs nobody else (interleaving 13). Neither is so in a life in which a server may hold less than it has acknowledged: such
-/// a vote is fetched from, and does not count (interleaving 7).
+/// At least k members of the sync set S have each acknowledged commit, so any |S| − k + 1 members include one that has
+/// it. Voters have stopped acknowledging, so the union of their received sets contains every acknowledged commit. The
+/// last writer has them all and needs no other vote (`docs/hazards.md#13-last-writer-lockout`). Neither holds for an
+/// incarnation that may have lost data. The leader can fetch from such a voter, but does not count its vote
+/// (`docs/hazards.md#7-relay-log-loss`).
 #[must_use]
 pub fn quorum_missing(counted: &[Lock<'_>], durability: &Durability, last_writer: Option<&str>) -> Option<String> {
     if durability.mode == DurabilityMode::Async {

@@ -1,4 +1,5 @@
-//! The failsafe (promise 7): a primary that has lost ZooKeeper writes on as long as its replicas acknowledge.
+//! The failsafe: a primary that has lost ZooKeeper stays writable while its replicas acknowledge
+//! (`docs/protocol.md#failsafe`).
 //!
 //! **The idea.** A heartbeat sent at t that k members of S have acknowledged proves that those had not stopped their IO threads
 //! at t. Whoever wins a race needs votes of |S| − k + 1 members that have, so one of those k is among them and stopped after
@@ -7,12 +8,12 @@
 //! the record. The exhaustive check has judged this (`tests/exhaustive/failsafe.rs`: fourteen rules, each needed); here is how the
 //! agents keep it.
 //!
-//! # The interleavings, and the rule against each
+//! # Race conditions, case by case
 //!
 //! 1. **A heartbeat is late.** It counts from before it was sent ([`Heartbeat::sent`]), however late it comes back.
-//! 2. **It returned without its acknowledgement**: semi-sync gave up, was switched off, waits for fewer (interleaving 9 of the
-//!    design). → It counts only if commits waited for the recorded k, whatever came, both before it was sent and after it had
-//!    returned ([`Heartbeat::acknowledged_by`]).
+//! 2. **It returned without an acknowledgement**, because semi-sync timed out, was disabled or had a lower ack count
+//!    (`docs/hazards.md#9-semi-sync-fallback`). → It counts only if semi-sync strictly enforced the recorded ack count
+//!    both before it was sent and after it returned ([`Heartbeat::acknowledged_by`]).
 //! 3. **It was written in an earlier epoch.** → It carries the epoch of its lease, and counts in that alone.
 //! 4. **`topology` changes while its primary cannot read it.** Another epoch: the winner has waited P. S or k: only the holder of
 //!    `master` changes them, in the orders of [`super::rows::durability`], so that any record its own ambiguous write may have
@@ -50,9 +51,9 @@
 //! 11. **The frozen member's IO thread is started after all**, by its agent, a restart, a person. → [`Frozen`]: the time
 //!     counts from a stop that came to its end after everything that may have started it, in one life of the server, and ends with
 //!     the first reading that shows it running.
-//! 12. **The agent is restarted during the outage.** The new process knows no `topology`, so no heartbeat proves anything to it: its
-//!     server is fenced at the end that the lease file says. When ZooKeeper is back its own vote is enough (interleaving 13 of
-//!     the design) and it takes its role back in the next epoch.
+//! 12. **The agent restarts during the outage.** The new process has no `topology`, so heartbeats prove nothing. Its
+//!     server is fenced at the deadline in the lease file. When ZooKeeper returns, its own vote is enough to resume the
+//!     role in the next epoch (`docs/hazards.md#13-last-writer-lockout`).
 //! 13. **mysqld is restarted during the outage.** It comes up read-only, and stays so until there is a lease.
 //! 14. **Paused, planned switch, released, the last writer's own vote**: nobody else can have a proof, nothing is waited for.
 //! 15. **`promote --allow-data-loss` without votes**: P from when the others have seen the claim, and no proof; the old primary is fenced over the

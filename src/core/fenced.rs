@@ -1,15 +1,15 @@
 //! Whether our server's read-only is ours: what the agent itself knows, and what the guard beside it says.
 //!
-//! [`Server::fenced`] carries two rules. A read-only primary that we fenced is opened again, one that was set read-only by hand is
-//! left alone (interleaving 13 of the design). And it is the proof that the fence has *returned*: the variable reads ON from
-//! the moment the statement begins, also while it waits for commits that may still end (interleavings 2 and 4). So it
-//! must not be set too early, nor stay on a server that takes writes.
+//! [`Server::fenced`] has two purposes. First, the agent re-enables writes on a primary that it fenced, but not on one
+//! that an operator made read-only (`docs/hazards.md#13-last-writer-lockout`). Second, it proves that the fence has
+//! *returned*: the variable already reads ON while the statement waits for commits that may still succeed (cases 2 and
+//! 4 below). It must therefore not be set early, or stay set on a writable server.
 //!
 //! The truth is in memory and changes in one place, under the lock of the view ([`Server::take_reading`] and the ends of fences and
 //! actions). Files only tell the next process, or the neighbour; nobody waits for them. The guard says what it did in a
 //! file of its own ([`Told`]), which nobody else writes: a [`Word`] with a moment, so that an old one can be told from a new one.
 //!
-//! # The interleavings, and the rule against each
+//! # Race conditions, case by case
 //!
 //! 1. **The agent reads the guard's word; its own `Open` (or `Follow`) returns; then it uses what it has read.** The word would
 //!    make the open server count as fenced. → A word counts only if it is younger than the beginning of the last action that
@@ -91,7 +91,7 @@ impl Server {
         }
         self.unsupported = None;
         if self.facts.as_ref().is_some_and(|(_, at)| *at >= asked) {
-            return; // interleaving 7
+            return; // case 7
         }
         self.holdings.take(&mut facts, asked, now);
         if self.facts.as_ref().is_some_and(|(before, _)| !super::no_ops::proofs_survive(before, &facts)) {
@@ -104,17 +104,17 @@ impl Server {
                     Meaning::Nothing => {}
                     Meaning::Fenced(reason, at) => self.fence_returned(reason, at),
                     Meaning::Wait => {
-                        self.fence_begun = Some(now); // interleaving 9
-                        return; // interleaving 4
+                        self.fence_begun = Some(now); // case 9
+                        return; // case 4
                     }
                 }
             }
         } else if self.fenced.is_some() && Some(asked) < self.fenced_at {
-            (facts.read_only, facts.super_read_only) = (true, true); // interleaving 8
+            (facts.read_only, facts.super_read_only) = (true, true); // case 8
         } else {
-            self.lifted = self.lifted.max(Some(asked)); // interleaving 2
-            self.fenced = None; // interleaving 3
-            self.fence_begun = self.fence_begun.filter(|begun| *begun >= asked); // interleaving 9
+            self.lifted = self.lifted.max(Some(asked)); // case 2
+            self.fenced = None; // case 3
+            self.fence_begun = self.fence_begun.filter(|begun| *begun >= asked); // case 9
         }
         self.facts = Some((facts, asked));
     }
@@ -159,9 +159,9 @@ impl Server {
 
     /// An action that began then has made the server writable, or a replica: no fence from before counts.
     pub fn lift_fence(&mut self, begun: Moment) {
-        self.lifted = self.lifted.max(Some(begun)); // interleaving 1
+        self.lifted = self.lifted.max(Some(begun)); // case 1
         if self.fenced_at.is_none_or(|at| at <= begun) {
-            (self.fenced, self.fence_begun) = (None, None); // interleaving 10
+            (self.fenced, self.fence_begun) = (None, None); // case 10
         }
     }
 }

@@ -8,12 +8,13 @@
 //! | command | `fencing.command`, where there is one | 85 % | then what it should have done is done all the same |
 //! | kill process | SIGKILL to mysqld | 100 % | the rest is for seeing it dead |
 //!
-//! Read-only comes first, because offline cuts the replicas off too: a commit that was under way then waits for an
-//! acknowledgement that never comes, holds read-only up, and costs a healthy mysqld its life; on a busy primary nearly every
-//! fence ended so (seen on 9.7). Nothing is lost by it: read-only lets no commit return that is not acknowledged, it only waits.
-//! What follows keeps its order as a rule: a commit that waits must lose its client before anything can make
-//! it return (interleaving 10 of the design). A rung that ends early gives its time to the next. Where the process is
-//! not known the third rung has all that is left; with a command that has what lies behind its own end too.
+//! Read-only comes first because `offline_mode` also disconnects the replicas. A commit in flight would then never be
+//! acknowledged, would block read-only, and would get a healthy mysqld killed. On a busy 9.7 primary nearly every fence
+//! ended that way. Read-only is safe as a first step, because it never releases an unacknowledged commit.
+//!
+//! The later steps must disconnect a waiting client before anything can release its commit
+//! (`docs/hazards.md#10-released-commits`). A step that ends early passes its time to the next. If the mysqld process
+//! is unknown, the last available step (killing sessions, or the command) gets the remaining time.
 
 use std::time::Duration;
 
@@ -82,7 +83,8 @@ pub fn ladder(budget: Duration, process_known: bool, command: bool) -> Vec<Step>
     steps
 }
 
-/// The longest ladder once the lease has ended: a frozen host is fenced within a second of thawing (promise 1).
+/// The longest escalation after the lease has expired. A suspended host must be fenced within a second of resuming
+/// (`docs/protocol.md#guarantees`).
 const OVERDUE: Duration = Duration::from_millis(900);
 /// The shortest ladder before the lease's end: a fence that began late must still give its rungs a chance.
 const SHORTEST: Duration = Duration::from_millis(300);

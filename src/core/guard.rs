@@ -1,5 +1,5 @@
-//! What the guard does, given the lease file, the marker and its server. The interleavings behind the rows stand in
-//! the module `guard`, which observes and executes.
+//! The guard's decisions, based on the lease file, the marker and the server. The module `guard` observes and executes,
+//! and documents the race conditions behind these rules.
 //!
 //! The guard knows less than the agent (no ZooKeeper, no roles) and so decides less: whether the server under its care
 //! may take writes at this moment. It never opens a server, and where it knows nothing it touches nothing, with one
@@ -323,7 +323,7 @@ mod tests {
         assert_eq!(row(&mut memory, &sight(Some(lease(Some(10))), None), 9), "G6");
     }
 
-    /// Interleaving 14: whoever reopens it after the deadline is answered each time.
+    /// The guard fences every time writes are enabled after the deadline (`docs/hazards.md#14-late-write-enable`).
     #[test]
     fn interleaving_14_a_reopened_server_is_fenced_again_and_again() {
         let mut memory = acquainted();
@@ -402,7 +402,7 @@ mod tests {
         }
     }
 
-    /// Interleaving 6 of `core::fenced`: what the operator has closed stays his.
+    /// The guard does not report an operator's read-only as its own fence (case 6 in `core::fenced`).
     #[test]
     fn read_only_of_somebody_else_is_not_told_as_ours() {
         let mut memory = acquainted();
@@ -411,7 +411,7 @@ mod tests {
         assert_eq!(fenced(&mut memory, Ended::NothingToDo, 7), Some(WordState::Returned(at(7))), "ours from before");
     }
 
-    /// Interleaving 5 of `core::fenced`.
+    /// Case 5 in `core::fenced`.
     #[test]
     fn a_fence_that_was_cut_short_is_told_as_returned_once_it_is_seen() {
         let mut memory = acquainted();

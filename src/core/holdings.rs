@@ -1,4 +1,5 @@
-//! What a server has shown to hold: where it holds less later, its data lives anew (interleaving 7).
+//! A server's GTID high-water mark. If the server later has fewer transactions, it gets a new incarnation
+//! (`docs/hazards.md#7-relay-log-loss`).
 //!
 //! A server that acknowledges is counted on for what it has received. What it has received only grows, within one life of its host
 //! (what the kernel was given outlives mysqld), unless somebody replaces its data: a clone (one that fails half way leaves nothing at

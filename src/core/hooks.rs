@@ -1,5 +1,5 @@
-//! Which hooks run when, and what they are told (contract, section 5). `pre_promote`, the one that can stop something, is asked by
-//! the decision table ([`super::permission`]).
+//! Decides when hooks run and what they are passed. The decision table itself runs `pre_promote`, the only hook with a
+//! veto ([`super::permission`]).
 //!
 //! Judged by how things stand, not by the steps that led there: a look that comes late finds the same, and nothing is told twice. What was told
 //! last outlives a restart of the agent ([`Story::term`], kept in `state_dir`), so that a virtual IP that one process has taken up is given

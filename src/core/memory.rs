@@ -27,8 +27,9 @@ pub struct Memory {
     pub cannot_open: Option<(Moment, String)>,
     /// A planned switch that this primary carries out.
     pub switch: Option<Switch>,
-    /// The life of the server that this agent opened or found open: a read-only primary of the same life that we
-    /// did not fence was made read-only by hand (interleaving 13), one of another life by its restart. None for a replica.
+    /// The incarnation that this agent made or found writable. None for a replica. If the primary is read-only without
+    /// our fence, the same incarnation means that an operator set it, and a different one means a restart
+    /// (`docs/hazards.md#13-last-writer-lockout`).
     pub opened_incarnation: Option<String>,
     /// Semi-sync replicas outside the sync set. Persisted in `state_dir`.
     pub unmanaged: Tracker,
@@ -184,7 +185,8 @@ pub struct ShuttingOut {
     pub asked: Moment,
 }
 
-/// A commit with which a member of S acknowledges all that it had received before it began to (interleaving 16).
+/// A commit that makes a sync set member acknowledge what it received before it enabled semi-sync
+/// (`docs/hazards.md#16-stuck-commits`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Marker {
     /// Since when it has been asked for, or when it was sent.
@@ -195,7 +197,7 @@ pub struct Marker {
     pub before: u32,
 }
 
-/// A member of S in another life than the one it is counted on in (interleaving 7).
+/// A sync set member whose incarnation differs from the recorded one (`docs/hazards.md#7-relay-log-loss`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Anew {
     /// That life.

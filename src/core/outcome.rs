@@ -72,7 +72,8 @@ pub struct Decision {
     pub heartbeat_write: bool,
     /// The lease record is to say `opened`.
     pub want_opened: bool,
-    /// Our server may acknowledge, or is about to (interleaving 18: published, then `topology` read again, then done).
+    /// Our server may acknowledge, or is about to. The agent publishes this and reads `topology` again before it
+    /// enables semi-sync (`docs/hazards.md#18-stale-membership`).
     pub may_acknowledge: bool,
     /// The pause that the lease record is to carry.
     pub pause: Option<PauseTerm>,

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 macro_rules! reasons {
     ($( $(#[doc = $doc:literal])+ $variant:ident = $code:literal, )+) => {
-        /// The reason of a decision, a role change or an incident. The codes are part of the contract: they never change.
+        /// The reason for a decision, a role change or an incident. The codes are stable
+        /// (`docs/reference/reason-codes.md`).
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum Reason {
             $( $(#[doc = $doc])+ #[serde(rename = $code)] $variant, )+

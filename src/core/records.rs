@@ -1,8 +1,8 @@
-//! What stands in ZooKeeper, as the contract (section 3) spells it: one definition for agents, verbs and clients.
+//! The ZooKeeper records, shared by agents, subcommands and clients (`docs/reference/zookeeper.md`).
 //!
-//! The types carry serde's derives and nothing else of it: their JSON form *is* the contract, and a second set of
-//! types for the core would only have to be kept equal by hand. Unknown fields are passed over, so that a newer
-//! agent may add some within the same `format`; a larger `format` is refused ([`Topology::FORMAT`]).
+//! The JSON form of these types is a stable interface. They derive serde's traits directly, which avoids a duplicate
+//! set of types for the core. Unknown fields are ignored, so a newer agent can add fields within the same `format`. A
+//! higher `format` is rejected ([`Topology::FORMAT`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -154,13 +154,13 @@ pub struct Durability {
     /// Members whose accounts are locked, or are about to be, and on the servers of which primaries: each unlocks its own.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shut_out: BTreeMap<String, BTreeSet<String>>,
-    /// A candidate lacking any of it is refused (interleaving 5).
+    /// A candidate must have all of these transactions to be promoted (`docs/hazards.md#5-quorum-change`).
     #[serde(default)]
     pub floor: GtidSet,
-    /// The life of its server in which each member of S is counted on ([`ServerRecord::incarnation`]). In another it may have
-    /// lost what it had acknowledged, and its vote does not count until the primary has seen it catch up (interleaving 7).
-    /// A member without an entry counts in any: its agent, or whoever recorded S, is of an earlier version. The last writer has
-    /// one only where its commits were not synced.
+    /// The recorded incarnation of each sync set member ([`ServerRecord::incarnation`]). Another incarnation may have
+    /// lost acknowledged transactions, so its vote does not count until the primary has seen it catch up
+    /// (`docs/hazards.md#7-relay-log-loss`). Older agents record no entry, and such a member counts in any incarnation.
+    /// The last writer has an entry only if its commits were not synced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub incarnations: BTreeMap<String, String>,
 }
@@ -214,8 +214,9 @@ impl Durability {
             && (self.mode == DurabilityMode::Async || self.sync_replicas == terms.sync_replicas)
     }
 
-    /// Whether what this server holds in this life is certainly all that it has ever acknowledged (interleaving 7). Without an entry
-    /// in any, but for one whose data was replaced: the last writer has none as long as its own never was.
+    /// Returns true if this incarnation is certain to have everything that the server ever acknowledged
+    /// (`docs/hazards.md#7-relay-log-loss`). Without an entry, any incarnation qualifies unless its data was replaced.
+    /// The last writer needs no entry as long as its data was never replaced.
     #[must_use]
     pub fn kept_all(&self, name: &str, incarnation: &str) -> bool {
         match self.incarnations.get(name) {
@@ -225,8 +226,9 @@ impl Durability {
         }
     }
 
-    /// Whoever takes writes has executed what it acknowledges, in whichever life: the last writer needs nobody (interleaving 13).
-    /// But where its commits are not `synced` its host's crash may lose the last of them.
+    /// Records the primary's own incarnation if needed. A primary has executed everything it acknowledged, so its vote
+    /// normally suffices in any incarnation (`docs/hazards.md#13-last-writer-lockout`). If its commits are not
+    /// `synced`, a host crash can lose the latest ones.
     pub fn note_own(&mut self, name: &str, life: String, synced: bool) {
         self.incarnations.remove(name);
         if self.mode == DurabilityMode::Async {
@@ -251,7 +253,8 @@ impl Durability {
         }
     }
 
-    /// Whether this member may acknowledge commits: recorded first, then done (interleaving 18).
+    /// Returns true if this member may acknowledge commits. It is recorded before it enables semi-sync
+    /// (`docs/hazards.md#18-stale-membership`).
     #[must_use]
     pub fn counts_on(&self, name: &str) -> bool {
         self.sync.iter().any(|member| member == name) && !self.retiring.iter().any(|member| member == name)
@@ -267,7 +270,8 @@ pub struct Handover {
     pub to: String,
     /// All that the old primary has executed; the target takes over when it has executed it too.
     pub final_set: GtidSet,
-    /// How long the others hold back from a race, each on its own clock from first seeing this (interleaving 19).
+    /// How long the other members delay an election. Each counts on its own clock, from when it first sees this record
+    /// (`docs/hazards.md#19-abandoned-switchover`).
     pub hold_ms: u64,
 }
 
@@ -289,7 +293,8 @@ pub struct Topology {
     pub reason: Reason,
     /// All servers of the cluster by agent name.
     pub members: BTreeMap<String, Member>,
-    /// Who took writes last. With its data intact and no later epoch opened it needs no quorum (interleaving 13).
+    /// The last server that was writable. It needs no quorum if its data is intact and no later epoch enabled writes
+    /// (`docs/hazards.md#13-last-writer-lockout`).
     pub last_writer: Option<String>,
     /// What protects acknowledged writes.
     pub durability: Durability,
@@ -344,7 +349,7 @@ pub struct Master {
     pub instance: String,
 }
 
-/// `lease`: persistent, rewritten by every renewal. The lease is not the session (design, section 1).
+/// `lease`: a persistent node that every renewal rewrites. It is independent of the session (`docs/protocol.md#lease`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     /// Who holds it.
@@ -371,8 +376,9 @@ pub struct Lease {
     /// Given up in so many words by a holder that had opened and is proven read-only or dead: nobody needs to wait.
     #[serde(default)]
     pub released: bool,
-    /// The operation id of the pause that the holder has acknowledged: it may hold this lease without renewing it, as
-    /// long as `ttl_ms` says, and nobody races before it has renewed it without this (interleaving 12).
+    /// The operation id of the pause that the holder has acknowledged. The lease then lasts for `ttl_ms` without
+    /// renewal, and no election starts until the holder renews it without this field
+    /// (`docs/hazards.md#12-unseen-resume`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
     /// When its holder sent this version, on the holder's own clock ([`super::timing::sent_by`]); none from an agent of an
@@ -413,9 +419,10 @@ pub struct Vote {
     pub received: GtidSet,
     /// `failover.priority`; 0 never leads.
     pub priority: u32,
-    /// The version of `topology` under which it stopped; another version makes the vote stale (interleaving 3).
+    /// The `topology` version under which the voter stopped its IO thread. The vote is stale under any other version
+    /// (`docs/hazards.md#3-stale-votes`).
     pub topology_version: i32,
-    /// The life of its server in which it received this ([`ServerRecord::incarnation`]; interleaving 7).
+    /// The [`ServerRecord::incarnation`] that received these transactions (`docs/hazards.md#7-relay-log-loss`).
     pub incarnation: String,
     /// Whether its IO thread is stopped and so nothing more can be acknowledged by it.
     pub frozen: bool,
@@ -552,8 +559,8 @@ pub struct ServerRecord {
     /// What is known of `errant`; none until they have been looked for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub divergence: Option<DivergenceRecord>,
-    /// The life in which it keeps what it has received: the boot of its host, with `relay_log_recovery` mysqld's start too
-    /// (interleaving 7). None from an agent of an older version.
+    /// Changes whenever received transactions may have been lost: with a host reboot, and under `relay_log_recovery`
+    /// with a mysqld restart (`docs/hazards.md#7-relay-log-loss`). None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<String>,
     /// The epoch that its agent had seen opened before all this was read: what was received in an earlier one stands here. None before the
@@ -717,7 +724,8 @@ pub enum Progress {
     Undone,
 }
 
-/// `control/switchover`: a request for a planned switch. Void when the epoch has moved (interleaving 19).
+/// `control/switchover`: a switchover request. It is void once the epoch changes
+/// (`docs/hazards.md#19-abandoned-switchover`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwitchoverRequest {
     /// Names this request; a new one for each.

@@ -1,9 +1,9 @@
 //! A server that is brought back as a replica, if need be with the data of another (`rejoin`, `rejoin.policy`): what is asked for,
 //! what is known of a copy, which server is copied from, and what stands in the way. The rows are in [`super::rows::rejoin`].
 //!
-//! `CLONE INSTANCE` throws all data away first and then copies. Interleavings, and the rule against each:
+//! `CLONE INSTANCE` drops all data before it copies. The hazards and their rules:
 //!
-//! | interleaving | rule |
+//! | hazard | rule |
 //! | --- | --- |
 //! | the server holds the last copy of an acknowledged write | it is told to stop receiving, its agent publishes that it acknowledges nothing, and in an undegraded `lossless` it has to be out of the sync set before the copy begins: until then nothing is dropped, and the primary removes it only after the others have acknowledged a later heartbeat |
 //! | it stops to acknowledge, and no other replica does: commits would wait | not begun while too few others acknowledge ([`hindered`]) |

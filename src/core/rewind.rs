@@ -1,4 +1,5 @@
-//! What `prestart` may take back: commits that were in flight when mysqld died (interleaving 11).
+//! Decides whether `prestart` may roll back the commits that were in flight when mysqld died
+//! (`docs/hazards.md#11-unsafe-rewind`).
 //!
 //! With semi-sync's AFTER_SYNC wait point a commit that waits for its acknowledgement stands in the newest binary log file and is only
 //! *prepared* in the engine. A start commits what it finds in that file; where the file ends before a transaction, the engine takes the

@@ -1,4 +1,4 @@
-//! What a load balancer may be told of this server at this moment (contract, section 4), and why not.
+//! Decides what this server's health checks currently report to load balancers, and why (`docs/reference/http.md`).
 //!
 //! Each answer is judged by the clock of the question, never by the moment of what was seen: a process that stood still wakes with
 //! an old [`Sight`] in its hands, and may not say from it that its server takes writes. Three things grow old: the lease (its

@@ -12,7 +12,7 @@ use super::records::Lease;
 use super::time::Moment;
 use super::view::Seen;
 
-/// How many calls at their limit a renewal must survive (contract, section 1).
+/// How many timed-out calls a renewal must survive (`docs/protocol.md#lease`).
 const SLOW_CALLS: u32 = 3;
 
 /// The part of T that clocks of two hosts may drift apart while a lease runs: 2 %.

@@ -1,5 +1,5 @@
-//! mysqld's systemd unit (`mysql.service_unit`): which mysqld our own hand has ended, what systemd says of its unit, and what became of a
-//! start. The rows are in [`super::rows::restart`], with the interleavings; the shell that asks and starts is `agent::unit`.
+//! The state of mysqld's systemd unit (`mysql.service_unit`): which process we terminated, what systemd reports, and
+//! the result of a start. [`super::rows::restart`] has the rules and race conditions. `agent::unit` does the I/O.
 
 use super::time::Moment;
 use super::view::{Process, Server};

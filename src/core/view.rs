@@ -279,8 +279,9 @@ pub struct Server {
     pub recovering: bool,
     /// A server this agent cannot manage, in words (MariaDB, Group Replication, `gtid_mode` not ON).
     pub unsupported: Option<String>,
-    /// We made it read-only (this process, its predecessor or the guard), and the statement has returned; without this a
-    /// read-only primary was set by hand (interleaving 13). See [`super::fenced`].
+    /// This process, its predecessor or the guard made the server read-only, and the statement has returned. Otherwise
+    /// a read-only primary is attributed to an operator (`docs/hazards.md#13-last-writer-lockout`). See
+    /// [`super::fenced`].
     pub fenced: Option<Reason>,
     /// A fence of ours, or of the guard, has begun since the server was opened last, and may have come to its end or not: a
     /// read-only that is found is ours, and nothing is proven by it.
@@ -351,9 +352,9 @@ pub struct Room {
     pub total: u64,
 }
 
-/// An action that switches acknowledgements on, on a server that stands still: it takes effect when that thaws, whatever was read
-/// before. Until a reading is asked for after it has come back, this member may acknowledge (interleaving 18; found by
-/// simulation: it said that it did not, left S, thawed, and acknowledged).
+/// Tracks an action that enables semi-sync. On a stalled server it takes effect when the server resumes, whatever
+/// earlier probes showed. The member therefore counts as acknowledging until a probe starts after the action has
+/// returned (`docs/hazards.md#18-stale-membership`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Enabling {
     /// None.
@@ -490,12 +491,13 @@ impl Server {
 pub struct Heartbeat {
     /// When its commit was about to be sent. What its acknowledgement proves, it proves of this moment.
     pub sent: Moment,
-    /// What had been executed before (interleaving 17): acknowledged with it.
+    /// The set executed before the heartbeat, which its acknowledgement also covers
+    /// (`docs/hazards.md#17-inflated-watermark`).
     pub executed: GtidSet,
     /// The epoch it was written for.
     pub epoch: u64,
-    /// How many acknowledgements it has waited for: semi-sync waited for so many, whatever came, both before it was sent
-    /// and after it had returned (interleaving 9). None where that is not known.
+    /// The ack count that semi-sync strictly enforced both before the heartbeat was sent and after it returned
+    /// (`docs/hazards.md#9-semi-sync-fallback`). None if unknown.
     pub acknowledged_by: Option<u32>,
     /// The semi-sync replicas that were connected before it was sent or after it returned.
     pub ack_senders: BTreeSet<String>,
@@ -649,7 +651,8 @@ pub struct SemiSyncSource {
     pub on: bool,
     /// `wait_for_replica_count`.
     pub count: u32,
-    /// Waits without end, also for no replica at all, and before the engine commits (interleaving 9).
+    /// Commits wait before the engine commit, without a timeout, even if no replica is connected
+    /// (`docs/hazards.md#9-semi-sync-fallback`).
     pub strict: bool,
 }
 
@@ -689,7 +692,8 @@ impl SemiSync {
 }
 
 impl ServerFacts {
-    /// The life in which this server keeps what it has received (interleaving 7).
+    /// Returns the incarnation within which this server keeps what it has received
+    /// (`docs/hazards.md#7-relay-log-loss`).
     ///
     /// Nothing syncs a relay log before the acknowledgement, so a new boot may have lost its tail. What the kernel has been given
     /// outlives mysqld, so its restart alone loses nothing, unless it is told to throw relay logs away.

@@ -14,7 +14,7 @@
 //! Nothing on its way to a fence waits for a disk: the marker is read on a thread beside and waited for briefly
 //! ([`crate::host::beside`]); what it tells stands in `run_dir`, which is memory; log lines come after the fence.
 //!
-//! # The interleavings, and the rule against each
+//! # Race conditions, case by case
 //!
 //! 1. **The agent is restarted in time.** The file outlives it and its lease is valid until its end (G2); the new process
 //!    renews it. Nothing happens.
@@ -31,8 +31,9 @@
 //!    holds and the guard's word that it was fenced, and opens it again (P6). Without the word it would count as set by hand, and
 //!    stay closed. The guard says it in its own file, before the fence ("under way") and after it; how the agent takes it, and
 //!    why neither can be left out, stands in [`crate::core::fenced`]. It takes its word back when it sees the server take writes.
-//! 5. **Something reopens the server after the deadline** (interleaving 14 of the design: a statement of a frozen agent, an
-//!    operator, a script). As long as no lease holds, the guard asks every [`run::LOOK`] and fences again (G10).
+//! 5. **A stalled agent, an operator or a script enables writes after the deadline**
+//!    (`docs/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every [`run::LOOK`] and
+//!    fences again (G10).
 //! 6. **The agent opens before its lease is in the file.** The guard would close it again. So the agent's tasks learn of a
 //!    lease only after the file has it (`agent::renewal::mirror`): a server is opened under a lease that the guard has seen.
 //! 7. **Adoption**: the server takes writes before there is any lease. It is not marked as managed yet (G4); the agent
@@ -59,8 +60,8 @@
 //! 14. **This server is not under our care** (no marker, `server_uuid` of another, `failover.mode: observe`, `leave`): never
 //!     touched (G1, G4, G5). The marker is read anew before each fence.
 //! 15. **Paused.** A paused lease is as long as the pause (`crate::core::consent`), so its end stands in the file like that of any other.
-//! 16. **A replica.** It is read-only: nothing to do (G11). Its semi-sync is left alone, else an outage of ZooKeeper would block
-//!     every commit (interleaving 6 of the design).
+//! 16. **The server is a replica.** It is already read-only (G11). The guard leaves its semi-sync enabled, or a
+//!     ZooKeeper outage would block every commit (`docs/hazards.md#6-incomplete-eviction`).
 //! 17. **The guard is killed or stopped.** Nothing happens: it holds nothing that others need. The agent says that it
 //!     is missing (`agents/<name>`, `status`, `check`), and sees it by a lock ([`crate::host::presence`]).
 //! 18. **The guard hangs.** It cannot tell by itself: systemd's watchdog restarts it.

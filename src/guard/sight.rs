@@ -59,7 +59,7 @@ impl Files {
         self.lease_path == self.own_path
     }
 
-    /// The lease: what the file says, or what it said last where it says nothing now (interleaving 9).
+    /// Returns the lease from the file, or the last known lease if the file has none (case 9 in [`crate::guard`]).
     pub fn lease(&mut self) -> Option<Lease> {
         let trouble = match lease_file::read(&self.lease_path) {
             Ok(Some(Ok(state))) if state.boot_id == self.boot_id => {
@@ -78,8 +78,8 @@ impl Files {
         self.lease.clone()
     }
 
-    /// The same for a server that takes writes: where that lease does not hold at `now`, the one counts that its agent has under
-    /// another name, now and later (interleaving 21).
+    /// The same for a writable server. If that lease is not valid at `now`, switches to the lease that the server's
+    /// agent holds under another name (case 21 in [`crate::guard`]).
     pub fn lease_by_any_name(&mut self, now: Moment) -> Option<Lease> {
         let lease = self.lease();
         if lease.as_ref().and_then(|lease| lease.until).is_some_and(|until| now < until) {
@@ -181,7 +181,7 @@ mod tests {
         }
     }
 
-    /// Interleaving 9.
+    /// Case 9 in `src/guard/mod.rs`.
     #[test]
     fn what_was_granted_stays_granted_when_the_file_goes_or_breaks() {
         let folder = tempfile::tempdir().unwrap();
@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(files.lease().map(|lease| lease.until), Some(None), "the agent says that it holds none");
     }
 
-    /// Interleaving 8.
+    /// Case 8 in `src/guard/mod.rs`.
     #[test]
     fn a_lease_of_another_boot_is_none() {
         let folder = tempfile::tempdir().unwrap();

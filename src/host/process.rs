@@ -71,7 +71,7 @@ pub struct Life {
 }
 
 impl Life {
-    /// The same with the boot (interleaving 7).
+    /// The same, qualified by the boot id (`docs/hazards.md#7-relay-log-loss`).
     #[must_use]
     pub fn in_boot(&self, boot_id: &str) -> String {
         format!("{boot_id}/{}/{}", self.started, self.pid)

@@ -1,7 +1,7 @@
 //! `state_dir`: what must outlive a restart of the agent, and the proof that only one agent uses it.
 //!
-//! The lock is more than tidiness: whoever holds it knows that its predecessor of the same directory is dead, and may
-//! take over the predecessor's nodes in ZooKeeper (design, "Restart of an agent").
+//! Holding the lock proves that the previous agent in this directory is dead. The holder may therefore take over that
+//! agent's ZooKeeper nodes (`docs/protocol.md#agent-restart`).
 
 use std::fs::{self, File};
 use std::io::{self, Seek, Write};

@@ -1,4 +1,4 @@
-//! What the agent says over HTTP (contract, section 4), and what the router needs for its own pages ([`crate::router`]).
+//! The agent's HTTP API (`docs/reference/http.md`), and the parts that [`crate::router`] shares.
 //!
 //! | module | holds |
 //! | --- | --- |

@@ -1,11 +1,11 @@
 //! Shutting a member out by its replication account, and letting it in again.
 //!
-//! An account that is locked goes on acknowledging by the connection that stands, and one whose connection was ended alone comes
-//! back (interleaving 6). So: lock, end, look, until none is left.
+//! Locking an account does not end its connections, and killing a connection does not prevent a reconnect
+//! (`docs/hazards.md#6-incomplete-eviction`). So lock first, then kill until no connection is left.
 //!
-//! Nothing of it is in the binary log (`sql_log_bin=0`). An account statement that waits for its acknowledgement holds up every
-//! login, and with it the acknowledgement (interleaving 16); and a lock is a matter of this server alone: another primary is asked
-//! by its own agent. It takes a session of its own, so that no other statement of ours is left out of the binary log with it.
+//! These statements run with `sql_log_bin=0`. A logged account statement blocks every login while it waits for an
+//! acknowledgement, including the replica's (`docs/hazards.md#16-stuck-commits`). The lock is also meant to be local:
+//! each primary evicts for itself. A separate session keeps `sql_log_bin=0` from affecting our other statements.
 //!
 //! Each account that is locked gets an attribute with the member's name, and only such are unlocked: one that an operator has
 //! locked stays so.

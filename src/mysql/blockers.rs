@@ -27,8 +27,8 @@ pub struct Session {
 
 /// A commit waits for semi-sync.
 pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-sync)";
-/// What is said besides where an account statement is among the commits that wait: it holds the server's lock on accounts
-/// meanwhile (interleaving 16), so that bringing a replica back does not help.
+/// Appended if a blocked commit is an account statement. It holds the ACL lock, so bringing a replica back does not
+/// help (`docs/hazards.md#16-stuck-commits`).
 const NOBODY_LOGS_IN: &str = "an account statement waits for that too and lets nobody log in, a returning replica neither, until commits \
                               need no acknowledgement (degrade.allow_times, which a reload may change) or mysqld is killed";
 /// How account statements begin.
@@ -130,7 +130,8 @@ pub async fn sessions(line: &mut Line, limit: Duration) -> Result<Vec<Session>, 
          JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID";
     let (own, others): (Vec<Row>, Vec<Row>) =
         line.rows(sql, limit).await?.into_iter().partition(|row| row.is_on("own"));
-    // Taken for a list of nobody, commits that wait would be answered with an unearned OK (interleavings 8 and 10).
+    // Mistaking this for an empty list could let unacknowledged commits return OK (`docs/hazards.md#8-clean-shutdown`,
+    // `docs/hazards.md#10-released-commits`).
     if own.is_empty() {
         return Err(Fault::Blind { at: line.target().place().to_string() });
     }

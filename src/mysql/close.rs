@@ -154,8 +154,8 @@ pub(crate) async fn fence_remote(
                 tracing::debug!(%fault, "read-only did not come by itself on the old primary");
             }
         }
-        // Cuts commits that wait for an acknowledgement without an OK; they would hold read-only up for ever. Before all
-        // else: under waiting commits a second login may hang (interleaving 16).
+        // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do
+        // this first, because a second login may hang behind blocked commits (`docs/hazards.md#16-stuck-commits`).
         connection.run(OFFLINE, limit).await.doing(CUTTING)?;
         let mut killer = killer_for(control, address)?;
         killer.open(limit).await.doing("connecting to the old primary")?;

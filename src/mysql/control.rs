@@ -283,7 +283,8 @@ impl Control {
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<Done, ControlError> {
         match action {
             MysqlAction::StopIo => {
-                // First: whoever starts it again after us starts one that acknowledges nothing (interleaving 4).
+                // Disable semi-sync first, so that a restarted IO thread acknowledges nothing
+                // (`docs/hazards.md#4-ack-after-vote`).
                 super::semisync::set_replica(&mut self.line, false).await?;
                 self.stop_io().await
             }

@@ -1,9 +1,9 @@
 //! Takes the `SOURCE_DELAY` from a replica that has received what others need now.
 //!
-//! The delay can only be changed while the applier stands still, and the IO thread must stand still as well: it would acknowledge
-//! (interleaving 4). With both stopped `CHANGE REPLICATION SOURCE` throws the relay logs away, and with them what was received and not applied
-//! (manual, section 15.4.2.2; seen on 9.7). It keeps them where it is told at which place of them to go on, which it only takes without
-//! auto-positioning. That is on again as soon as the channel is pointed at the next primary ([`super::follow`]).
+//! Changing the delay requires a stopped applier. The IO thread must stay stopped too, or it could acknowledge
+//! (`docs/hazards.md#4-ack-after-vote`). With both stopped, `CHANGE REPLICATION SOURCE` purges the relay logs,
+//! including unapplied transactions (documented by MySQL, and seen on 9.7). It keeps them if given a relay log
+//! position, which requires auto-positioning to be off. [`super::follow`] enables that again for the next primary.
 
 use super::connect::literal;
 use super::control::{Control, ControlError, Done};

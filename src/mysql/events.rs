@@ -10,7 +10,7 @@
 //! in flight when its server dies is a heartbeat like the others ([`crate::core::rows::heartbeats`]). Rows are never deleted, and one that is not in use any
 //! more says that nothing is off by it.
 //!
-//! | interleaving | rule |
+//! | hazard | rule |
 //! | --- | --- |
 //! | the new primary notes before it has enabled anything: nothing is disabled by hand there, it seems | what replication has disabled stays noted as it is, until it is enabled or gone |
 //! | the new primary is lost before it has come to an event | the same: the next one finds it noted or not as this one did |

@@ -1,11 +1,12 @@
 //! The fence: makes our server read-only within a budget, whatever it takes. Which rung comes when, and why, stands in
 //! [`crate::core::fencing`]; here the rungs are climbed.
 //!
-//! It has two connections of its own that are kept open ([`Fence::keep_open`]): a new one takes 25 ms, and a server
-//! with waiting commits may let nobody in (interleaving 16). One carries the read-only statement and may hang with it,
-//! the other looks, kills, and reads back.
+//! The fence keeps two dedicated connections open ([`Fence::keep_open`]), because connecting takes 25 ms and logins can
+//! hang behind blocked commits (`docs/hazards.md#16-stuck-commits`). One runs the read-only statement, which may block.
+//! The other inspects, kills and verifies.
 //!
-//! Nothing here switches semi-sync off: that would answer waiting commits with an unearned OK (interleaving 10).
+//! Fencing never disables semi-sync, because unacknowledged commits would return OK
+//! (`docs/hazards.md#10-released-commits`).
 
 use std::future::Future;
 use std::pin::Pin;

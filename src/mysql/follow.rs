@@ -1,9 +1,8 @@
 //! Pointing replication somewhere: `Follow` the primary, `Fetch` from another candidate.
 //!
-//! `CHANGE REPLICATION SOURCE` with both threads stopped empties the relay log, also for a mere retry setting, and
-//! with it what may be the last copy of an acknowledged write. With the applier running and only the IO thread
-//! stopped the relay log is kept (interleaving 15). So: never where nothing changes, and never with both threads
-//! stopped while something received is not executed.
+//! With both threads stopped, any `CHANGE REPLICATION SOURCE` purges the relay log, which may hold the last copy of an
+//! acknowledged write. The log is kept if the applier is running (`docs/hazards.md#15-relay-log-purge`). So never run
+//! the statement if nothing changes, or with both threads stopped while transactions are unapplied.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Heartbeats that our server alone holds, committed on the primary ([`crate::core::rows::heartbeats`] has the interleavings); and the
-//! connections that heartbeats are written on, so that they are known for such.
+//! Commits our server's errant heartbeats on the primary; see [`crate::core::rows::heartbeats`] for the hazards. Also
+//! sets up heartbeat connections so that their transactions can be recognized.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ const LIMIT: Duration = Duration::from_secs(3);
 /// The connection for a heartbeat, which the binary log then holds uncompressed, whatever the server's default is: one that is in flight when
 /// mysqld dies has to be told from a client's transaction. Its format stays as it is: rows would stop each replica that logs statements (1666).
 ///
-/// `limit`: for the statement that sets it up; like the heartbeat itself it may hang for what is no fault of the server (interleaving 16).
+/// `limit` applies to the setup statement. Like the heartbeat, it can block on a healthy server
+/// (`docs/hazards.md#16-stuck-commits`).
 pub(super) async fn open(line: &mut Line, login: Duration, limit: Duration) -> Result<&mut Connection, Fault> {
     let is_new = line.id().is_none();
     let connection = line.open(login).await?;

@@ -1,5 +1,5 @@
-//! A server leaves the product's care: what we have persisted or switched is taken back, and before a replica is no longer
-//! counted on it is made certain that it acknowledges nothing (design section 2, removing from S).
+//! Reverts our settings on a server that leaves the cluster. A replica must provably stop acknowledging before it
+//! leaves the sync set (`docs/protocol.md#sync-set`).
 
 use std::time::Duration;
 
@@ -31,8 +31,8 @@ pub async fn server_uuid(line: &mut Line) -> Result<String, ControlError> {
     Ok(row.text_or_empty("uuid"))
 }
 
-/// Switches the replica's side of semi-sync off and ends the IO thread, which would go on acknowledging (interleaving 4);
-/// both are read back.
+/// Disables replica-side semi-sync and stops the IO thread, which would otherwise keep acknowledging
+/// (`docs/hazards.md#4-ack-after-vote`). Reads both back.
 ///
 /// # Errors
 /// See [`ControlError`]; whatever had been done by then is harmless, and done again by the next try.
@@ -79,8 +79,8 @@ pub async fn receive_again(line: &mut Line, before: Before, acknowledge: bool) -
     Ok(())
 }
 
-/// A transaction of no consequence on the primary. What a replica had received before it acknowledges again it never
-/// acknowledges by itself, only together with what comes after it (interleaving 16): commits that wait for it alone would wait for ever.
+/// Commits a marker on the primary. A replica that re-enables semi-sync acknowledges earlier transactions only together
+/// with a later one. Without the marker, commits could wait forever (`docs/hazards.md#16-stuck-commits`).
 ///
 /// # Errors
 /// See [`ControlError`].

@@ -6,11 +6,10 @@
 //! has nothing to apply, so both come afterwards (`forget_source`). The exception is a partly received transaction,
 //! whose locks would block clients (`partial_transaction`).
 //!
-//! The last statement carries the lease's end, so that a copy of it that reaches the server late (a frozen agent that
-//! thaws, a full socket) leaves the server read-only (interleaving 14). The end is given on the *server's* clock: one
-//! reading of it beforehand, extended by what was left of the lease when the answer was here. The true instant of that
-//! reading lies before the answer, so the deadline comes out early by at most the round trip, never late; and neither
-//! a skewed host nor a wall clock of our own matters.
+//! The last statement includes the lease deadline, so it leaves the server read-only if a stalled agent or a full
+//! socket delays it (`docs/hazards.md#14-late-write-enable`). The deadline uses the *server's* clock: a prior reading
+//! of that clock, plus the lease time that remained when the reply arrived. It is therefore early by at most one round
+//! trip, and never late. Clock skew between hosts and our own wall clock do not matter.
 
 use std::time::Duration;
 

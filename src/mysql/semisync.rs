@@ -1,9 +1,9 @@
 //! Semi-synchronous replication. The source side: on before a server is opened in `lossless`, off on a replica. The replica
 //! side: on only at members that are recorded as such, and only while they follow.
 //!
-//! A replica whose source side is on waits with every transaction it applies for an acknowledgement that never comes
-//! (seen on 9.7), and switching it off while commits wait would answer them with an unearned OK (interleaving 10). The
-//! replica side takes effect when the IO thread starts: switched off alone, it goes on acknowledging (interleaving 4).
+//! With source-side semi-sync enabled, a replica's applier waits for acknowledgements that never come (seen on 9.7).
+//! Disabling it while commits wait makes them return OK unacknowledged (`docs/hazards.md#10-released-commits`). The
+//! replica-side setting takes effect only when the IO thread starts (`docs/hazards.md#4-ack-after-vote`).
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ use super::fault::{Fault, code};
 use super::wording::SemiSync;
 use super::{blockers, close, grants};
 
-/// The longest wait that the server takes: without end for every practical purpose (interleaving 9: its default gives
-/// up after 10 s and acknowledges alone).
+/// The maximum semi-sync timeout, which is infinite in practice. The default falls back to asynchronous replication
+/// after 10 s (`docs/hazards.md#9-semi-sync-fallback`).
 pub(crate) const FOR_EVER: u32 = u32::MAX;
 
 /// How long an IO thread may take to connect before it is left to itself.

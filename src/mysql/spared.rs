@@ -3,7 +3,7 @@
 //! As a rule `offline_mode` ends the clients. It is left out where the operator spares some or all of them and read-only has come by itself, unless one of
 //! these needs it:
 //!
-//! | interleaving | rule |
+//! | hazard | rule |
 //! | --- | --- |
 //! | read-only lets the `XA COMMIT` of a branch through that was begun before | nobody stays where XA is in use but administrators (CONNECTION_ADMIN). That is asked once read-only is in force: no later branch can write |
 //! | an agent that comes later finds the server read-only, takes that for an operator's, and nobody ever opens it (row P6) | whoever fences notes it in a file; where that does not stand `offline_mode` comes after all ([`super::fence::Fence::mark`]) |

@@ -1,16 +1,19 @@
 //! Before mysqld is stopped in an orderly way: sees that its end answers no commit that nobody has acknowledged.
 //!
-//! A mysqld that is told to end (SIGTERM, `SHUTDOWN`) answers OK to the commits that wait for an acknowledgement, though no replica has
-//! them (interleaving 8). So the fence's ladder is climbed first: read-only, so that commits under way get the acknowledgements that are
-//! due and none begin; `offline_mode`, which cuts the clients that wait without an OK; then the accounts that it spares are killed. What
-//! is different is the end. Where no commit waits mysqld can be told to end, whatever else held read-only up (a rollback
-//! must not cost it its life). Where one does, nothing but SIGKILL ends it without an OK (interleaving 10).
+//! On SIGTERM or `SHUTDOWN`, mysqld returns OK for commits that no replica has acknowledged
+//! (`docs/hazards.md#8-clean-shutdown`). So the server is fenced first. Read-only blocks new commits and lets those in
+//! flight finish. `offline_mode` disconnects waiting clients without an OK. Then the sessions that it spares are
+//! killed.
 //!
-//! | interleaving | rule |
+//! Only the last step differs from a normal fence. If no commit is waiting, mysqld may shut down cleanly, even if
+//! something else, such as a rollback, blocks read-only. Otherwise only SIGKILL avoids the OK
+//! (`docs/hazards.md#10-released-commits`).
+//!
+//! | hazard | rule |
 //! | --- | --- |
 //! | a running agent takes offline for a fence's left-over and opens its server again under its lease | `prestop` notes the life that it closes before it does so, and the agent does not open it ([`crate::host::presence::BeingStopped`]); what waits is looked at last, after the ladder |
-//! | the commit that waits is the agent's own heartbeat | counts like any other: an OK that is not earned would become a watermark that no candidate has (interleaving 17) |
-//! | an account statement that waits lets nobody in, so that nobody can look (interleaving 16) | a server that gives no answer in time is taken for one with waiting commits, where it may have some (`lossless`) |
+//! | the waiting commit is the agent's heartbeat | it counts like any other: a false OK would produce a watermark that no candidate has (`docs/hazards.md#17-inflated-watermark`) |
+//! | a waiting account statement blocks our login (`docs/hazards.md#16-stuck-commits`) | in `lossless`, a server that does not answer in time is assumed to have waiting commits |
 //! | it answers, and does not let us in (password, connections) | nothing is known and nothing is killed: the message says so |
 
 use std::time::Duration;

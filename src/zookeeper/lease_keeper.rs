@@ -1,13 +1,12 @@
 //! Our lease: every transaction that touches it, and until when it holds.
 //!
-//! The lease is not the session (design, section 1): it is a node that a renewal rewrites, and it holds until
-//! `sent + T − drift` of the last write that is known to have taken effect. T is the record's own `ttl_ms`, the very
-//! time that the others wait after they first saw that record.
+//! The lease is a node that each renewal rewrites, independent of the session (`docs/protocol.md#lease`). It is valid
+//! until `sent + T − drift` of the last confirmed write. T is the record's `ttl_ms`, which is also how long the others
+//! wait after they first see that record.
 //!
-//! All of it goes through one mutex, because every write must name exactly the version that our last one produced
-//! (interleaving 1: a dethroned primary finds `master` created anew with the version 0 that it knows; the lease's
-//! version alone tells it that somebody else has been there). Each attempt has a sequence number of its own, so that
-//! after a lost answer the node itself says which attempt it holds.
+//! One mutex serializes all writes, because each must name the version that our previous write produced. Only that
+//! version reveals a takeover, since a recreated `master` has version 0 again (`docs/hazards.md#1-stale-renewal`). Each
+//! attempt has a unique sequence number, so after a lost reply the node shows which attempt was applied.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -178,7 +177,7 @@ impl LeaseKeeper {
         }
         let Some(hold) = slot.as_mut() else { return Renewal::NotHeld };
         if hold.last.session != live.id {
-            // Interleaving 1: the session that owns `master` is another one.
+            // Another session owns `master` (`docs/hazards.md#1-stale-renewal`).
             return self.in_another_session(&live, slot, agent).await;
         }
         let last = &hold.last.record;

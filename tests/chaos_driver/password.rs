@@ -1,8 +1,8 @@
 //! The agents' password, changed under running agents as by an operator: `ALTER USER` on the primary, and their files later.
 //!
-//! Until both agree no agent can log in anew, neither to its own server nor to another's. Interleavings, and the rule against each:
+//! Until both agree, no agent can open a new connection to any server. The hazards and their rules:
 //!
-//! | interleaving | rule |
+//! | hazard | rule |
 //! | --- | --- |
 //! | the statement waits for its acknowledgement, and every new login with it | given up after a while, and tried again: it may have come to its end |
 //! | a server was down meanwhile and knows the old password when it is back | each file has the one that its own server knows ([`hand_out`]) |

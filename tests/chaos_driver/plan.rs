@@ -94,7 +94,7 @@ impl What {
         }
     }
 
-    /// Whether it is among those for which no role changes (contract, promise 5).
+    /// Returns true if this fault must not change any role (`docs/protocol.md#guarantees`).
     pub(crate) fn changes_no_role(self) -> bool {
         match self {
             Self::Kill(kind) | Self::Freeze(kind) => [Kind::Guard, Kind::Zookeeper].contains(&kind),

@@ -14,7 +14,7 @@ use super::password;
 use super::plan::{Fault, Place, What};
 use crate::support::{Cluster, Host, Kind, Span, Way};
 
-/// How long after a thaw a host may still take writes (contract, promise 1).
+/// How long a suspended host may stay writable after it resumes (`docs/protocol.md#guarantees`).
 const THAWED: Duration = Duration::from_secs(1);
 /// So long before the end of a pause it is looked at what has begun in it.
 const BEFORE_END: Duration = Duration::from_millis(300);

@@ -367,7 +367,7 @@ fn anew() -> World {
     })
 }
 
-/// In which life a member of S is counted on (interleaving 7).
+/// The recorded incarnations of sync set members (`docs/hazards.md#7-relay-log-loss`).
 fn lives(case: Add<'_>) {
     case("P11", "primary", "", "a member lives anew: no heartbeat sent since is acknowledged", anew());
     case("D12", "primary", "Members", "one is, and it has received all that was executed before", {
@@ -489,7 +489,7 @@ fn in_rooms(world: World) -> World {
     })
 }
 
-/// S leaves out the primary's room (promise 8).
+/// The sync set excludes the primary's zone (`docs/protocol.md#zones`).
 fn rooms(case: Add<'_>) {
     let long = |w: &mut World| w.memory.elsewhere = Some(NOW - T - Duration::from_millis(1));
     let db3_fails = |w: &mut World| {

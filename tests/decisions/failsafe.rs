@@ -1,4 +1,4 @@
-//! The failsafe (promise 7): the rows in which it decides, and each of its rules, with what happens without it.
+//! Tests the failsafe's decisions, and what happens without each of its rules (`docs/protocol.md#failsafe`).
 
 use std::time::Duration;
 

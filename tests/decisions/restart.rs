@@ -213,7 +213,7 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
     assert_eq!(world.memory.restart, None);
 }
 
-/// Interleavings 1 and 2: whatever systemd is at, and whatever somebody has stopped, is left.
+/// A unit that is in transition or was stopped manually is left alone (cases 1 and 2 in `core::rows::restart`).
 #[test]
 fn a_unit_that_is_not_failed_is_left_alone() {
     let with = |unit: Unit| left(down(replica(), Hand::Fence).with(|w| says(w, unit)));
@@ -226,7 +226,7 @@ fn a_unit_that_is_not_failed_is_left_alone() {
     assert!(left(down(replica(), Hand::Fence).with(|w| w.view.server.unit = None)).contains("asks systemd"));
 }
 
-/// Interleaving 8: a server that must not run.
+/// A server that must stay down (case 8 in `core::rows::restart`).
 #[test]
 fn a_pause_and_a_fence_by_hand_keep_it_down() {
     let fenced = || down(replica(), Hand::Fence);
@@ -242,7 +242,8 @@ fn a_pause_and_a_fence_by_hand_keep_it_down() {
     left(fenced().with(|w| w.view.own.mode = Mode::Observe));
 }
 
-/// Interleavings 5 and 9: one start at a time, and what systemd said before it came back counts for nothing.
+/// Only one start runs at a time, and unit states read before it returned are ignored (cases 5 and 9 in
+/// `core::rows::restart`).
 #[test]
 fn a_start_under_way_is_waited_for_and_looked_at_anew() {
     let mut world = patient(down(replica(), Hand::Fence), FIRST);

@@ -147,7 +147,7 @@ fn recorded_before_it_acknowledges() {
     needs(Rule::RecordBeforeEnabling, NOTHING_LOST, sync_changes());
 }
 
-/// Semi-sync is off, the connection made before goes on acknowledging (interleaving 6).
+/// Semi-sync is off, but the existing connection keeps acknowledging (`docs/hazards.md#6-incomplete-eviction`).
 #[test]
 fn interleaving_06_certain_before_it_is_removed() {
     needs(Rule::CertainBeforeRemoving, NOTHING_LOST, sync_changes());

@@ -1,4 +1,4 @@
-//! The verdict on the failsafe (promise 7; design section 2, "ZooKeeper lost altogether: acknowledgements as a lease").
+//! Model checks of the failsafe (`docs/protocol.md#failsafe`).
 //!
 //! **It passes, with the conditions below.** The idea stands: a heartbeat sent at t and acknowledged by k members of S proves that
 //! those had not stopped their IO threads at t; a quorum has |S| − k + 1 votes of members that have, so one of those k is among
@@ -9,17 +9,19 @@
 //! # The rule that passes
 //!
 //! *Primary.*
-//! 1. It may write until `max(lease_until, t + P − drift(P))`, less `fencing.budget`; t is the moment *before* the commit of the last
-//!    heartbeat that returned acknowledged was sent ([`a_heartbeat_counts_from_its_sending`]). Fencing task, guard and lease file
-//!    hold that maximum. A heartbeat counts only where semi-sync was ON before and after it, with the recorded k (interleaving 9).
+//! 1. It may write until `max(lease_until, t + P − drift(P))`, less `fencing.budget`. t is taken *before* the last
+//!    acknowledged heartbeat was sent ([`a_heartbeat_counts_from_its_sending`]). The fencing task, the guard and the
+//!    lease file use that maximum. A heartbeat counts only if semi-sync was ON with the recorded ack count before and
+//!    after it (`docs/hazards.md#9-semi-sync-fallback`).
 //! 2. The proof only *extends* a time in which it may write. Read-only, once come, is not undone by it: opening needs a lease (P6, P7),
 //!    also after a restart of mysqld, whose proof is void. A new holder has none before its own first acknowledged heartbeat.
-//! 3. It ends at once when it *sees* a later epoch in `topology`, or another's `master`. A vanished `master`, an expired session
-//!    or a rejected renewal with the epoch unchanged do not end it: then it takes `master` back in one transaction: check
-//!    `topology` at the version read (same epoch, itself the last writer by `Case::last_writer`) *and rewrite it*, `lease` at
-//!    the version read, create `master`, set `lease`. Without the version two servers write
-//!    ([`master_is_taken_back_on_the_version_of_topology`]). The rewriting is interleaving 3's rule for whatever creates `master`, so
-//!    that votes of the race that it ends are outdated; it was not taken out on its own. No votes are needed and the epoch stays. An answer that does not come is read back like any write of the lease.
+//! 3. The failsafe ends as soon as the primary *sees* a later epoch or another agent's `master`. A missing `master`, an
+//!    expired session or a rejected renewal in the same epoch does not end it. The primary then reclaims `master` in
+//!    one transaction, if it is still `Case::last_writer`: check the versions of `topology` and `lease`, rewrite both,
+//!    and create `master`. Without the version check, two servers become writable
+//!    ([`master_is_taken_back_on_the_version_of_topology`]). Rewriting `topology` invalidates pending votes
+//!    (`docs/hazards.md#3-stale-votes`); the model does not disable that rule separately. No votes are needed, and the
+//!    epoch is unchanged. After a lost reply, the result is read back as for any lease write.
 //! 4. On the proof alone it publishes nothing but that: no members, no name, no change of S or k. Without this rule a primary whose
 //!    lease is over and the members that name nobody rewrite `topology` in turn for ever (the search found it: never whole again).
 //! 5. In undegraded `lossless` only, and S not empty.
@@ -97,8 +99,8 @@ fn tick(scope: &Scope, world: &World) -> World {
     scope.after(world, Step::Tick).unwrap_or_else(|| world.clone())
 }
 
-/// The promise itself (contract, promise 7): nobody reaches ZooKeeper for as long as you like, the replicas go on acknowledging,
-/// and no write fails; ZooKeeper is back without any session, and the roles are what they were.
+/// No write fails during a ZooKeeper outage of any length while the replicas acknowledge. Roles are unchanged when
+/// ZooKeeper returns with all sessions expired (`docs/protocol.md#failsafe`).
 #[test]
 fn an_outage_of_zookeeper_is_none_of_mysql() {
     let scope = Scope { symmetry: false, writes: 1, faults: 1, ..failsafe() };

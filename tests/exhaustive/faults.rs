@@ -25,7 +25,8 @@ pub(crate) fn crash(scope: &Scope, world: &World, server: Server) -> Option<Worl
     Some(next)
 }
 
-/// The host loses its power: nothing syncs a relay log before the acknowledgement (interleaving 7). It comes back in another life.
+/// The host loses power, and with it the unsynced end of its relay log. It returns as a new incarnation
+/// (`docs/hazards.md#7-relay-log-loss`).
 pub(crate) fn power(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let mut next = one_more(world, scope.kinds.power && world.host(server).up)?;
     let host = next.host_mut(server);
@@ -58,8 +59,8 @@ pub(crate) fn thaw(_: &Scope, world: &World, server: Server) -> Option<World> {
     Some(next)
 }
 
-/// ZooKeeper ends a session whenever it likes: nothing depends on when (design, section 1). Its ephemeral nodes vanish,
-/// and what it has sent is refused from here on.
+/// ZooKeeper may expire a session at any time; safety does not depend on when (`docs/protocol.md#lease`). The session's
+/// ephemeral nodes are deleted and its pending requests are rejected.
 pub(crate) fn expire(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let tree = &world.tree;

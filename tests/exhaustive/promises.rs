@@ -1,4 +1,4 @@
-//! What is promised (contract, section 6), as conditions on a state.
+//! The guarantees, as predicates on a state (`docs/protocol.md#guarantees`).
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -11,11 +11,11 @@ use crate::rules::{Faults, Scope};
 use crate::step::{ALL, Step};
 use crate::world::{Host, Mode, World, bit, servers};
 
-/// Promise 1.
+/// The single-writer guarantee.
 pub(crate) const ONE_WRITER: &str = "one writer";
-/// Promise 2.
+/// The lossless failover guarantee.
 pub(crate) const NOTHING_LOST: &str = "nothing acknowledged is lost";
-/// Promise 6.
+/// The recovery guarantee.
 pub(crate) const HEALS: &str = "heals";
 
 /// The promises, and what shows that the search got somewhere.
@@ -54,7 +54,7 @@ fn acknowledged(world: &World, write: u8) -> bool {
     world.acknowledged & bit(write) != 0
 }
 
-/// At no instant two servers take writes. A thawed host is allowed its moment (promise 1).
+/// Two servers are never writable at once, except briefly after a suspended host resumes.
 fn one_writer(world: &World) -> bool {
     world.hosts.iter().filter(|host| host.takes_writes() && !host.frozen && !host.thawing).count() <= 1
 }

@@ -37,7 +37,7 @@ pub(crate) fn freeze(scope: &Scope, world: &World, server: Server) -> Option<Wor
     Some(next)
 }
 
-/// Semi-sync's replica side off, IO thread stopped, both confirmed (interleaving 4).
+/// Disables replica-side semi-sync and stops the IO thread, both confirmed (`docs/hazards.md#4-ack-after-vote`).
 pub(crate) fn stop_io(scope: &Scope, next: &mut World, server: Server) {
     let host = next.host_mut(server);
     (host.io, host.semi, host.enabling, host.frozen_for) = (false, false, false, Some(0));

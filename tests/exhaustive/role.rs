@@ -12,7 +12,8 @@ pub(crate) fn holds(world: &World, server: Server) -> bool {
     tree.master == Some(server) && tree.lease.name == server && held.is_some_and(|held| held.epoch == tree.epoch)
 }
 
-/// `Case::last_writer`: a holder that recorded `opened` may have taken writes before `topology` knows it (interleaving 13).
+/// Models `Case::last_writer`. A holder that recorded `opened` may have accepted writes before `topology` names it
+/// (`docs/hazards.md#13-last-writer-lockout`).
 pub(crate) fn last_writer(scope: &Scope, tree: &Tree) -> Server {
     let opened = tree.lease.opened && tree.lease.epoch == tree.epoch && scope.keeps(Rule::OpenedIsLastWriter);
     if opened { tree.lease.name } else { tree.last_writer }
@@ -40,7 +41,8 @@ fn may_open(world: &World, server: Server) -> bool {
     host.up && host.mode == Mode::ReadOnly && host.wait == 0 && ours
 }
 
-/// Without its rule the check and the statement are two steps (interleaving 14).
+/// With the rule disabled, checking the lease and enabling writes are separate steps
+/// (`docs/hazards.md#14-late-write-enable`).
 pub(crate) fn check_open(scope: &Scope, world: &World, server: Server) -> Option<World> {
     if scope.keeps(Rule::OpenCarriesEnd) || !may_open(world, server) || world.host(server).opening {
         return None;
@@ -143,7 +145,8 @@ pub(crate) fn release(scope: &Scope, world: &World, server: Server) -> Option<Wo
     Some(next)
 }
 
-/// Row R5 with its rule taken out: past its deadline the old primary simply writes again (interleaving 19).
+/// R5 without its safeguard: after the deadline, the old primary enables writes without claiming `master`
+/// (`docs/hazards.md#19-abandoned-switchover`).
 pub(crate) fn undo(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let lease = &world.tree.lease;
@@ -171,7 +174,7 @@ pub(crate) fn give_way(scope: &Scope, world: &World, server: Server) -> Option<W
     Some(next)
 }
 
-/// Row S7, interleaving 20: a `master` of ours without a lease behind it.
+/// Rule S7: removes a `master` that we own without a lease (`docs/hazards.md#20-ambiguous-write`).
 pub(crate) fn drop_stray(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     if !scope.keeps(Rule::DropStray)

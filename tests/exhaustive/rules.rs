@@ -3,13 +3,14 @@
 /// A safety rule. [`Scope::without`] takes one out, to show that the search notices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rule {
-    /// Section 1: the server is read-only when the lease ends, whatever became of the agent (guard, fencing task).
+    /// The guard or the fencing task makes the server read-only by lease expiry, even if the agent has failed
+    /// (`docs/protocol.md#fencing`).
     SelfFence,
-    /// Section 1: the lease counts from the moment its renewal was sent, not from the answer.
+    /// The lease counts from when the renewal was sent, not from the reply (`docs/protocol.md#lease`).
     LeaseFromSending,
-    /// Section 1: T − drift for the holder, T for those who wait.
+    /// The holder relies on the TTL minus drift. The others wait for the full TTL (`docs/protocol.md#lease`).
     Drift,
-    /// Section 1: a winner waits until the lease that it replaced cannot be in use.
+    /// A winner waits until the previous lease cannot be in use (`docs/protocol.md#lease`).
     WaitOldLease,
     /// Race 3: the received sets of |S| − k + 1 members of S.
     Quorum,
@@ -17,43 +18,48 @@ pub(crate) enum Rule {
     Received,
     /// Race 5: a claim checks the version of `topology`.
     OneClaim,
-    /// Interleaving 1: a renewal names the version that its own last write produced.
+    /// A renewal names the version that the holder's last write produced (`docs/hazards.md#1-stale-renewal`).
     RenewOwnVersion,
-    /// Interleaving 2: only a holder that has opened releases.
+    /// Only a holder that has enabled writes may release the lease (`docs/hazards.md#2-early-release`).
     ReleaseOpenedOnly,
     /// Row P3: and only when the fence has returned, not merely begun.
     ReleaseProven,
-    /// Interleaving 3: a vote counts under its own version of `topology` only.
+    /// A vote counts only under the `topology` version that it names (`docs/hazards.md#3-stale-votes`).
     VoteVersion,
-    /// Interleaving 3: a member unfreezes only when its lock is known to be gone.
+    /// A member restarts its IO thread only once its lock is known to be gone (`docs/hazards.md#3-stale-votes`).
     UnfreezeWithoutLock,
-    /// Interleaving 3, found by this search: a vote lands only where the lease has not been renewed since.
+    /// A vote is created only if the lease has not been renewed since it was read (`docs/hazards.md#3-stale-votes`).
     VoteChecksLease,
-    /// Interleaving 4: a vote needs a stopped IO thread.
+    /// A vote requires a stopped IO thread (`docs/hazards.md#4-ack-after-vote`).
     FreezeIo,
-    /// Interleaving 4: a restarted mysqld does not resume replication by itself (`skip_replica_start`).
+    /// With `skip_replica_start`, a restarted mysqld does not resume replication (`docs/hazards.md#4-ack-after-vote`).
     FreezeSurvivesRestart,
-    /// Interleaving 7: a killed replica keeps what it has received (`relay_log_recovery=OFF`).
+    /// With `relay_log_recovery=OFF`, a killed replica keeps what it has received (`docs/hazards.md#7-relay-log-loss`).
     RelaySurvives,
-    /// Interleaving 7: a vote from a life in which its member may hold less than it has acknowledged does not count.
+    /// A vote does not count if its incarnation may have lost acknowledged transactions
+    /// (`docs/hazards.md#7-relay-log-loss`).
     KnownLife,
-    /// Interleaving 7: a new life is recorded only when a later heartbeat is acknowledged and the member has caught up.
+    /// A new incarnation is recorded only after a later heartbeat is acknowledged and the member has caught up
+    /// (`docs/hazards.md#7-relay-log-loss`).
     CaughtUp,
-    /// Interleaving 13: without the last writer the quorum is needed; `lease.opened` says who that is.
+    /// `lease.opened` identifies the last writer, without which an election needs a quorum
+    /// (`docs/hazards.md#13-last-writer-lockout`).
     OpenedIsLastWriter,
-    /// Interleaving 14: the statement that opens carries the lease's end.
+    /// The statement that enables writes includes the lease deadline (`docs/hazards.md#14-late-write-enable`).
     OpenCarriesEnd,
-    /// Interleaving 19: undoing a switch takes `master` first and only then writes.
+    /// Undoing a switchover claims `master` before it enables writes (`docs/hazards.md#19-abandoned-switchover`).
     UndoTakesMaster,
-    /// Interleaving 20: a `master` of ours without a lease behind it is removed.
+    /// An agent removes a `master` that it owns without a lease (`docs/hazards.md#20-ambiguous-write`).
     DropStray,
     /// Changes of S: recorded before a member acknowledges.
     RecordBeforeEnabling,
     /// Changes of S: a member leaves the record only when it certainly acknowledges no more.
     CertainBeforeRemoving,
-    /// Interleaving 5: a removal carries a floor, read after a marker that the others acknowledged.
+    /// A removal records a floor, read after the other members acknowledged a marker
+    /// (`docs/hazards.md#5-quorum-change`).
     FloorOnRemoval,
-    /// Interleaving 18: a member announces that it will acknowledge and then reads `topology` again.
+    /// A member publishes its intent to acknowledge, then reads `topology` again
+    /// (`docs/hazards.md#18-stale-membership`).
     IntentBeforeEnabling,
     /// Changes of S: what a new primary records keeps every member that may acknowledge to it already.
     NewSetKeepsMembers,
@@ -107,7 +113,7 @@ pub(crate) struct Scope {
     pub(crate) failsafe: bool,
     /// Members freeze already at T − P.
     pub(crate) early_freeze: bool,
-    /// Whether promise 6 is examined too, from every state.
+    /// Whether to also check that the cluster can recover from every state.
     pub(crate) heals: bool,
     /// The one promise that is examined; all where none is named.
     pub(crate) only: Option<&'static str>,

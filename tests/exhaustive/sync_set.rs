@@ -1,5 +1,5 @@
-//! Members leave and join S while the primary works (design section 2, "S always contains every server that can acknowledge",
-//! interleavings 5 and 18).
+//! Members leave and join the sync set while the primary is writable (`docs/hazards.md#5-quorum-change`,
+//! `docs/hazards.md#18-stale-membership`).
 
 use crate::ensemble::send;
 use crate::race::vacancy;

@@ -30,7 +30,7 @@ fn relay_logs_that_are_not_applied() {
     holds(&bounds(small.clone(), Scope { kinds: Faults { expiry: true, ..small.kinds }, ..small }));
 }
 
-/// Interleaving 7.
+/// A power failure loses acknowledged transactions (`docs/hazards.md#7-relay-log-loss`).
 #[test]
 fn relay_logs_that_are_lost_with_the_power() {
     let small = Scope { relay: true, kinds: Faults { power: true, ..NO_FAULTS }, ..Scope::small() };
@@ -53,7 +53,8 @@ fn answers_that_come_late() {
     holds(&bounds(small.clone(), Scope { kinds: Faults { crash: true, ..small.kinds }, ..small }));
 }
 
-/// Interleaving 20, and 3 for votes: a transaction that its sender has given up lands later.
+/// A claim or vote is applied after it has timed out (`docs/hazards.md#20-ambiguous-write`,
+/// `docs/hazards.md#3-stale-votes`).
 #[test]
 fn claims_that_land_late() {
     let kinds = Faults { lost_answer: true, ..NO_FAULTS };

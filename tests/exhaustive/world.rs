@@ -72,7 +72,7 @@ pub(crate) struct Tree {
     pub(crate) locks: [Option<Lock>; SERVERS],
     /// The servers whose present life is the one they are counted on in (`topology.durability.incarnations`).
     pub(crate) known: Servers,
-    /// `agents/<name>` says that this member means to acknowledge (interleaving 18).
+    /// The members whose `agents/<name>` announces the intent to acknowledge (`docs/hazards.md#18-stale-membership`).
     pub(crate) intent: Servers,
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Lock {
     pub(crate) received: Writes,
     /// Its `topology_version` is the present one.
     pub(crate) current: bool,
-    /// It is from the life in which its member is counted on (interleaving 7).
+    /// The vote comes from the member's recorded incarnation (`docs/hazards.md#7-relay-log-loss`).
     pub(crate) known: bool,
     /// For how long its member is known to have been frozen; stops at P.
     pub(crate) frozen_for: u8,
@@ -125,7 +125,7 @@ pub(crate) struct Host {
     pub(crate) io: bool,
     /// Acknowledges what it receives (semi-sync's replica side, on a connection made while it was on).
     pub(crate) semi: bool,
-    /// Has read a `topology` in which it is in S, and will switch `semi` on (interleaving 18).
+    /// The member has seen itself in the sync set and will enable `semi` (`docs/hazards.md#18-stale-membership`).
     pub(crate) enabling: bool,
     /// Ticks since its agent stopped its IO thread for a race; none while it was not.
     pub(crate) frozen_for: Option<u8>,
@@ -135,11 +135,12 @@ pub(crate) struct Host {
     pub(crate) wait: u8,
     /// The part of it that is for the lease itself: the rest is for acknowledgements.
     pub(crate) wait_lease: u8,
-    /// The checks before opening passed, the statement is not sent yet (interleaving 14).
+    /// The checks have passed, but the statement that enables writes is not sent yet
+    /// (`docs/hazards.md#14-late-write-enable`).
     pub(crate) opening: bool,
     /// The transaction under way.
     pub(crate) request: Option<Request>,
-    /// One that the agent has given up, and that may land all the same (interleaving 20).
+    /// A request that has timed out but may still be applied (`docs/hazards.md#20-ambiguous-write`).
     pub(crate) late: Option<Request>,
     /// The failsafe: ticks for which the last acknowledged heartbeat counts.
     pub(crate) proof: u8,

@@ -121,7 +121,7 @@ fn every_path_in_every_role() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Promise 1 in one line: nobody says "write here" in a situation in which the decisions do not let it write.
+/// No health check reports a server as writable unless the decision core allows it to write.
 #[test]
 fn nobody_offers_writes_that_the_decisions_do_not_allow() {
     for (name, world, _) in situations() {

@@ -17,7 +17,7 @@ use mysql_ha_agent::http::tally::Tally;
 use crate::world::{NOW, World, gtids, primary, replica, request, seen, unadopted, vacant};
 use crate::{Asked, tool};
 
-/// Contract, section 4, word by word.
+/// The stable metric names (`docs/reference/metrics.md`).
 const NAMES: [&str; 21] = [
     "role",
     "phase_code",

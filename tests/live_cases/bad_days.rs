@@ -1,4 +1,4 @@
-//! Bad input: one clear message, the exit code of the contract, nothing changed.
+//! Bad input must produce one clear message and the documented exit code, and change nothing.
 
 use std::path::Path;
 
@@ -124,7 +124,8 @@ fn a_wrong_password_is_reported_and_changes_nothing() {
     });
 }
 
-/// Settings by which a restart or a crash would break a promise: `check` names each (interleavings 4 and 7).
+/// `check` reports each setting under which a restart or crash would violate a guarantee
+/// (`docs/hazards.md#4-ack-after-vote`, `docs/hazards.md#7-relay-log-loss`).
 #[test]
 fn check_finds_each_setting_that_breaks_a_promise() {
     run("bad_settings", async |stage| {

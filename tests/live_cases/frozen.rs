@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::scene::{Scene, cannot, lossless};
 use crate::support::{Follow, Kind, Span, Writer, WriterOptions, run};
 
-/// How long a thawed host has until it can acknowledge nothing (contract, promise 1).
+/// How long a suspended host may stay writable after it resumes (`docs/protocol.md#guarantees`).
 pub(super) const THAWED: Duration = Duration::from_secs(1);
 
 /// The primary's host stands still until another takes writes, and goes on: within a second it is closed, and it acknowledges nothing at all that

@@ -261,8 +261,8 @@ fn paused_nothing_changes_and_resumed_everything_is_as_before() {
     });
 }
 
-/// Interleaving 12: a pause that the primary cannot hear of is not in force; one that it cannot hear the end of holds until it
-/// does, or until it is proven fenced.
+/// A pause takes effect only once the primary sees it. It lasts until the primary sees the resume or is proven fenced
+/// (`docs/hazards.md#12-unseen-resume`).
 #[test]
 fn interleaving_12_resume_after_a_partition_has_one_writer() {
     run("resume_partition", async |stage| {

@@ -1,4 +1,4 @@
-//! The ensemble is lost as a whole, or for the primary alone (promise 7, `failover.failsafe`).
+//! ZooKeeper becomes unreachable for all hosts, or only for the primary (`docs/protocol.md#failsafe`).
 
 use std::time::Duration;
 

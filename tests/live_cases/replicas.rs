@@ -354,9 +354,9 @@ fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
     });
 }
 
-/// Written to by hand, a member of the sync set has transactions of its own and votes for nobody. So it is told to acknowledge no more
-/// and leaves, though it goes on receiving, and the next failover is not held up for its vote (interleaving 4). The disk on which a copy of
-/// them is to be kept is full: that is said, and changes nothing else.
+/// A sync set member with errant transactions cannot vote. It keeps replicating, but stops acknowledging and leaves the
+/// sync set, so the next failover does not wait for it (`docs/hazards.md#4-ack-after-vote`). The disk for the copy of
+/// those transactions is full, which is reported and has no other effect.
 #[test]
 fn a_replica_with_transactions_of_its_own_leaves_the_sync_set() {
     run("own_transactions", async |stage| {

@@ -82,8 +82,8 @@ async fn taken_back(cluster: &Cluster, host: &str) {
     .await;
 }
 
-/// The issue in one test. The old primary comes back by itself, without a clone, and with nothing that the new one does not have; the same
-/// death of the next one, started as it is, gives transactions of its own, and it stays out and is named.
+/// With `prestart`, the old primary rejoins automatically, without a clone or errant transactions. The next primary
+/// crashes in the same way but starts without `prestart`. It has errant transactions, stays out and is reported.
 #[test]
 fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
     run("rewind", async |stage| {

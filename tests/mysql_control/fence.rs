@@ -161,7 +161,7 @@ async fn whom_the_operator_spares_stays_connected_until_he_is_in_the_way() {
     idle.run("SELECT 1", LONG).await.unwrap();
 }
 
-/// Interleaving 10: whatever rung it takes, the commit must not return success.
+/// The commit must not succeed, whichever fencing step is needed (`docs/hazards.md#10-released-commits`).
 #[tokio::test]
 async fn interleaving_10_a_commit_that_waits_for_an_acknowledgement_never_returns_ok() {
     let server = server().await;

@@ -1,4 +1,4 @@
-//! How a real server behaves where a rule of the design rests on it (`tests/interleavings.rs` has the list), and that the rule answers it.
+//! Reproduces the MySQL behaviour behind `docs/hazards.md` on real servers, and verifies the countermeasures.
 
 use mysql_ha_agent::core::action::MysqlAction;
 use mysql_ha_agent::core::fencing::Rung;

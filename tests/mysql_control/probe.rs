@@ -108,7 +108,8 @@ async fn interleaving_17_the_watermark_lies_before_the_heartbeat_that_proves_it(
     assert!(second.facts.unwrap().0.heartbeat_age.is_some());
 }
 
-/// What the failsafe rests on, too (interleaving 9): a heartbeat that came back says whether it was waited for.
+/// A completed heartbeat reports whether it waited for acknowledgements. The failsafe relies on this
+/// (`docs/hazards.md#9-semi-sync-fallback`).
 #[tokio::test]
 async fn missing_acknowledgements_are_no_failure_and_end_by_themselves() {
     let server = primary().await;
@@ -124,7 +125,8 @@ async fn missing_acknowledgements_are_no_failure_and_end_by_themselves() {
     }
     let waiting = "(SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'REPLACE INTO%.heartbeat %')";
     assert_eq!(server.value(waiting).await, "1", "one heartbeat at a time");
-    // What nobody does to a real one (interleaving 10): it comes back, and nobody has acknowledged it.
+    // Disabling semi-sync makes the heartbeat return unacknowledged. Fencing never does this
+    // (`docs/hazards.md#10-released-commits`).
     server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
     server.until(&format!("{waiting} = 0")).await;
     let back = tried(&mut prober, LONG).await;

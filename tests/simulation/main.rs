@@ -1,4 +1,4 @@
-//! The real decision core in a simulated world (design section 4): seeded, so that a failing run can be looked at again.
+//! Runs the real decision core in a simulated environment. Runs are seeded, so failures are reproducible.
 //!
 //! Each seed is a world of its own (`plan.rs`): three hosts or five, one or two acknowledgements, `lossless` or `async`,
 //! with guards or without, `manual` here and there, an operator who pauses, fences and promotes, also with
@@ -187,21 +187,22 @@ fn interleaving_06_who_is_away_for_long_is_shut_out_and_let_in_again() {
     run_all(Story::Absent, &[(Story::Absent, KEPT_ABSENT)], ABSENT);
 }
 
-/// Promise 7: the ensemble goes and comes, for moments and for several T; the primary takes writes at every instant, none waits, and
-/// nobody else gets its role.
+/// ZooKeeper outages last from moments to several lease TTLs. The primary stays writable, no write waits, and no role
+/// changes (`docs/protocol.md#failsafe`).
 #[test]
 fn an_outage_of_zookeeper_is_none_of_mysql() {
     run_all(Story::Calm, &[(Story::Calm, KEPT_CALM)], CALM);
 }
 
-/// Promise 8: rooms are lost, the primary's above all, and nothing that was acknowledged with them; another takes over by itself.
+/// Zones fail, mostly the primary's. Another zone takes over automatically, and no acknowledged write is lost
+/// (`docs/protocol.md#zones`).
 #[test]
 fn a_lost_room_is_taken_over_from_another() {
     run_all(Story::Rooms, &[], ROOMS);
 }
 
-/// Interleaving 7: a vote from a life in which its member may hold less than it has acknowledged does not count; and everything
-/// comes back by itself, also where the power was lost everywhere.
+/// A vote does not count if its incarnation may have lost acknowledged transactions
+/// (`docs/hazards.md#7-relay-log-loss`). The cluster recovers automatically, even if every host lost power.
 #[test]
 fn interleaving_07_hosts_lose_what_was_not_synced() {
     run_all(Story::Power, &[(Story::Power, KEPT_POWER)], POWER);

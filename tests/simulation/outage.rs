@@ -1,4 +1,4 @@
-//! The whole ensemble is lost and comes back, with hosts and replication as they are: the failsafe (promise 7).
+//! The whole ensemble fails and returns, while hosts and replication stay healthy (`docs/protocol.md#failsafe`).
 //!
 //! In one half of the cases nobody reaches it, and the sessions expire there; in the other it stands still, and every session begins
 //! anew when it goes on (a leader that was elected gives each its whole timeout).

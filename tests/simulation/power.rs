@@ -1,5 +1,5 @@
-//! Hosts that lose their power, one or all at once, and with it the tail of their relay logs (interleaving 7): nothing syncs those
-//! before the acknowledgement.
+//! One host or all hosts lose power, and with it the end of their relay logs, which MySQL does not sync before it
+//! acknowledges (`docs/hazards.md#7-relay-log-loss`).
 
 use super::chance::Chance;
 use super::plan::below;

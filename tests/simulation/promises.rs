@@ -96,9 +96,8 @@ impl World {
         }
     }
 
-    /// Somebody on this host has looked after its server for long enough. An agent that has just come back finds what its
-    /// dead predecessor left, and needs a moment to fence it; a server that was frozen is fenced within a second of
-    /// thawing (contract, promise 1).
+    /// Returns true if this host has supervised its server for long enough to fence it. A restarted agent needs a
+    /// moment, and a suspended server is fenced within a second of resuming (`docs/protocol.md#guarantees`).
     fn is_watched(&self, i: usize) -> bool {
         let long = |since: u64| self.t - since.max(self.hosts[i].thawed) > 2 * BUDGET;
         let (agent, guard) = (&self.agents[i], &self.guards[i]);
@@ -175,7 +174,7 @@ impl World {
         assert!(lost.is_empty(), "acknowledged and not on the new primary db{}: {lost:?}", i + 1);
     }
 
-    /// What a promotion lost, as far as anybody could know, stands in its history (promise 3).
+    /// The history of a promotion lists every transaction known to be lost (`docs/protocol.md#guarantees`).
     fn losses_are_listed(&self) {
         for node in self.zk.nodes.values() {
             let Record::History(history) = &node.record else { continue };

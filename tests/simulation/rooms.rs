@@ -1,7 +1,7 @@
 //! Three rooms, two hosts in two of them and one in the third (m4): whole rooms die or are cut off, the primary's above all.
 //!
-//! In one half of these worlds nothing else goes wrong. There promise 8 must be kept: where S left out the primary's room when that
-//! was lost, another room takes over by itself.
+//! Half of these runs have no other fault. In those, another zone must take over automatically if the sync set excluded
+//! the primary's zone when it failed (`docs/protocol.md#zones`).
 
 use mysql_ha_agent::core::records::Topology;
 

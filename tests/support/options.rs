@@ -47,7 +47,7 @@ impl Default for ClusterOptions {
     fn default() -> Self {
         let settings = [
             ("zookeeper.session_timeout", json!("3s")),
-            // 0.3 + 3 × 0.5 + 0.5 + 0.06 s of 3 s: the rule of the contract's section 1.
+            // 0.3 + 3 × 0.5 + 0.5 + 0.06 s fits into the 3 s TTL (`docs/protocol.md#lease`).
             ("zookeeper.renew_interval", json!("300ms")),
             ("zookeeper.op_timeout", json!("500ms")),
             ("fencing.budget", json!("500ms")),
@@ -90,7 +90,7 @@ impl ClusterOptions {
         self
     }
 
-    /// Sets a key of the agents' configuration (contract, section 1) on `host`, or on all by `*`.
+    /// Sets an agent configuration key on `host`, or on all hosts with `*`.
     pub(crate) fn set(mut self, host: &str, key: &str, value: impl Into<Value>) -> Self {
         self.settings.push((host.into(), key.into(), value.into()));
         self

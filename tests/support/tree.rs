@@ -1,4 +1,4 @@
-//! A reader of the cluster's tree in ZooKeeper, by the names of the contract's section 3.
+//! Reads the cluster's ZooKeeper tree by its documented node names (`docs/reference/zookeeper.md`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

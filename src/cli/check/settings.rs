@@ -158,8 +158,8 @@ async fn acknowledgements(line: &mut Line, report: &mut Report, writable: bool) 
     );
 }
 
-/// While an account statement waits for its acknowledgement, only sessions with an active role can read and change the server
-/// (interleaving 16).
+/// While an account statement waits for its acknowledgement, only sessions with an active role can query or change the
+/// server (`docs/hazards.md#16-stuck-commits`).
 async fn active_role(line: &mut Line, report: &mut Report) {
     const RULE: &str = "active-role";
     const MEND: &str = "run packaging/grants.sql on the primary and restart the agents: without it a server where an account statement \

@@ -1,4 +1,4 @@
-//! No `topology` yet: a running replica set is adopted as it stands, or refused (design section 2, "Brownfield").
+//! Adopts or rejects a running replica set when no `topology` exists yet (`docs/protocol.md#adoption`).
 
 use crate::core::action::{Action, Op, Path, Purpose, Record};
 use crate::core::case::Case;

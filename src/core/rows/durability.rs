@@ -1,32 +1,35 @@
 //! What protects acknowledged writes in `lossless`: the recorded sync set S, and semi-sync kept in step with it.
 //!
-//! **S always contains every server that can acknowledge.** Interleavings, and the rule against each:
+//! **The sync set S always contains every server that can acknowledge.** The hazards and their rules:
 //!
 //! - A replica acknowledges before it is recorded; its vote is not asked for, and the write it alone holds is lost. → The
 //!   primary records S ∪ {r} first ([`crate::core::changes`]); r switches its semi-sync on only when it sees itself recorded,
 //!   in a live session ([`acknowledge`]).
-//! - r decides to switch on while the primary removes it (interleaving 18). → r publishes `acknowledges: true` first and acts
-//!   only on a `topology` it has read after that was to be seen; the removing transaction checks the version of `agents/r` that
-//!   says `false`. Whichever is later fails.
-//! - r is removed though it can still acknowledge: switched off without a restart of its IO thread it goes on (interleaving
-//!   4). → A member is asked first (`retiring`), it counts in S meanwhile, and is removed only when its own agent confirms with
-//!   both the variable and the status off, or that its mysqld has exited: a restart comes up with replication stopped.
-//! - A write acknowledged by r alone just before is in no other member's count (interleaving 5). → The removal is recorded
-//!   only after a heartbeat *sent after* the confirmation has been acknowledged: by a member of the smaller set then, which
-//!   has received everything before it; the smaller quorum contains one such member. Its watermark becomes the floor.
+//! - r decides to enable semi-sync while the primary removes it (`docs/hazards.md#18-stale-membership`). → r first
+//!   publishes `acknowledges: true`, and acts only on a `topology` read after that. The removal checks the version of
+//!   `agents/r` that says `false`. Whichever comes later fails.
+//! - r is removed while it can still acknowledge, because its IO thread was not restarted
+//!   (`docs/hazards.md#4-ack-after-vote`). → The primary first marks r as `retiring`, and keeps it in S. It removes r
+//!   once r's agent confirms that both the variable and the status are off, or that mysqld has exited. A restarted
+//!   mysqld does not start replication.
+//! - Only r acknowledged a recent write, so no other vote would contain it (`docs/hazards.md#5-quorum-change`). → The
+//!   removal waits until a heartbeat *sent after* the confirmation is acknowledged. The members that acknowledge it
+//!   have everything before it, and the smaller quorum includes one of them. The heartbeat's watermark becomes the
+//!   floor.
 //! - A member whose agent is gone confirms nothing: it stays in S, unless it has a replication account of its own and is shut out
 //!   by it ([`super::shut_out`]).
-//! - A member's host crashes, and what it had acknowledged and not synced is lost; back again it votes with less (interleaving 7).
-//!   → S records the life in which each member is counted on, and a vote from another one does not count. The primary records
-//!   the new life once a heartbeat sent after that life was known here has been acknowledged, and the member has received what
-//!   was executed before it ([`count_anew`]). By then k members hold each acknowledged write in a life that counts: what was
-//!   written before the heartbeat those that acknowledged it, which have received all before it; what came later cannot have
-//!   been acknowledged in the old life.
+//! - A member's host crashes, loses acknowledged transactions, and votes without them
+//!   (`docs/hazards.md#7-relay-log-loss`). → S records each member's incarnation, and a vote from another one does not
+//!   count. The primary records a new incarnation once a later heartbeat is acknowledged and the member has received
+//!   everything before it ([`count_anew`]). Each acknowledged write is then on k members whose votes count. Earlier
+//!   writes are on the members that acknowledged the heartbeat, and the old incarnation cannot have acknowledged later
+//!   ones.
 //! - The end of being degraded is recorded, the answer does not come, acknowledgements are missing again, and nobody is
 //!   waited for; then the record lands: not degraded, and acknowledged writes are here alone. → What says *degraded* is replaced
 //!   by the same before waiting ends, so that nothing older can land ([`degrade`]).
-//! - The source side is off, or gave up by itself, or waits for too few (interleaving 9). → It is checked with each
-//!   reading; what cannot be kept is recorded as degraded, and nobody is promoted automatically then.
+//! - Source-side semi-sync is off, has timed out, or has too low an ack count (`docs/hazards.md#9-semi-sync-fallback`).
+//!   → Every probe checks it. If it cannot be enforced, the cluster is recorded as degraded, which prevents automatic
+//!   promotion.
 
 use std::time::Duration;
 
@@ -155,8 +158,9 @@ pub fn certainly_degraded(memory: &mut Memory, topology: &view::Seen<Topology>) 
     Some(record(topology, topology.record.durability.clone(), Vec::new(), text))
 }
 
-/// Commits wait, and a member has begun to acknowledge since: it does so only for what comes after (interleaving 16). Where its IO thread was
-/// connected anew between two readings nobody has seen that, so another marker follows where one has come to nothing, ever more rarely.
+/// Commits a marker if commits are blocked and a member has since enabled semi-sync
+/// (`docs/hazards.md#16-stuck-commits`). An IO thread can reconnect unnoticed between two probes, so a marker that had
+/// no effect is repeated with backoff.
 pub fn mark(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
@@ -247,8 +251,9 @@ pub(super) fn settled(case: &Case<'_>, memory: &mut Memory, count: u32) -> Resul
     }
 }
 
-/// The last heartbeat, where it was sent after `since` and `count` members at least have acknowledged it: what had been executed before it. One that came
-/// back while semi-sync was off for a moment, by somebody's hand, proves nothing, though every reading shows it on (interleaving 9).
+/// Returns the set executed before the last heartbeat, if that was sent after `since` and at least `count` members
+/// acknowledged it. A heartbeat that returned while semi-sync was briefly off proves nothing, even if every probe shows
+/// it on (`docs/hazards.md#9-semi-sync-fallback`).
 pub(super) fn acknowledged_since<'a>(case: &Case<'a>, since: Moment, count: u32) -> Option<&'a GtidSet> {
     let beat = case.view.server.heartbeat.as_ref()?;
     let acknowledged = member_acks(&case.topology()?.record, beat) >= count;
@@ -377,7 +382,7 @@ pub fn remove(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     };
     memory.confirmed = Some((name.clone(), since));
     let watermark = acknowledged_since(case, since, durability.k())?;
-    // It counts only while commits have been waiting all along (interleaving 9).
+    // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
     if durability.degraded || !case.facts()?.semi_sync.waits_for(durability.k()) {
         return None;
     }

@@ -1,10 +1,10 @@
 //! Heartbeats that our server alone holds: the primary gets them, and it is back by itself.
 //!
-//! The usual course of a lost network: the primary's heartbeat waits for an acknowledgement when the fence comes, which kills mysqld for that, and the
-//! next start commits it. No client has written it, so nobody has to decide what becomes of it: our agent commits it on the new primary under the same
-//! number, and by replication all have it. Interleavings, and the rule against each:
+//! This is common after a network failure. A heartbeat waits for an acknowledgement, the fence has to kill mysqld, and
+//! crash recovery commits the heartbeat. It contains no client data, so our agent commits it on the new primary under
+//! the same GTID, and it replicates from there. The hazards and their rules:
 //!
-//! | interleaving | rule |
+//! | hazard | rule |
 //! | --- | --- |
 //! | a client's transaction stands among them | all or none: each was found in the binary log and changes rows of the heartbeat's table alone ([`crate::binlog`]) |
 //! | the empty transaction that a replication filter leaves in the place of a client's | is no heartbeat: another server may hold the real one |

@@ -1,5 +1,5 @@
-//! We lead the race: from having enough votes to the transaction that claims `master` (rows R10 to R14; design section 2,
-//! "Race").
+//! The election leader's rules, R10 to R14: from the quorum check to the transaction that claims `master`
+//! (`docs/protocol.md#election`).
 
 use std::time::Duration;
 
@@ -390,8 +390,8 @@ fn may_still_fetch(case: &Case<'_>, asked: Moment) -> bool {
     !read_since && case.now < asked + SLICE * 6
 }
 
-/// The one transaction that makes us the holder: every counted lock as it was counted, `topology` and `lease` at the
-/// versions seen, an outlived `master` removed (interleavings 1 and 3).
+/// Builds the transaction that claims the role. It checks the versions of every counted lock, `topology` and `lease`,
+/// and removes a stale `master` (`docs/hazards.md#1-stale-renewal`, `docs/hazards.md#3-stale-votes`).
 pub(super) fn claim(case: &Case<'_>, memory: &mut Memory, cause: Reason, counted: &[Lock<'_>]) -> Option<Outcome> {
     let topology = case.topology()?;
     let next = changes::claimed(&topology.record, case, cause);

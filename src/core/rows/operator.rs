@@ -84,8 +84,8 @@ pub fn fenced_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::FencedByHand, text).write(Purpose::Release, ops).urgent())
 }
 
-/// The primary's server fails and the role stays. One that has exited is not named meanwhile (promise 4); one that is
-/// silent is left as it is: it may take writes at any moment.
+/// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it
+/// (`docs/protocol.md#guarantees`). An unresponsive server stays named, because it may accept writes at any moment.
 pub(super) fn keeps_role(case: &Case<'_>, why: &str) -> Option<Outcome> {
     let (topology, _) = holder(case)?;
     let (reason, stays) = consent::role_stays(case)?;

@@ -17,9 +17,9 @@ use crate::core::records::{Lease, Role};
 use crate::core::time::Moment;
 use crate::core::view::{IoThread, Seen, Session};
 
-/// ZooKeeper is back without our `master`, or with that of our last session: the primary of the present epoch that may still
-/// write makes it anew. `topology` is rewritten, so that votes of a race that this ends are outdated (interleaving 3), and no other
-/// claim made from the version before lands.
+/// Recreates `master` if ZooKeeper returns without it, or with the one from our previous session. Only the current
+/// epoch's primary does so, and only while it may still write. Rewriting `topology` invalidates the votes and claims of
+/// any election in progress (`docs/hazards.md#3-stale-votes`).
 pub fn take_back(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     case.connected()?;
     case.member()?;
@@ -193,9 +193,11 @@ fn looked(case: &Case<'_>, memory: &mut Memory) -> Option<Looked> {
     })
 }
 
-/// Nothing is received any more. That ends when that host answers again, unless a renewal would tell of it: the host may have been gone for a moment just
-/// when the ensemble came back, and its agent may be the last to find that (found by simulation, seed 21007386). Without a session only what began
-/// without one ends so, and in one only as long as we have taken no part in a race: somebody may count on our having stopped (interleaving 3).
+/// The IO thread was stopped early. Replication resumes when the primary's host answers again, unless we can expect to
+/// see a renewal instead. The host may have been briefly unreachable just as the ensemble returned, and its agent may
+/// be the last to reconnect (simulation seed 21007386). Without a session, this applies only to a stop made without
+/// one. With a session, it applies only if we have not joined an election, whose leader may rely on the stop
+/// (`docs/hazards.md#3-stale-votes`).
 fn silent(case: &Case<'_>, memory: &mut Memory, name: &str) -> Option<Outcome> {
     let counted_on = memory.race.is_some() || case.own_locks().next().is_some();
     let early = memory.early.as_mut()?;

@@ -4,7 +4,7 @@
 //! A read-only server refuses that. So on a replica `super_read_only` is lifted for some milliseconds, and `read_only` stays: only
 //! administrators could write.
 //!
-//! | interleaving | rule |
+//! | hazard | rule |
 //! | --- | --- |
 //! | a probe looks just then, and S4 fences a replica | not while our own action may be under way (`loads`) |
 //! | the guard looks just then | it closes what is about to be closed anyway; where it sets `offline_mode`, row F5 lifts that |

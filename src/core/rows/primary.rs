@@ -131,7 +131,8 @@ fn reason_not_to_fence(case: &Case<'_>, memory: &Memory, since: Moment) -> Optio
     prospects::failover_obstacle(case, since, consent::cooldown_left(case, memory).is_some())
 }
 
-/// Gives the role up. `proven` says that this server had opened and is certainly read-only or dead (interleaving 2).
+/// Gives up the role. `proven` means that this server had writes enabled and is now certainly read-only or dead
+/// (`docs/hazards.md#2-early-release`).
 pub(super) fn release_ops(case: &Case<'_>, topology: &Seen<Topology>, reason: Reason, proven: bool) -> Option<Vec<Op>> {
     let master = case.own_master()?;
     let next = changes::without_primary(&topology.record, case, reason);
@@ -236,8 +237,9 @@ const PROVE_AGAIN: Duration = Duration::from_secs(1);
 /// A lease that nobody gave up (its agent is gone) is as a rule over when its holder's session is: nothing is left to wait for,
 /// yet nobody says that the old server is read-only. It is fenced over the network before ours opens, where it answers.
 ///
-/// Its holder may also write on acknowledgements (promise 7), until P after our quorum had stopped. That wait ends early where its
-/// server is proven read-only by a fence begun after its lease was over: from then on nothing opens it again.
+/// The old primary may stay writable for one failsafe window after our quorum stopped its IO threads
+/// (`docs/protocol.md#failsafe`). The wait ends early if a fence that began after its lease expired proves it
+/// read-only. Nothing re-enables writes after that.
 pub fn wait_old_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, held) = holder(case)?;
     if is_published(case, &topology.record) || kept_read_only(&topology.record) {
@@ -283,7 +285,8 @@ pub fn wait_old_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     })
 }
 
-/// The last writer's server was made read-only over the network, begun when its lease was over (failsafe, interleaving 9).
+/// Returns true if a remote fence that began after the lease expired made the last writer read-only (case 9 in
+/// [`crate::core::failsafe`]).
 fn proven_after_lease(case: &Case<'_>, promotion: &Promotion) -> bool {
     let last_writer = case.topology().and_then(|topology| {
         let topology = &topology.record;
@@ -371,8 +374,8 @@ fn opens(case: &Case<'_>, memory: &Memory, topology: &Topology, outcome: Outcome
     }
 }
 
-/// A server that cannot be opened must not keep the role from those that can. A statement of ours may still be on its way to it, so the lease is
-/// left to run out: it ends before that (interleaving 2).
+/// Yields the role because writes cannot be enabled. Our statement may still be in flight, so the lease is left to
+/// expire. The statement's deadline passes before it does (`docs/hazards.md#2-early-release`).
 fn give_up(case: &Case<'_>, topology: &Seen<Topology>, why: &str) -> Option<Outcome> {
     let text = format!("cannot make this server writable, leaves the role to another: {why}");
     let ops = release_ops(case, topology, Reason::CannotOpen, false)?;
@@ -385,7 +388,8 @@ fn open_action(case: &Case<'_>, memory: &Memory, held: &Held, topology: &Topolog
         DurabilityMode::Lossless if !durability.degraded => memory.unmanaged.ack_count(durability.sync_replicas),
         _ => 0,
     };
-    // A paused lease is long, and what was decided long ago must not land (interleaving 14).
+    // A paused lease is long. Limit the deadline so that an old decision cannot take effect
+    // (`docs/hazards.md#14-late-write-enable`).
     let end = held.until - case.view.own.fencing_budget;
     let not_after = if paused_lease(case) { end.min(case.now + OPEN_WITHIN) } else { end };
     MysqlAction::Open { not_after, acknowledgements }

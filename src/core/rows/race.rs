@@ -1,5 +1,5 @@
-//! Nobody takes writes: the race, from stopping the IO thread to the vote; whoever leads goes on in [`super::lead`]
-//! (design section 2, "Race"). Each row leaves a state from which any other agent can go on.
+//! The election, from stopping the IO thread to voting (`docs/protocol.md#election`). The leader continues in
+//! [`super::lead`]. Each rule leaves a state from which any other agent can continue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -129,7 +129,7 @@ pub fn settle(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// A lost primary is not named any longer than it takes to notice: the first agent that sees it says so (promise 4).
+/// The first agent that notices the loss of the primary clears `topology.primary` (`docs/protocol.md#guarantees`).
 ///
 /// That `master` is gone is asked of the ensemble's leader, by making it and removing it in the same transaction, and not believed
 /// of the member that we read from: one that holds other data than the ensemble (ZOOKEEPER-4712; seen) can lack the node of a primary
@@ -227,7 +227,8 @@ pub fn take_handover(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(if receives { outcome.mysql(MysqlAction::StopIo) } else { outcome })
 }
 
-/// Past the deadline the old primary takes the role back: first `master`, only then writes (interleaving 19).
+/// After the deadline, the old primary resumes its role. It claims `master` before it enables writes
+/// (`docs/hazards.md#19-abandoned-switchover`).
 pub fn undo_handover(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     vacancy(case, memory)?;
     let topology = case.topology()?;
@@ -313,7 +314,8 @@ fn own_transactions(case: &Case<'_>) -> Option<GtidSet> {
     (!extra.is_empty()).then_some(extra)
 }
 
-/// Receives and acknowledges nothing more: only then is what it has received a vote (interleaving 4).
+/// Stops receiving and acknowledging. Only then is the received set valid as a vote
+/// (`docs/hazards.md#4-ack-after-vote`).
 pub fn freeze(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let noticed = enter(case, memory, cause)?.noticed;
@@ -327,11 +329,10 @@ pub fn freeze(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let channel = facts.channel.as_ref();
     let stopped = channel.is_none_or(|channel| channel.io == IoThread::No);
-    // A reading from before the race may show an IO thread that has been started since; one from before the fence's end lacks
-    // what was acknowledged while the fence waited for it, and the last writer's vote counts as all it has ever acknowledged
-    // (interleaving 13; found by simulation).
-    // An action that is to acknowledge, still under way, starts the IO thread last: that it stands still now proves nothing. It went on to
-    // acknowledge what the old primary's commits waited for, after it had voted without them (interleaving 4).
+    // The probe result must be recent. The IO thread may have started since a probe from before the election. A probe
+    // from before the fence completed lacks the commits that the fence waited for, but the last writer's vote must
+    // include them (`docs/hazards.md#13-last-writer-lockout`). A pending action that enables semi-sync starts the IO
+    // thread last, so a stopped thread proves nothing until that action returns (`docs/hazards.md#4-ack-after-vote`).
     let settled = case.view.server.enabling == Enabling::No;
     let fetching = memory.race.as_ref().is_some_and(|race| is_fetching(case, race));
     if (stopped || fetching) && settled && case.facts_at()? >= noticed && case.read_since_fence() {
@@ -353,7 +354,8 @@ pub fn vote(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let priority = consent::priority(case, memory);
     let valid = |lock: &Seen<Vote>| {
         let vote = &lock.record;
-        // Told to lead or not to lead since: the vote says which. In another life we may hold less (interleaving 7).
+        // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
+        // (`docs/hazards.md#7-relay-log-loss`).
         let lives = case.facts().is_none_or(|facts| facts.life() == vote.incarnation);
         vote.topology_version == topology.version && vote.priority == priority && lives && is_ours(case, lock)
     };
@@ -443,9 +445,9 @@ pub fn votes_missing(case: &Case<'_>, counted: &[Lock<'_>]) -> Option<String> {
     election::quorum_missing(counted, &case.counted_by()?, case.last_writer())
 }
 
-/// Creates our lock. One that lands late, after the primary has renewed and opened again, would still count: opening again does not rewrite
-/// `topology`, and this member, which sees no lock of its own, follows and acknowledges meanwhile (interleaving 3, found by the exhaustive check). So it
-/// lands only beside what it was decided upon.
+/// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive
+/// after the primary has renewed its lease and re-enabled writes. That does not rewrite `topology`, so the vote would
+/// count although this member has resumed acknowledging (`docs/hazards.md#3-stale-votes`).
 pub(super) fn vote_ops(case: &Case<'_>, memory: &Memory) -> Option<Vec<Op>> {
     let vote = own_vote(case, memory, case.facts()?, consent::priority(case, memory))?;
     let mut ops = vec![Op::Check(Path::Topology, case.topology()?.version)];

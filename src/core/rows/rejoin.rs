@@ -1,4 +1,5 @@
-//! Bringing this host's server back as a replica, by hand or by `rejoin.policy`; the interleavings stand in [`crate::core::rejoin`].
+//! Rejoins this host's server as a replica, on request or by `rejoin.policy`. See [`crate::core::rejoin`] for the
+//! hazards.
 
 use std::time::Duration;
 

@@ -34,8 +34,8 @@ pub(super) fn primary<'a>(case: &Case<'a>) -> Option<&'a Master> {
     (master.epoch == case.topology()?.record.epoch).then_some(master)
 }
 
-/// A lock left over from a race that is decided is removed first: only a member whose lock is known to be gone may
-/// receive, and so acknowledge, again (interleaving 3).
+/// Removes our lock from a finished election. A member may replicate and acknowledge again only once its lock is known
+/// to be gone (`docs/hazards.md#3-stale-votes`).
 pub fn withdraw(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     primary(case)?;
     // A fetch may use the agent's own account, and it never compared GTID sets. It must not become regular replication.
@@ -132,9 +132,10 @@ fn lately(case: &Case<'_>, memory: &Memory, source: &str, kind: MysqlKind) -> Op
 /// The old primary does it too where there are not enough others: then it has the acknowledgement that is waited for. Else it
 /// waits until the new one is named (see [`repoint`]): making its channel takes as long as all the rest of the switch.
 ///
-/// Nothing is risked: this server votes in no race (interleaving 3), the old primary is read-only and its final set is
-/// all that there is to receive, and the target writes nothing before it holds `master`. If it never claims, the switch
-/// is undone or raced for, and [`repoint`] or a vote's freezing ends this as it would end following any primary.
+/// This is safe: this server has no vote outstanding (`docs/hazards.md#3-stale-votes`), the old primary is read-only
+/// with a final GTID set, and the target writes nothing before it holds `master`. If the target never claims the role,
+/// the switchover is undone or an election starts. Then [`repoint`] changes the source, or the election stops the IO
+/// thread, as usual.
 pub(super) fn follow_target(case: &Case<'_>, memory: &mut Memory, handover: &Handover) -> Option<MysqlAction> {
     let target = case.topology()?.record.members.get(&handover.to)?;
     let facts = case.facts().filter(|_| case.healthy() && case.view.server.errant.is_empty())?;

@@ -8,7 +8,7 @@
 //! **What could be lost by it.** Nothing: the start is the unit's own (`prestart` ahead of it where that is installed), comes up read-only, as it is
 //! persisted, and gives no role.
 //!
-//! # The interleavings, and the rule against each
+//! # Race conditions, case by case
 //!
 //! 1. **The unit restarts mysqld by itself** (`Restart=`), or waits to. → It has [`FIRST`] for it; from then on its unit is looked at first, and left
 //!    alone while systemd says that something is being done with it. A mysqld that was seen since ends the matter.

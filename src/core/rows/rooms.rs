@@ -1,7 +1,8 @@
-//! Rooms (`zone`): S leaves out the primary's room while enough members in other rooms acknowledge (promise 8). Then whatever
-//! is acknowledged is outside, and the members outside are a quorum of S by themselves when the room is lost.
+//! Zones: the sync set excludes the primary's zone while enough members in other zones acknowledge
+//! (`docs/protocol.md#zones`). If that zone is lost, the remaining members have every acknowledged write and form a
+//! quorum.
 //!
-//! | interleaving | rule |
+//! | hazard | rule |
 //! | --- | --- |
 //! | a member in the primary's room acknowledges first, the room is lost, and its vote with it | it leaves S as any other member does, in the safe order: asked, confirmed by its own agent, a heartbeat acknowledged by the others since ([`super::durability`]) |
 //! | the only replica elsewhere is lost: every commit would wait | as soon as too few elsewhere acknowledge, or an acknowledgement is missing for a period of `degrade`, the members in the primary's room join S (more members need more votes), and commits go on |

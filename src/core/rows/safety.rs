@@ -74,9 +74,9 @@ pub fn foreign_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Unknown, Reason::NotMember, text.clone()).act(Action::Refuse(text)))
 }
 
-/// Promise 1: a server under our care that takes writes without a lease that still holds is made read-only, whatever
-/// else is going on. The fencing task does the same on its own at the lease's end; this row sees the other ways into
-/// that state (a restart after T, an operator's `SET GLOBAL`, a lease that another took).
+/// Fences a managed server that is writable without a valid lease, in any state (`docs/protocol.md#guarantees`). The
+/// fencing task handles lease expiry independently. This rule covers the other causes: a restart after expiry, an
+/// operator's `SET GLOBAL`, or a lease that another agent took.
 pub fn writable_without_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     // Ours: by the marker, by a lease of this process, or because our name is. Who has none of them may be a second agent beside
     // the one that holds the lease. The lease counts before the name is taken in a new session: what is read first then may be
@@ -185,8 +185,8 @@ pub fn unreadable_topology(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     ))
 }
 
-/// Interleaving 20: a transaction of ours whose answer never came may land late. A `master` of our own session with
-/// no lease behind it is of no use to anyone and keeps the others waiting.
+/// Removes a `master` that our session owns without a lease, because it blocks the other members. A transaction that
+/// timed out and was applied later can leave one (`docs/hazards.md#20-ambiguous-write`).
 pub fn stray_master(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let master = case.own_master()?;
     // Our own release is under way, or its effect not read yet: it takes the node with it.
@@ -204,10 +204,11 @@ pub fn stray_master(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return Some(Outcome::wait(Role::Replica, Reason::StrayMaster, text).urgent());
     }
     memory.promotion = None;
-    // Every claim rewrites `topology`, and `master` starts with version 0 each time: without the check of `topology` this
-    // would delete the node that the next holder has just created in place of ours (interleaving 1; found by simulation).
+    // Every claim rewrites `topology`, but each new `master` has version 0. Without the `topology` check, this could
+    // delete the next holder's node (`docs/hazards.md#1-stale-renewal`).
     let topology = case.topology()?;
-    // The lease is left to run out: only one that had opened and is proven read-only may release (interleaving 2).
+    // Let the lease expire. Only a holder that enabled writes and is proven read-only may release it
+    // (`docs/hazards.md#2-early-release`).
     Some(
         Outcome::wait(Role::Replica, Reason::StrayMaster, "holds the node master without a lease: removing it")
             .write(

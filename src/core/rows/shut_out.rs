@@ -1,11 +1,11 @@
 //! A member of S whose agent is gone confirms nothing: it is shut out by the replication account that it alone has.
 //!
-//! Where its host is dead it will never confirm that it acknowledges nothing, and where it is only cut off, or frozen, it may
-//! acknowledge the next commit. Left in S, its vote is needed to promote anybody. The primary can make certain by itself: lock every
-//! account by which that member may connect, then end its connections, then see them gone. After that nothing that it sends is
-//! an acknowledgement, also when it thaws. Interleavings, and the rule against each:
+//! A dead host never confirms that it has stopped acknowledging, and a partitioned or suspended one may acknowledge the
+//! next commit. While it stays in the sync set, an election needs its vote. The primary therefore locks all of the
+//! member's accounts, kills its connections, and verifies that they are gone. The member then cannot acknowledge, even
+//! if it resumes. Numbers in the table refer to `docs/hazards.md`.
 //!
-//! | interleaving | rule |
+//! | hazard | rule |
 //! | --- | --- |
 //! | the account is locked: the connection that stands goes on acknowledging; the connection is ended: it comes back (6) | lock, then end, then look until none is left; then a heartbeat; only then the record without it |
 //! | the connection that acknowledges uses another account than the one that is locked | by which users a member may connect is recorded first and used then ([`learn`], `covered`), by a transaction that checks the version of `agents/<member>` it was read from, as with intents (18). And a member that the server still lists as connected is not removed |
@@ -195,7 +195,7 @@ fn without(
         return None;
     }
     let watermark = acknowledged_since(case, since, durability.k())?;
-    // It counts only while commits have been waiting all along (interleaving 9).
+    // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
     if *read <= since || !facts.semi_sync.waits_for(durability.k()) {
         return None;
     }

@@ -1,8 +1,8 @@
-//! A planned switch, on the side of the primary that gives its role away (design section 2, "Planned switch").
+//! The old primary's side of a switchover (`docs/protocol.md#switchover`).
 //!
-//! Interleavings: the request is for an epoch that has ended (void); the target dies after the release (we take the
-//! role back past the deadline, first `master`, only then writes); we die after the release (the others race when
-//! the hold has passed on their clocks); read-only does not come (a long statement: undone, nothing else was moved).
+//! A request from an earlier epoch is void. If the target dies after the release, we reclaim `master` after the
+//! deadline and then enable writes. If we die after the release, the others hold an election once the hold has expired
+//! on their clocks. If a long statement blocks read-only, the switchover is undone before anything else has changed.
 //!
 //! Before any write is refused `topology` says that it will be, for `LED_AWAY`: whoever follows it finishes what is under way and holds back
 //! what is new. Applications that go by it would see errors 1290 and 3032 for some milliseconds else.

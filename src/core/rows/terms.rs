@@ -1,7 +1,8 @@
-//! Another `failover.durability` or `failover.sync_replicas` in the file of a running cluster: the file proposes, the
-//! primary records, and what stands in `topology` is in force for all, whatever their files say (interleaving 5).
+//! Changes `failover.durability` or `failover.sync_replicas` in a running cluster. The primary records its configured
+//! values in `topology`, and those apply to all members regardless of their own configuration
+//! (`docs/hazards.md#5-quorum-change`).
 //!
-//! | interleaving | rule |
+//! | hazard | rule |
 //! | --- | --- |
 //! | k is raised in the record first; a commit that waits for fewer is acknowledged, and the smaller quorum lacks it | the server first, then the record: not before a heartbeat sent under the new number is acknowledged; what was executed before it is the floor |
 //! | a statement that sets the old number is on its way while the new one is read (`durability::settled`) | the new number is set by an action of its own, and read after that has come back |
