@@ -204,7 +204,7 @@ impl<'a> Case<'a> {
         let topology = &self.topology()?.record;
         let mut durability = topology.durability.clone();
         if self.was_never_opened() {
-            durability.incarnations.clear();
+            durability.accept_any_boot();
         }
         if let Some(unnamed) = self.last_writer().filter(|name| topology.last_writer.as_deref() != Some(*name)) {
             durability.sync.retain(|name| name != unnamed);

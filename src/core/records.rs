@@ -242,6 +242,13 @@ impl Durability {
         }
     }
 
+    /// Lets votes count even if the voter's host has rebooted. Data replaced since it was recorded still does not.
+    pub(crate) fn accept_any_boot(&mut self) {
+        let any_boot =
+            |(name, known): (&String, &String)| Some((name.clone(), format!("{ANY_BOOT}+{}", losses(known)?)));
+        self.incarnations = self.incarnations.iter().filter_map(any_boot).collect();
+    }
+
     /// This member counts in S no more. Who has locked its accounts stays recorded.
     pub fn forget(&mut self, name: &str) {
         self.sync.retain(|member| member != name);

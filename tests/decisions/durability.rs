@@ -433,6 +433,22 @@ fn lives(case: Add<'_>) {
             })
         },
     );
+    let cloned_once = |incarnation: &'static str| {
+        voted().with(|w| {
+            w.lease().opened = false;
+            w.topology().durability.floor = gtids(9);
+            w.topology().durability.incarnations.insert("db3".into(), "boot+1".into());
+            w.vote(2).incarnation = incarnation.into();
+        })
+    };
+    case(
+        "R14",
+        "mysql_down",
+        "Claim",
+        "unfinished promotion: a voter that was once cloned counts",
+        cloned_once("boot+1"),
+    );
+    case("R10", "no_quorum", "", "unfinished promotion: a voter lost its data again", cloned_once("boot+2"));
     let unsynced = |w: &mut World| {
         w.lease().name = "db2".into();
         w.topology().durability.incarnations.insert("db2".into(), "the life in which it wrote".into());
