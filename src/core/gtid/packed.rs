@@ -63,8 +63,14 @@ fn write_number(text: &mut String, mut number: u64) {
 fn read_number(bytes: &mut &[u8]) -> Option<u64> {
     let (mut number, mut weight) = (0, 1);
     loop {
-        let byte = bytes.split_off_first()?;
-        let digit = DIGITS.iter().position(|digit| digit == byte)? as u64;
+        let digit = u64::from(match *bytes.split_off_first()? {
+            byte @ b'0'..=b'9' => byte - b'0',
+            byte @ b'A'..=b'Z' => byte - b'A' + 10,
+            byte @ b'a'..=b'z' => byte - b'a' + 36,
+            b'+' => 62,
+            b'/' => 63,
+            _ => return None,
+        });
         number = (digit % BASE).checked_mul(weight)?.checked_add(number)?;
         if digit < BASE {
             return Some(number);
