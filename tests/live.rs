@@ -9,6 +9,7 @@ mod live_cases {
     pub(crate) mod bad_days;
     pub(crate) mod balancers;
     pub(crate) mod binlogs;
+    pub(crate) mod blocked_appliers;
     pub(crate) mod busy;
     pub(crate) mod channels;
     pub(crate) mod crashes;

@@ -282,12 +282,7 @@ impl Control {
     /// See [`ControlError`].
     pub async fn execute(&mut self, action: &MysqlAction) -> Result<Done, ControlError> {
         match action {
-            MysqlAction::StopIo => {
-                // Disable semi-sync first, so that a restarted IO thread acknowledges nothing
-                // (`docs/hazards.md#4-ack-after-vote`).
-                super::semisync::set_replica(&mut self.line, false).await?;
-                self.stop_io().await
-            }
+            MysqlAction::StopIo => self.force_stop_io().await,
             MysqlAction::StartApplier => {
                 self.start_applier().await?;
                 self.free_applier().await
@@ -394,6 +389,22 @@ impl Control {
         Ok(Position { channel, executed })
     }
 
+    /// Disables semi-sync and stops the IO thread, killing sessions that prevent it.
+    async fn force_stop_io(&mut self) -> Result<Done, ControlError> {
+        let stop = async {
+            // In this order, so that a restarted IO thread acknowledges nothing (`docs/hazards.md#4-ack-after-vote`).
+            super::semisync::set_replica(&mut self.line, false).await?;
+            self.stop_io().await
+        };
+        let result = stop.await;
+        if let Err(ControlError::Fault { fault: Fault::Timeout { .. }, .. }) = &result {
+            // We may be queued behind another session's STOP REPLICA, which waits for a blocked applier. The
+            // controller repeats the action.
+            self.free_applier().await?;
+        }
+        result
+    }
+
     /// Stops the IO thread and reads back that it has stopped. No channel: nothing to stop.
     pub(crate) async fn stop_io(&mut self) -> Result<Done, ControlError> {
         match self.channel().await? {
@@ -434,24 +445,23 @@ impl Control {
         }
     }
 
-    /// Ends the sessions that hold a metadata lock which the applier waits for: readers of a table that is to be altered, a backup's read lock.
+    /// Kills the client sessions that hold a metadata lock or row lock for which an applier waits.
     async fn free_applier(&mut self) -> Result<Done, ControlError> {
-        let sql = "SELECT DISTINCT holder.PROCESSLIST_ID AS id, holder.PROCESSLIST_USER AS user \
-             FROM performance_schema.metadata_locks waits \
-             JOIN performance_schema.threads applier ON applier.THREAD_ID = waits.OWNER_THREAD_ID \
-             JOIN performance_schema.metadata_locks held ON held.LOCK_STATUS = 'GRANTED' AND held.OBJECT_TYPE = waits.OBJECT_TYPE \
-             AND held.OBJECT_SCHEMA <=> waits.OBJECT_SCHEMA AND held.OBJECT_NAME <=> waits.OBJECT_NAME \
-             JOIN performance_schema.threads holder ON holder.THREAD_ID = held.OWNER_THREAD_ID \
-             WHERE waits.LOCK_STATUS = 'PENDING' AND (applier.NAME LIKE 'thread/sql/slave%' OR applier.NAME LIKE 'thread/sql/replica%') \
+        let sql = "SELECT DISTINCT holder.PROCESSLIST_ID AS id, holder.PROCESSLIST_USER AS user FROM ( \
+               SELECT waits.OWNER_THREAD_ID AS requesting, held.OWNER_THREAD_ID AS blocking \
+               FROM performance_schema.metadata_locks waits \
+               JOIN performance_schema.metadata_locks held ON held.OBJECT_TYPE = waits.OBJECT_TYPE \
+               AND held.OBJECT_SCHEMA <=> waits.OBJECT_SCHEMA AND held.OBJECT_NAME <=> waits.OBJECT_NAME \
+               WHERE waits.LOCK_STATUS = 'PENDING' AND held.LOCK_STATUS = 'GRANTED' \
+               UNION SELECT REQUESTING_THREAD_ID, BLOCKING_THREAD_ID FROM performance_schema.data_lock_waits \
+             ) lock_waits \
+             JOIN performance_schema.threads applier ON applier.THREAD_ID = lock_waits.requesting \
+             JOIN performance_schema.threads holder ON holder.THREAD_ID = lock_waits.blocking \
+             WHERE (applier.NAME LIKE 'thread/sql/slave%' OR applier.NAME LIKE 'thread/sql/replica%') \
              AND holder.NAME = 'thread/sql/one_connection'";
         for row in self.line.rows(sql, STEP).await.doing("looking for what the applier waits for")? {
             let (id, user) = (row.number("id").unwrap_or(0), row.text_or_empty("user"));
-            tracing::warn!(
-                event = "applier_freed",
-                id,
-                user,
-                "ends a session that holds a lock which the applier waits for"
-            );
+            tracing::warn!(event = "applier_freed", id, user, "killing a session whose lock blocks the applier");
             match self.killer.run(&format!("KILL {id}"), STEP).await {
                 Err(Fault::Server { code: code::NO_SUCH_THREAD, .. }) => {}
                 other => other.doing("ending a session that holds the applier up")?,

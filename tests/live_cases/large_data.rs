@@ -10,7 +10,7 @@ fn options() -> ClusterOptions {
     lossless().standalone().default_timing()
 }
 
-async fn wait_until(host: &Host, condition: &str) {
+pub(super) async fn wait_until(host: &Host, condition: &str) {
     wait_for(&format!("{condition} on {}", host.name), LIMIT, async || {
         let rows = host.try_query::<(u8,)>(&format!("SELECT 1 FROM DUAL WHERE {condition}")).await?;
         if rows.is_empty() { Err("false".into()) } else { Ok(()) }
@@ -103,13 +103,16 @@ fn partial_transaction_leaves_no_row_locks() {
 #[test]
 fn roles_change_with_50_000_gtid_intervals() {
     run("large_gtid_set", async |stage| {
-        // Tests run unoptimized agents, which need several times longer to parse such a set.
-        let options = options()
-            .set("*", "heartbeat.interval", "3s")
-            .set("*", "heartbeat.timeout", "5s")
-            .set("*", "zookeeper.renew_interval", "3s")
-            .set("*", "zookeeper.op_timeout", "5s")
-            .set("*", "zookeeper.session_timeout", "30s");
+        // Cargo's unoptimized agent needs several times longer to parse such a set. `MYSQL_HA_AGENT` names another.
+        let options = match std::env::var_os("MYSQL_HA_AGENT") {
+            Some(_) => options(),
+            None => options()
+                .set("*", "heartbeat.interval", "3s")
+                .set("*", "heartbeat.timeout", "5s")
+                .set("*", "zookeeper.renew_interval", "3s")
+                .set("*", "zookeeper.op_timeout", "5s")
+                .set("*", "zookeeper.session_timeout", "30s"),
+        };
         let cluster = Cluster::start(&stage, options).await;
         // 1.1 MB of text, more than ZooKeeper accepts.
         let intervals: String = (100_000_000..100_050_000).map(|n| format!(":{n}0-{n}5")).collect();
