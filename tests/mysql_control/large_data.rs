@@ -49,6 +49,15 @@ async fn thousands_of_clients_are_disconnected_and_mysqld_survives() {
     server.until(no_clients).await;
 }
 
+#[tokio::test]
+async fn global_query_limits_do_not_hide_sessions() {
+    let server = Server::start().await;
+    let _clients = [session(&server.app(), &[]).await, session(&server.app(), &[]).await];
+    server.root_runs(&["SET GLOBAL sql_select_limit = 1, max_join_size = 1"]).await;
+    let sessions = blockers::sessions(&mut Line::new(server.agent()), LONG).await.unwrap();
+    assert_eq!(sessions.iter().filter(|session| session.user == "app").count(), 2);
+}
+
 /// Returns the port of a proxy that forwards only the first megabyte from `source`.
 async fn truncating_proxy(source: String) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
