@@ -2,7 +2,7 @@
 rule_files: [prometheus-rules.yml]
 evaluation_interval: 15s
 tests:
-  - name: a healthy cluster alerts of nothing
+  - name: a healthy cluster raises no alert
     interval: 15s
     input_series:
       - {series: 'up{job="mysql-ha-agent",cluster="orders",instance="db1"}', values: '1x40'}
@@ -24,7 +24,7 @@ tests:
     promql_expr_test:
       - {expr: 'ALERTS', eval_time: 8m, exp_samples: []}
 
-  - name: a failover is over before anybody is woken, and told of
+  - name: a quick failover is reported without paging
     interval: 15s
     input_series:
       - {series: 'mysql_ha_role{role="primary",cluster="orders",instance="db1"}', values: '1x3 0x20'}
@@ -38,8 +38,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: info, cluster: orders, reason: mysql_down}
             exp_annotations:
-              summary: orders failed over (mysql_down).
-              action: mysql-ha-agent history has its phases and durations.
+              summary: Cluster orders failed over (mysql_down).
+              action: Review mysql-ha-agent history, and check that the old primary has rejoined.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#after-a-failover
 
   - name: an unmanaged semi-sync replica
     interval: 15s
@@ -51,8 +52,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: orders}
             exp_annotations:
-              summary: A semi-sync replica of orders is outside the sync set.
-              action: mysql-ha-agent status names it. Disable semi-sync on it, or run an agent there.
+              summary: Cluster orders has an unmanaged semi-sync replica.
+              action: Find it with mysql-ha-agent status. Disable semi-sync on it, or run an agent there.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#unmanaged-semi-sync-replica
 
   - name: no primary, two primaries
     interval: 15s
@@ -67,17 +69,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: orders}
             exp_annotations:
-              summary: No server of orders takes writes.
-              action: mysql-ha-agent status says what is waited for, votes or a person (README, At 3 a.m.).
+              summary: Cluster orders has no writable primary.
+              action: Run mysql-ha-agent status to see what blocks the failover.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#no-primary
       - eval_time: 2m
         alertname: MysqlHaTwoPrimaries
         exp_alerts:
           - exp_labels: {severity: critical, cluster: users}
             exp_annotations:
-              summary: More than one agent of users takes its server for the primary.
-              action: Look at both servers' super_read_only and at mysql-ha-agent status before anything else.
+              summary: More than one server of users reports the primary role.
+              action: Run mysql-ha-agent status, and check super_read_only on both servers.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#two-primaries
 
-  - name: the role stays with a server that takes no writes, paused or read-only by hand
+  - name: a primary keeps its role but is not writable
     interval: 15s
     input_series:
       - {series: 'mysql_ha_role{role="primary",cluster="orders",instance="db1"}', values: '1x20'}
@@ -90,8 +94,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: orders}
             exp_annotations:
-              summary: No server of orders takes writes.
-              action: mysql-ha-agent status says what is waited for, votes or a person (README, At 3 a.m.).
+              summary: Cluster orders has no writable primary.
+              action: Run mysql-ha-agent status to see what blocks the failover.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#no-primary
 
   - name: every agent is down, and its metrics with it
     interval: 15s
@@ -106,10 +111,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: orders}
             exp_annotations:
-              summary: No agent of orders answers; nobody fails it over, and its primary is read-only by now.
-              action: On its hosts systemctl status mysql-ha-agent; the journal says why they ended. Does the network lead there?
+              summary: All agents of orders are unreachable. The primary may be read-only.
+              action: Check systemctl status mysql-ha-agent on each host, and the network.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#agent-is-down
 
-  - name: commits wait, or go on without a replica
+  - name: commits block, then the cluster degrades
     interval: 15s
     input_series:
       - {series: 'mysql_ha_sync_replicas_connected{cluster="orders",instance="db1"}', values: '2x3 0x20'}
@@ -120,8 +126,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: orders, instance: db1}
             exp_annotations:
-              summary: No replica acknowledges to db1; its commits wait.
-              action: Bring a replica back; degrade.allow_times says for how long commits wait.
+              summary: Commits on db1 are blocked because no replica acknowledges them.
+              action: Restore a replica. degrade.allow_times controls how long commits wait.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#writes-hang
       - {eval_time: 2m30s, alertname: MysqlHaDegraded}
       - {eval_time: 5m, alertname: MysqlHaNoAcknowledgement}
       - eval_time: 5m
@@ -129,8 +136,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: orders}
             exp_annotations:
-              summary: Writes of orders are acknowledged without a replica; nobody is promoted automatically.
-              action: Bring a replica back; it is restored by itself.
+              summary: Cluster orders runs without semi-sync. Automatic failover is off.
+              action: Restore a replica. Semi-sync then resumes automatically.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#durability-is-degraded
 
   - name: a forgotten read lock
     interval: 15s
@@ -143,10 +151,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, cluster: orders, instance: db1}
             exp_annotations:
-              summary: Writes hang on db1; a lock is held, or acknowledgements are missing.
-              action: mysql-ha-agent status names which. KILL the session that holds the lock (as a rule a forgotten backup's), or bring a replica back.
+              summary: Writes on db1 are blocked or slow.
+              action: Run mysql-ha-agent status to see whether a lock, a replica or load is the cause.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#writes-hang
 
-  - name: a failover that would not succeed, for a reason that somebody has to mend
+  - name: failover is not ready and needs an operator
     interval: 15s
     input_series:
       - {series: 'mysql_ha_failover_ready{reason="no_quorum",cluster="orders",instance="db1"}', values: '0x40'}
@@ -160,8 +169,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: orders}
             exp_annotations:
-              summary: A failover of orders would not succeed now.
-              action: mysql-ha-agent status says why; promote --dry-run who could take over, and why not the others.
+              summary: Cluster orders cannot fail over.
+              action: Run mysql-ha-agent status for the cause, and promote --dry-run for each candidate.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#failover-is-not-ready
 
   - name: replicas
     interval: 15s
@@ -176,22 +186,25 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: orders, instance: db2}
             exp_annotations:
-              summary: The replica on db2 lags 1m 30s.
-              action: It takes that long to be promoted. SHOW REPLICA STATUS there.
+              summary: Replica db2 is 1m 30s behind.
+              action: Check SHOW REPLICA STATUS. Lag delays a failover.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#replica-lags
       - eval_time: 6m
         alertname: MysqlHaReplicaLagUnknown
         exp_alerts:
           - exp_labels: {severity: warning, cluster: orders, instance: db3, role: replica}
             exp_annotations:
-              summary: How far the replica on db3 lags is not known.
-              action: mysql-ha-agent status says what it replicates from, if from anybody.
+              summary: The lag of replica db3 is unknown.
+              action: Run mysql-ha-agent status to see whether it replicates.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#replica-lags
       - eval_time: 6m
         alertname: MysqlHaErrantTransactions
         exp_alerts:
           - exp_labels: {severity: critical, cluster: orders, instance: db3}
             exp_annotations:
-              summary: db3 holds 2 transactions that the primary does not have; it stays out.
-              action: mysql-ha-agent status names them. Rebuild that server from a backup or clone.
+              summary: Server db3 has 2 errant transactions and is out of service.
+              action: Review them with mysql-ha-agent status, then rebuild the server with rejoin --clone.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#errant-transactions
 
   - name: routers without ZooKeeper, one of them only for a minute
     interval: 15s
@@ -205,8 +218,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, cluster: orders, instance: web1}
             exp_annotations:
-              summary: The router on web1 has not followed the topology for 2m 30s.
-              action: Its log says why. Mend ZooKeeper, or the way there; until then applications on that host do not find the next primary.
+              summary: The router on web1 has been unable to watch the topology for 2m 30s.
+              action: Check its log and its connection to ZooKeeper. It will miss the next failover.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#router-topology-is-stale
 
   - name: hosts
     interval: 15s

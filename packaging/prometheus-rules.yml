@@ -1,162 +1,184 @@
-# Alerts on what the agents say (`/metrics`). Give the targets of each cluster the label `cluster` in the scrape configuration and the
-# job the name `mysql-ha-agent`; without a label `cluster` all agents count as one cluster. Routers belong in another job: they would pass for
-# agents that answer. Scrape every 15 s or more often.
+# Alerts for mysql-ha-agent. Scrape the agents at least every 15 s, in a job named `mysql-ha-agent`, and give each
+# target a `cluster` label. Put routers in another job, or they count as running agents.
 #
-# `promtool check rules prometheus-rules.yml`, `promtool test rules prometheus-rules.test.yml`.
+# `runbook` is a path on any host that has the package. For clickable links, replace its directory with a URL.
+#
+# Test with `promtool check rules prometheus-rules.yml` and `promtool test rules prometheus-rules.test.yml`.
 groups:
   - name: mysql-ha
     rules:
-      # --- wake somebody ---
+      # Critical
       - alert: MysqlHaNoPrimary
-        # A server that was made read-only by hand keeps its role, and so does one that has exited under a `pause` or `failover.mode: manual`.
-        # `topology` names nobody then, which the agents call `no_primary`.
+        # A primary keeps its role if an operator makes it read-only, or if it exits during a pause or in manual mode.
+        # The second condition covers those cases.
         expr: sum by (cluster) (mysql_ha_role{role="primary"}) < 1 or count by (cluster) (mysql_ha_failover_ready{reason="no_primary"})
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: No server of {{ $labels.cluster }} takes writes.
-          action: mysql-ha-agent status says what is waited for, votes or a person (README, At 3 a.m.).
-      # With the last agent its metrics are gone, and MysqlHaNoPrimary sees nothing.
+          summary: Cluster {{ $labels.cluster }} has no writable primary.
+          action: Run mysql-ha-agent status to see what blocks the failover.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#no-primary
+      # MysqlHaNoPrimary cannot fire if no agent exports metrics.
       - alert: MysqlHaNoAgent
         expr: sum by (cluster) (up{job="mysql-ha-agent"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No agent of {{ $labels.cluster }} answers; nobody fails it over, and its primary is read-only by now.
-          action: On its hosts systemctl status mysql-ha-agent; the journal says why they ended. Does the network lead there?
+          summary: All agents of {{ $labels.cluster }} are unreachable. The primary may be read-only.
+          action: Check systemctl status mysql-ha-agent on each host, and the network.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#agent-is-down
       - alert: MysqlHaTwoPrimaries
         expr: sum by (cluster) (mysql_ha_role{role="primary"}) > 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: More than one agent of {{ $labels.cluster }} takes its server for the primary.
-          action: Look at both servers' super_read_only and at mysql-ha-agent status before anything else.
+          summary: More than one server of {{ $labels.cluster }} reports the primary role.
+          action: Run mysql-ha-agent status, and check super_read_only on both servers.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#two-primaries
       - alert: MysqlHaNoAcknowledgement
         expr: mysql_ha_sync_replicas_connected == 0 and on (cluster, instance) mysql_ha_degraded == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No replica acknowledges to {{ $labels.instance }}; its commits wait.
-          action: Bring a replica back; degrade.allow_times says for how long commits wait.
+          summary: Commits on {{ $labels.instance }} are blocked because no replica acknowledges them.
+          action: Restore a replica. degrade.allow_times controls how long commits wait.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#writes-hang
       - alert: MysqlHaWritesHang
-        # 53: blocked. No role changes by that.
+        # 53 is the reason code `blocked`, which causes no failover.
         expr: mysql_ha_phase_code == 53
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Writes hang on {{ $labels.instance }}; a lock is held, or acknowledgements are missing.
-          action: mysql-ha-agent status names which. KILL the session that holds the lock (as a rule a forgotten backup's), or bring a replica back.
+          summary: Writes on {{ $labels.instance }} are blocked or slow.
+          action: Run mysql-ha-agent status to see whether a lock, a replica or load is the cause.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#writes-hang
       - alert: MysqlHaErrantTransactions
         expr: mysql_ha_errant_transactions > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} holds {{ $value }} transactions that the primary does not have; it stays out."
-          action: mysql-ha-agent status names them. Rebuild that server from a backup or clone.
+          summary: Server {{ $labels.instance }} has {{ $value }} errant transactions and is out of service.
+          action: Review them with mysql-ha-agent status, then rebuild the server with rejoin --clone.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#errant-transactions
 
-      # --- look at it today ---
+      # Warning
       - alert: MysqlHaFailoverNotReady
-        # Not by reason: one that changes again and again would never be there for long enough.
+        # Not grouped by reason, because a changing reason would reset the timer.
         expr: min by (cluster) (mysql_ha_failover_ready{reason!~"paused|cooldown|not_automatic|no_zookeeper"}) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: A failover of {{ $labels.cluster }} would not succeed now.
-          action: mysql-ha-agent status says why; promote --dry-run who could take over, and why not the others.
+          summary: Cluster {{ $labels.cluster }} cannot fail over.
+          action: Run mysql-ha-agent status for the cause, and promote --dry-run for each candidate.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#failover-is-not-ready
       - alert: MysqlHaDegraded
         expr: max by (cluster) (mysql_ha_degraded) == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: Writes of {{ $labels.cluster }} are acknowledged without a replica; nobody is promoted automatically.
-          action: Bring a replica back; it is restored by itself.
+          summary: Cluster {{ $labels.cluster }} runs without semi-sync. Automatic failover is off.
+          action: Restore a replica. Semi-sync then resumes automatically.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#durability-is-degraded
       - alert: MysqlHaUnmanagedSemiSyncReplica
         expr: max by (cluster) (mysql_ha_unmanaged_semi_sync_replicas) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: A semi-sync replica of {{ $labels.cluster }} is outside the sync set.
-          action: mysql-ha-agent status names it. Disable semi-sync on it, or run an agent there.
+          summary: Cluster {{ $labels.cluster }} has an unmanaged semi-sync replica.
+          action: Find it with mysql-ha-agent status. Disable semi-sync on it, or run an agent there.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#unmanaged-semi-sync-replica
       - alert: MysqlHaZookeeperLost
         expr: mysql_ha_zookeeper_connected == 0
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: The agent on {{ $labels.instance }} cannot use ZooKeeper.
-          action: Mend ZooKeeper, or the way there; restart neither the primary's agent nor any mysqld meanwhile.
+          summary: The agent on {{ $labels.instance }} has lost ZooKeeper.
+          action: Restore ZooKeeper or the network. Do not restart the primary's agent or any mysqld meanwhile.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#zookeeper-is-unreachable
       - alert: MysqlHaRouterWithoutZookeeper
         expr: mysql_ha_router_topology_age_seconds > 60
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: The router on {{ $labels.instance }} has not followed the topology for {{ $value | humanizeDuration }}.
-          action: Its log says why. Mend ZooKeeper, or the way there; until then applications on that host do not find the next primary.
+          summary: The router on {{ $labels.instance }} has been unable to watch the topology for {{ $value | humanizeDuration }}.
+          action: Check its log and its connection to ZooKeeper. It will miss the next failover.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#router-topology-is-stale
       - alert: MysqlHaAgentDown
         expr: up{job="mysql-ha-agent"} == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: The agent on {{ $labels.instance }} does not answer.
-          action: systemctl status mysql-ha-agent there. A primary without its agent loses its role after the session timeout.
+          summary: The agent on {{ $labels.instance }} is unreachable.
+          action: Check systemctl status mysql-ha-agent on that host.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#agent-is-down
       - alert: MysqlHaGuardDown
         expr: mysql_ha_guard_up == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: No guard runs on {{ $labels.instance }}.
-          action: systemctl start mysql-ha-guard there.
+          summary: The guard on {{ $labels.instance }} is not running.
+          action: Run systemctl start mysql-ha-guard on that host.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#guard-is-down
       - alert: MysqlHaServerNotSeen
         expr: mysql_ha_probe_age_seconds > 15
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: The server on {{ $labels.instance }} was last seen {{ $value | humanizeDuration }} ago.
-          action: mysql-ha-agent check on that host.
+          summary: The last complete probe of MySQL on {{ $labels.instance }} was {{ $value | humanizeDuration }} ago.
+          action: Run mysql-ha-agent check on that host.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#mysql-is-unreachable
       - alert: MysqlHaReplicaLags
         expr: mysql_ha_replication_lag_seconds > 30
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The replica on {{ $labels.instance }} lags {{ $value | humanizeDuration }}.
-          action: It takes that long to be promoted. SHOW REPLICA STATUS there.
+          summary: Replica {{ $labels.instance }} is {{ $value | humanizeDuration }} behind.
+          action: Check SHOW REPLICA STATUS. Lag delays a failover.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#replica-lags
       - alert: MysqlHaReplicaLagUnknown
         expr: mysql_ha_role{role="replica"} == 1 unless on (cluster, instance) mysql_ha_replication_lag_seconds
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: How far the replica on {{ $labels.instance }} lags is not known.
-          action: mysql-ha-agent status says what it replicates from, if from anybody.
+          summary: The lag of replica {{ $labels.instance }} is unknown.
+          action: Run mysql-ha-agent status to see whether it replicates.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#replica-lags
       - alert: MysqlHaSlowRenewals
         expr: histogram_quantile(0.99, rate(mysql_ha_lease_renewal_seconds_bucket[5m])) > 0.5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Renewals of the lease of {{ $labels.instance }} take {{ $value | humanizeDuration }}.
-          action: Look at ZooKeeper's disks and network before it costs the primary its lease.
+          summary: Lease renewals on {{ $labels.instance }} take {{ $value | humanizeDuration }} (p99).
+          action: Check ZooKeeper's disks and network before the primary loses its lease.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#lease-renewals-are-slow
       - alert: MysqlHaPausedForLong
         expr: max by (cluster) (mysql_ha_paused) == 1
         for: 2h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.cluster }} has been paused for two hours: nothing fails over."
-          action: mysql-ha-agent resume when the work is done.
+          summary: Automatic failover of {{ $labels.cluster }} has been paused for two hours.
+          action: Run mysql-ha-agent resume when maintenance is over.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#cluster-is-paused
 
-      # --- to know of ---
+      # Informational
       - alert: MysqlHaFailedOver
         expr: sum by (cluster, reason) (increase(mysql_ha_failovers_total[10m])) > 0
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.cluster }} failed over ({{ $labels.reason }})."
-          action: mysql-ha-agent history has its phases and durations.
+          summary: Cluster {{ $labels.cluster }} failed over ({{ $labels.reason }}).
+          action: Review mysql-ha-agent history, and check that the old primary has rejoined.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#after-a-failover
       - alert: MysqlHaServerKilled
         expr: increase(mysql_ha_fences_total{rung=~"command|kill_process"}[10m]) > 0
         labels: {severity: info}
         annotations:
-          summary: The agent on {{ $labels.instance }} had to kill mysqld to keep it from taking writes.
-          action: Its log says what had kept read-only from coming.
+          summary: The agent on {{ $labels.instance }} killed mysqld to stop writes.
+          action: Check the agent's log for what blocked super_read_only.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#mysqld-was-killed
       - alert: MysqlHaSwitchoverUndone
         expr: increase(mysql_ha_switchovers_total{result="undone"}[10m]) > 0
         labels: {severity: info}
         annotations:
-          summary: A planned switch from {{ $labels.instance }} was tried and undone.
-          action: mysql-ha-agent promote --dry-run, and the log of that agent.
+          summary: A switchover from {{ $labels.instance }} was rolled back.
+          action: Check that agent's log, and run mysql-ha-agent promote --dry-run.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/troubleshooting.md#switchover-failed

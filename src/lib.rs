@@ -45,7 +45,7 @@ pub mod tls;
 #[cfg(feature = "datasource")]
 pub mod zookeeper;
 
-// Compiles the README's Rust as a reader copies it. A block there without a language would be taken for Rust, too.
+// Compiles the guide's Rust example. Every other code block on that page must name its language.
 #[cfg(all(doctest, feature = "datasource"))]
-#[doc = include_str!("../README.md")]
-pub struct Readme;
+#[doc = include_str!("../docs/applications.md")]
+pub struct ApplicationsGuide;

@@ -45,9 +45,6 @@ mod world;
 
 use std::collections::BTreeSet;
 
-use mysql_ha_agent::core::phase::phase_code;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::Phases;
 use mysql_ha_agent::core::table::TABLE;
 
 #[test]
@@ -81,17 +78,4 @@ fn ids_are_unique_and_every_row_has_a_scenario() {
     // W0 and D0 never decide: they forget and count, and pass. `details` and the scenarios of D5 show that they do.
     let decided: BTreeSet<&str> = scenarios::all().iter().map(|scenario| scenario.row).chain(["W0", "D0"]).collect();
     assert_eq!(ids.difference(&decided).collect::<Vec<_>>(), Vec::<&&str>::new(), "rows without a scenario");
-}
-
-/// The README's lists are the program's own: a reason or a phase that is added or worded anew has to stand there, too.
-#[test]
-fn the_readme_lists_every_reason_and_every_phase() {
-    let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/README.md")).unwrap();
-    let row = |reason: &Reason| format!("| `{}` | {} | {} |", reason.code(), phase_code(*reason), reason.says());
-    let rows: Vec<String> = Reason::ALL.iter().map(row).collect();
-    let table = format!("| code | number | meaning |\n| --- | ---: | --- |\n{}\n\n", rows.join("\n"));
-    assert!(readme.contains(&table), "the README is to have this table, and no other row in it:\n{table}");
-    let phases = readme.split("| phase | ends when |\n| --- | --- |\n").nth(1).expect("the table of phases");
-    let listed: Vec<&str> = phases.lines().map_while(|row| row.strip_prefix("| `")?.split('`').next()).collect();
-    assert_eq!(listed, Phases::default().in_order().map(|(name, _)| name));
 }

@@ -334,7 +334,7 @@ async fn it_says_when_the_agent_comes_and_goes() {
 }
 
 /// What it takes at rest and after a fence: less than at its start, of which it gives back what it does not need; and what it
-/// has needed since is locked. The figures are printed; those of the release build stand in the README, and are held to what is wanted there.
+/// has needed since is locked. The figures are printed; those of the release build stand in the documentation, and are held to what is wanted there.
 #[tokio::test]
 async fn resident_memory() {
     let bench = Bench::managed().await;

@@ -1,6 +1,6 @@
 //! The packages on a Debian with systemd running (`tests/packages/boot`), beside a real mysqld and a real ZooKeeper: installed, upgraded under a
 //! writing client, refused to go while their server is the primary, removed. The .deb and the .rpm go the same way. A second machine is shut down
-//! while its server is the primary. What the README has for a host with systemd is run as it is printed.
+//! while its server is the primary. What the documentation has for a host with systemd is run as it is printed.
 
 #![allow(clippy::unwrap_used)] // a test ends by it
 
@@ -46,7 +46,7 @@ const RPM: Manager = Manager {
 };
 
 impl Manager {
-    /// The README's line, where the package of this version lies.
+    /// The documentation's line, where the package of this version lies.
     fn install(&self, version: u8) -> String {
         let block = block_in("sh", &["packaging/build"]);
         let (deb, rpm) = block.lines().last().and_then(|line| line.split_once("# or: ")).expect("a line for both");
@@ -56,7 +56,7 @@ impl Manager {
     }
 }
 
-/// Runs the block of the README in which this stands.
+/// Runs the block of the documentation in which this stands.
 fn as_printed(machine: &Machine, part: &str) {
     machine.shell(&format!("set -e\n{}", block_in("sh", &[part])));
 }

@@ -1,18 +1,31 @@
-//! The README's blocks, for the tests that run or read them as they are printed. `tests/conditions.rs` says which test runs which commands.
+//! Code blocks from the documentation, for the tests that run them. `tests/conditions.rs` maps blocks to tests.
+
+/// The pages whose blocks are tested.
+const PAGES: &[&str] = &[
+    "README.md",
+    "docs/applications.md",
+    "docs/getting-started.md",
+    "docs/mysqld-service.md",
+    "docs/operations.md",
+    "docs/recovery.md",
+    "docs/reference/metrics.md",
+    "docs/tls.md",
+    "docs/troubleshooting.md",
+];
 
 /// All blocks in this language.
 pub(crate) fn blocks(language: &str) -> Vec<String> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
-    let readme = std::fs::read_to_string(path).expect("it can be read");
+    let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));
+    let text: String = PAGES.iter().map(|page| std::fs::read_to_string(root.join(page)).expect(page)).collect();
     let begins = format!("```{language}\n");
-    let blocks = readme.split(&begins).skip(1).filter_map(|rest| rest.split_once("\n```"));
+    let blocks = text.split(&begins).skip(1).filter_map(|rest| rest.split_once("\n```"));
     blocks.map(|(block, _)| block.to_owned()).collect()
 }
 
-/// The one block in which all of this stands.
+/// The only block that contains all of `parts`.
 pub(crate) fn block_in(language: &str, parts: &[&str]) -> String {
     let mut found = blocks(language);
     found.retain(|block| parts.iter().all(|part| block.contains(part)));
-    assert_eq!(found.len(), 1, "one block of the README is to have {parts:?}: {found:?}");
+    assert_eq!(found.len(), 1, "exactly one documented block must contain {parts:?}: {found:?}");
     found.remove(0)
 }

@@ -86,7 +86,7 @@ impl Scene {
     pub(crate) async fn end(self) -> (Cluster, Written) {
         self.writer.wait_for_acknowledged(20).await;
         let written = self.writer.stop().await;
-        // For the README's table.
+        // For the documentation's table.
         println!("the client's longest gap: {:.0} ms", written.longest_gap().length().as_secs_f64() * 1000.0);
         let probed = self.probe.stop().await;
         let probed = self.forgiven.iter().fold(probed, |probed, (host, span)| probed.without(host, *span));

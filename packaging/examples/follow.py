@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""An application that follows the primary by itself; needs kazoo (pip install kazoo).
+"""Tracks the primary through ZooKeeper. Needs kazoo (pip install kazoo).
 
 Usage: follow.py zk1:2181,zk2:2181,zk3:2181 /mysql-ha/orders"""
 import json
@@ -22,12 +22,12 @@ class Cluster:
         self.zookeeper.DataWatch(self.path, self.take)
 
     def take(self, data, stat):
-        if not data:  # There is none, or none yet: the last topology stays in use.
+        if not data:  # The node does not exist. Keep the last topology.
             if not self.members:
                 print(f"no topology at {self.path} yet: is it <zookeeper.root>/<cluster>/topology?", file=sys.stderr)
             return
         topology = json.loads(data)
-        # A ZooKeeper member that lags behind has an older one. A node that was made anew may begin with any epoch.
+        # A lagging ZooKeeper server returns old data. A recreated node can start at any epoch.
         read = (stat.czxid, topology["epoch"], stat.version)
         with self.changed:
             if read >= self.newest:
@@ -36,15 +36,15 @@ class Cluster:
                 self.changed.notify_all()
 
     def primary(self, other_than=None):
-        """The address of the server that takes writes; waits until there is one."""
+        """Waits for a writable primary and returns its address."""
         def found():
-            # The primary is about to be switched. Without ZooKeeper nobody tells whether it was: it counts on.
+            # A switchover is starting. Ignore the flag while disconnected, because we would never see it cleared.
             if self.closing and self.zookeeper.connected:
                 return None
             writable = [m["address"] for m in self.members.values() if m["state"] in ("READ_WRITE", "WRITE")]
             return next((address for address in writable if address != other_than), None)
         with self.changed:
-            # Looks again every second: that ZooKeeper is lost wakes nobody here.
+            # Poll every second, because losing ZooKeeper does not notify the condition.
             while not (address := self.changed.wait_for(found, timeout=1)):
                 pass
             return address
@@ -56,4 +56,4 @@ cluster, address = Cluster(*sys.argv[1:]), None
 while True:
     address = cluster.primary(other_than=address)
     print("writes go to", address, flush=True)
-    # An application connects there. Whenever its connection ends it calls primary() again, which may well be the same server.
+    # Connect here. Call primary() again whenever the connection closes; it may return the same server.

@@ -31,7 +31,7 @@ const NOTE_TRIES: u32 = 5;
 const DOUBTED_AFTER: u32 = 6;
 
 /// What takes longer is told at `info`, since that is where the time of a role change went: a whole planned switch takes half as long
-/// (README, "How fast").
+/// (`docs/benchmarks.md`).
 const SLOW: Duration = Duration::from_millis(200);
 /// Actions whose success is told at `info`, however quick.
 const TOLD: [MysqlKind; 6] = [

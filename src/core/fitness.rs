@@ -184,7 +184,7 @@ pub fn own(case: &Case<'_>, memory: &Memory) -> Vec<Unfit> {
     if let Some(delay) = facts.channel.as_ref().map(|channel| channel.delay).filter(|delay| !delay.is_zero()) {
         let why = format!(
             "it applies with a delay of {} s; to let it lead: STOP REPLICA SQL_THREAD, CHANGE REPLICATION SOURCE TO SOURCE_DELAY=0, \
-             START REPLICA SQL_THREAD; where no primary is left not so, but as the README says ('Not to be trusted'): MySQL would throw away \
+             START REPLICA SQL_THREAD; where no primary is left not so, but as docs/recovery.md says ('Promote a delayed replica'): MySQL would throw away \
              what it has received",
             delay.as_secs()
         );

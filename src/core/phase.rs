@@ -1,4 +1,5 @@
-//! The numbers of reasons, for those who can only draw numbers: `mysql_ha_phase_code`. Fixed for ever; the README lists them.
+//! The numbers of reasons, for those who can only draw numbers: `mysql_ha_phase_code`. They never change.
+//! See `docs/reference/reason-codes.md`.
 
 use super::reason::Reason;
 

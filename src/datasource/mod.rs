@@ -7,7 +7,7 @@
 //! a role changes:   ZkWatcher sees the new `topology` → the group finds the server by name → DsListener::on_change
 //! ```
 //!
-//! An application (the README has a whole one):
+//! An application (`docs/applications.md` has a whole one):
 //!
 //! ```
 //! use std::time::Duration;

@@ -36,7 +36,7 @@ fn of_this_server(page: &mut Page, question: &Question<'_>) {
         page.sample("role", &format!("{{role=\"{role}\"}}"), flag(role == outcome.role));
     }
     let phase = f64::from(phase_code(outcome.reason));
-    page.gauge("phase_code", "The reason of the last decision, by its number in the README.", Some(phase));
+    page.gauge("phase_code", "The number of the reason code (docs/reference/reason-codes.md).", Some(phase));
     let lease = sight.view.held.as_ref().map(|held| held.until.until(now).as_secs_f64());
     page.gauge("lease_remaining_seconds", "Until the lease of this server ends; absent without one.", lease);
     let ensemble = &sight.view.ensemble;

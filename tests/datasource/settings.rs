@@ -1,6 +1,6 @@
-//! The settings that the README prints, read as the router reads its file: it knows the same keys as the agent, and needs two of them alone.
+//! The settings that the documentation prints, read as the router reads its file: it knows the same keys as the agent, and needs two of them alone.
 
-#[allow(dead_code, reason = "shared with the tests that run the README's commands")]
+#[allow(dead_code, reason = "shared with the tests that run the documentation's commands")]
 #[path = "../printed.rs"]
 mod printed;
 
@@ -13,7 +13,7 @@ fn the_printed_dependency_is_the_one_of_the_library() {
     let own = include_str!("../../Cargo.toml");
     let printed = block_in("toml", &["mysql-ha-agent"]);
     let version = printed.lines().find_map(|line| line.strip_prefix("mysql_async = ")).expect("it is printed");
-    assert!(own.contains(&format!("\nmysql_async = {{ version = {version},")), "the README has {version}");
+    assert!(own.contains(&format!("\nmysql_async = {{ version = {version},")), "the documentation has {version}");
 }
 
 /// The example is tried on a real ensemble (`another_language_follows`), and what is printed is a method of it.

@@ -83,7 +83,7 @@ fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
     });
 }
 
-/// As the README has it. Here a member moves to other ports of its host, with nothing of the old one's data.
+/// As the documentation has it. Here a member moves to other ports of its host, with nothing of the old one's data.
 #[test]
 fn a_zookeeper_member_moves_and_nothing_happens() {
     run("zookeeper_moves", async |stage| {

@@ -197,7 +197,7 @@ fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
     });
 }
 
-/// ZooKeeper stays away, and an operator needs writes: what the README has for that. Nothing of what was written meanwhile is lost.
+/// ZooKeeper stays away, and an operator needs writes: what the documentation has for that. Nothing of what was written meanwhile is lost.
 #[test]
 fn writes_by_hand_without_zookeeper() {
     run("by_hand", async |stage| {

@@ -1,4 +1,4 @@
-//! What the README prints, run as it stands there. Which test runs which of its blocks stands in `tests/conditions.rs`.
+//! What the documentation prints, run as it stands there. Which test runs which of its blocks stands in `tests/conditions.rs`.
 
 #[path = "../printed.rs"]
 mod printed;
@@ -18,7 +18,7 @@ use crate::support::{
     binary, repository, run, wait_for,
 };
 
-/// The statements of the README's block of SQL in which this stands.
+/// The statements of the documentation's block of SQL in which this stands.
 pub(super) fn printed_sql(part: &str) -> Vec<String> {
     let block = block_in("sql", &[part]);
     block.split(';').map(|statement| statement.trim().to_owned()).filter(|statement| !statement.is_empty()).collect()
@@ -31,7 +31,7 @@ pub(super) async fn execute_printed(host: &Host, part: &str, values: &[(&str, &s
     host.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>()).await;
 }
 
-/// The shell block of the README in which all of this stands, wherever it is.
+/// The shell block of the documentation in which all of this stands, wherever it is.
 fn block_with(parts: &[&str]) -> String {
     block_in("sh", parts)
 }
@@ -52,7 +52,7 @@ async fn systemctl(host: &Host, words: &str) -> bool {
     true
 }
 
-/// Runs lines of the README on a host; each has to succeed. The host's files stand in its folder, and for what else a machine has and the hosts of
+/// Runs lines of the documentation on a host; each has to succeed. The host's files stand in its folder, and for what else a machine has and the hosts of
 /// the tests have not there are stand-ins: `mysql` finds the host's server, `mysql-ha-agent` its file, and `systemctl` asks us.
 async fn as_printed(host: &Arc<Host>, lines: &str) {
     let (programs, asked) = (host.folder.join("programs"), host.folder.join("systemctl"));
@@ -95,7 +95,7 @@ async fn looks_well(host: &Arc<Host>, lines: &str) {
     as_printed(host, "timeout 60 sh -c 'until sh -e looks.sh; do sleep 0.2; done'").await;
 }
 
-/// The agents' files name the accounts that the README makes.
+/// The agents' files name the accounts that the documentation makes.
 fn with_printed_accounts(mut options: ClusterOptions) -> ClusterOptions {
     for host in ["db1", "db2", "db3", "db4"] {
         options = options.set(host, "mysql.replication.user", format!("repl_{host}"));
