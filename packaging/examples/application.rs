@@ -1,5 +1,7 @@
-//! An application that writes through failovers and planned switches, in both ways: by the library, and by the router on this host.
-//! `APP_PASSWORD=secret cargo run --example application -- zk1:2181,zk2:2181,zk3:2181 orders`, after, on the primary:
+//! Keeps writing during failovers and switchovers, through both the library and the local router.
+//! `APP_PASSWORD=secret cargo run --example application -- zk1:2181,zk2:2181,zk3:2181 orders`
+//!
+//! First run this on the primary:
 //! `CREATE DATABASE app; CREATE TABLE app.visits (id BIGINT UNSIGNED PRIMARY KEY); CREATE USER app IDENTIFIED BY 'secret'; GRANT ALL ON app.* TO app;`
 use std::{env, error::Error, time::Duration};
 
@@ -7,7 +9,7 @@ use mysql_async::{OptsBuilder, Pool, prelude::*};
 use mysql_ha_agent::datasource::*;
 use tokio::time::sleep;
 
-/// Done twice it is as good as done once: what had no answer may be done again.
+/// Idempotent, so it can be retried when its outcome is unknown.
 const VISIT: &str = "REPLACE INTO visits (id) VALUES (?)";
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -25,7 +27,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Knows one address. Its connections end with the primary's role, and the next one leads to the next primary.
+/// Writes through the router. A role change closes the connection, and the retry reaches the new primary.
 async fn by_router(router: OptsBuilder) {
     let pool = Pool::new(router);
     for id in (1_u64..).step_by(2) {
