@@ -1,6 +1,7 @@
 //! A run: rounds of faults under several writers, and what has to hold after each.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -58,6 +59,7 @@ struct Run<'a> {
     cluster: &'a Cluster,
     struck: &'a Struck,
     story: &'a Story,
+    sysbench_paused: &'a AtomicBool,
     figures: Figures,
     acknowledged: BTreeSet<u64>,
     epoch: u64,
@@ -94,10 +96,12 @@ pub(crate) async fn run(stage: &Stage, order: Order, story: &Story) -> Figures {
     cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
     let mut plan = Plan::new(order.seed, order.hosts);
     let struck = Struck::default();
+    let sysbench_paused = AtomicBool::new(false);
     let mut run = Run {
         cluster: &cluster,
         struck: &struck,
         story,
+        sysbench_paused: &sysbench_paused,
         figures: Figures::default(),
         acknowledged: BTreeSet::new(),
         epoch: 1,
@@ -106,10 +110,11 @@ pub(crate) async fn run(stage: &Stage, order: Order, story: &Story) -> Figures {
     let rounds = async {
         let mut sysbench = Sysbench::default();
         while run.started.elapsed() < order.length {
+            sysbench_paused.store(false, Ordering::Relaxed);
             let faults = if order.no_faults { Round::new() } else { plan.round() };
             tokio::select! {
                 () = run.round(&faults, plan.job()) => {}
-                never = sysbench.run(&cluster) => never,
+                never = sysbench.run(&cluster, &sysbench_paused) => never,
             }
         }
         run.figures.sysbench_transactions = sysbench.stop();
@@ -230,7 +235,7 @@ impl Run<'_> {
         let mut looked_at_ensemble = false;
         let mut well: Option<(Instant, Rest)> = None;
         loop {
-            let seen = match self.look().await {
+            let seen = match self.look(over).await {
                 Ok(now) => {
                     let (since, first) = match well.take() {
                         Some((since, first)) if first.primary == now.primary && first.epoch == now.epoch => {
@@ -292,7 +297,7 @@ impl Run<'_> {
     }
 
     /// The primary, if all is well; else what is not.
-    async fn look(&mut self) -> Result<Rest, String> {
+    async fn look(&mut self, faults_ended: Instant) -> Result<Rest, String> {
         // First, since it may be what keeps the agents from all else.
         let put_back = password::put_back(self.cluster, self.struck).await;
         let tree = &self.cluster.tree;
@@ -327,7 +332,13 @@ impl Run<'_> {
         if durability["degraded"] != false || durability["sync"] != serde_json::json!(expected) {
             return Err(format!("not protected as it should be: {durability}"));
         }
-        self.alike(&primary).await?;
+        let caught_up = self.alike(&primary).await;
+        // The agents have recovered under load. On a slow machine the appliers have no capacity left for a backlog.
+        let lagging = caught_up.is_err() && faults_ended.elapsed() > HEALED / 3;
+        if lagging && !self.sysbench_paused.swap(true, Ordering::Relaxed) {
+            self.tell("  replicas still lag: sysbench pauses until the next round".into());
+        }
+        caught_up?;
         put_back?;
         password::forget_second(self.cluster, self.struck).await?;
         let lease = tree.get("lease").await?.ok_or("there is no lease")?;

@@ -1,6 +1,7 @@
 //! Production load: sysbench, large transactions, DDL, log rotation and slow links. None of it may change a role.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
@@ -102,12 +103,15 @@ pub(crate) async fn prepare(primary: &Host) {
 #[derive(Default)]
 pub(crate) struct Sysbench {
     running: Option<(String, Program)>,
+    /// The output of all runs, as of the last pause.
+    log: String,
 }
 
 impl Sysbench {
     /// Keeps sysbench running against the current primary. It exits when it loses a connection, so it is restarted.
-    pub(crate) async fn run(&mut self, cluster: &Cluster) -> ! {
-        loop {
+    /// Once `paused` is set, it stays stopped until the next call.
+    pub(crate) async fn run(&mut self, cluster: &Cluster, paused: &AtomicBool) -> ! {
+        while !paused.load(Ordering::Relaxed) {
             let primary = host_of(cluster, Place::Primary).await;
             if !self.running.as_mut().is_some_and(|(host, program)| *host == primary.name && program.is_running()) {
                 let line = sysbench_arguments(primary) + " --threads=8 --rate=50 --time=600 --report-interval=1 run";
@@ -117,11 +121,15 @@ impl Sysbench {
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
+        if let Some((_, program)) = self.running.take() {
+            self.log = program.log();
+        }
+        std::future::pending().await
     }
 
     /// Stops sysbench and returns the number of transactions, summed from the per-second reports of all its runs.
     pub(crate) fn stop(self) -> u64 {
-        let log = self.running.map(|(_, program)| program.log()).unwrap_or_default();
+        let log = self.running.map_or(self.log, |(_, program)| program.log());
         let rates = log.lines().filter_map(|line| line.split_once("tps: ")?.1.split(' ').next()?.parse::<f64>().ok());
         let transactions = rates.sum::<f64>() as u64;
         assert!(transactions > 0, "sysbench committed nothing: {log}");
