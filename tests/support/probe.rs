@@ -38,8 +38,8 @@ struct Sample {
     asked: Instant,
     answered: Instant,
     writable: bool,
-    /// SET statements executed up to now.
-    sets: u64,
+    /// SET statements executed up to now; `None` if `performance_schema` returned no row.
+    sets: Option<u64>,
     /// Counts the connections: an answer over another one follows from nothing before.
     connection: u32,
 }
@@ -111,7 +111,7 @@ async fn probe(host: Arc<Host>, stopped: watch::Receiver<bool>) -> (String, Vec<
             },
         };
         let asked = Instant::now();
-        match tokio::time::timeout(PATIENCE, open.query_first::<(bool, u64), _>(QUESTION)).await {
+        match tokio::time::timeout(PATIENCE, open.query_first::<(bool, Option<u64>), _>(QUESTION)).await {
             Ok(Ok(Some((writable, sets)))) => {
                 samples.push(Sample { asked, answered: Instant::now(), writable, sets, connection });
                 conn = Some(open);
@@ -196,7 +196,7 @@ impl Probed {
 
     /// Panics when two servers were certainly writable at one instant, or when hardly anything was seen.
     pub(crate) fn assert_one_writer(&self) {
-        let all: usize = self.samples.values().map(Vec::len).sum();
+        let all = self.samples.values().flatten().filter(|sample| sample.sets.is_some()).count();
         assert!(all > 0, "the probe had no answer from any server: it proves nothing");
         if let Some((one, other, when)) = self.overlap() {
             let (from, to) = (when.from.duration_since(self.started), when.to.duration_since(self.started));
@@ -212,8 +212,8 @@ fn spans(samples: &[Sample]) -> Vec<Span> {
     let mut joined = false;
     for pair in samples.windows(2) {
         let [before, after] = pair else { continue };
-        let throughout =
-            before.writable && after.writable && before.sets == after.sets && before.connection == after.connection;
+        let no_set = before.sets.is_some() && before.sets == after.sets;
+        let throughout = before.writable && after.writable && no_set && before.connection == after.connection;
         match all.last_mut() {
             Some(last) if throughout && joined => last.to = after.asked,
             _ if throughout => all.push(Span { from: before.answered, to: after.asked }),
@@ -230,7 +230,7 @@ mod tests {
 
     fn sample(base: Instant, asked: u64, writable: bool, sets: u64) -> Sample {
         let at = |ms| base + Duration::from_millis(ms);
-        Sample { asked: at(asked), answered: at(asked + 2), writable, sets, connection: 0 }
+        Sample { asked: at(asked), answered: at(asked + 2), writable, sets: Some(sets), connection: 0 }
     }
 
     fn probed(base: Instant, one: Vec<Sample>, other: Vec<Sample>) -> Probed {
@@ -259,6 +259,15 @@ mod tests {
         // Between the two answers of "a" it was switched off and on again, and "b" had its turn.
         let again = vec![yes(0), sample(base, 10, true, 3)];
         assert_eq!(probed(base, again, vec![yes(5)]).overlap(), None);
+    }
+
+    #[test]
+    fn an_answer_without_a_counter_proves_only_an_instant() {
+        let base = Instant::now();
+        let yes = |asked| sample(base, asked, true, 1);
+        let unknown = |asked| Sample { sets: None, ..yes(asked) };
+        assert_eq!(spans(&[unknown(0), unknown(10)]), []);
+        assert!(probed(base, vec![yes(0), yes(10)], vec![unknown(5)]).overlap().is_some());
     }
 
     #[test]
