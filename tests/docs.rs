@@ -106,9 +106,12 @@ fn every_reason_code_and_phase_is_listed() {
         let (line, number) = (row(&page, reason.code()), phase_code(*reason));
         assert!(line.contains(&format!("| {number} |")), "the number is {number}: {line}");
     }
-    for (phase, _) in Phases::default().in_order() {
-        row(&page, phase);
-    }
+    let listed: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
+    let phases = Phases::default().in_order().map(|(name, _)| name);
+    let mut reasons = Reason::ALL.to_vec();
+    reasons.sort_by_key(|reason| phase_code(*reason));
+    let expected: Vec<&str> = reasons.iter().map(|reason| reason.code()).chain(phases).collect();
+    assert_eq!(listed, expected);
     let runbook = read("docs/troubleshooting.md");
     for code in Prospect::ALL.map(Prospect::code) {
         assert!(runbook.contains(&format!("`{code}`")), "the readiness reason {code} is not in the runbook");
