@@ -1,5 +1,5 @@
 //! A real file of 9.7.4, cut anywhere and with any bit turned. In flight when its server was killed: an insert, a `CREATE TABLE`, an
-//! `XA PREPARE` (written by `tests/mysql_control/prestart.rs` ahead of its first version).
+//! `XA PREPARE` (written by `tests/integration/mysql/prestart.rs` ahead of its first version).
 
 use proptest::prelude::*;
 

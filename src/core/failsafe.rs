@@ -5,7 +5,7 @@
 //! at t. Whoever wins a race needs votes of |S| − k + 1 members that have, so one of those k is among them and stopped after
 //! t. So the primary may write until t + P − drift(P), and a winner opens no earlier than P after its quorum had stopped. P
 //! is [`super::timing::proof_length`]; it stands in the record `lease` (`proof_ms`) like T, and everybody goes by
-//! the record. The exhaustive check has judged this (`tests/exhaustive/failsafe.rs`: fourteen rules, each needed); here is how the
+//! the record. The exhaustive check has judged this (`tests/model/failsafe.rs`: fourteen rules, each needed); here is how the
 //! agents keep it.
 //!
 //! # Race conditions, case by case

@@ -2,7 +2,7 @@
 //!
 //! MySQL counts an acknowledgement from any replica, but an election consults only the sync set. So the primary waits
 //! for one extra acknowledgement per unmanaged replica. `docs/unmanaged-replicas.md` lists the windows that remain;
-//! `tests/exhaustive/unmanaged.rs` is the model.
+//! `tests/model/unmanaged.rs` is the model.
 //!
 //! | hazard | rule |
 //! | --- | --- |

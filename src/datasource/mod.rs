@@ -39,7 +39,7 @@
 //! of the agent's ([`crate::zookeeper`] and the records of [`crate::core`] are all it uses; the feature `datasource` builds
 //! without the rest).
 //!
-//! What could break it, the rule against it, and the test that fails without the rule (`tests/datasource/`; the pure ones stand beside
+//! What could break it, the rule against it, and the test that fails without the rule (`tests/live/datasource/`; the pure ones stand beside
 //! their functions in `picture`, `listener` and `search`):
 //!
 //! | what happens | rule | test |

@@ -4,8 +4,7 @@ use mysql_ha_agent::core::bootstrap::{Candidate, first};
 use mysql_ha_agent::core::records::{DurabilityMode, Mode, Terms, Topology};
 use mysql_ha_agent::core::time::Wall;
 use mysql_ha_agent::core::view::{IoThread, Node};
-
-use crate::world::{World, gtids, vacant};
+use support::world::{World, gtids, vacant};
 
 /// db2, all read-only, and nobody has a `topology` any more.
 fn lost() -> World {

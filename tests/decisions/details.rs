@@ -7,12 +7,12 @@ use mysql_ha_agent::core::outcome::Decision;
 use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{DurabilityMode, MemberState, Progress, Topology};
 use mysql_ha_agent::core::view::{Failure, Heartbeat, Node, SemiSyncReplica};
-
-use super::durability::settled;
-use super::world::{
+use support::world::{
     NOW, VERSION, World, asked, beat_at, gtids, led_away, names, primary, promoted, replica, request, seen, switch,
     vacant, voted, write,
 };
+
+use super::durability::settled;
 
 #[test]
 fn a_claim_checks_each_counted_lock_and_replaces_exactly_what_was_seen() {

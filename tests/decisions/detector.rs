@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::records::{DurabilityMode, Mode, Progress, SwitchoverRequest};
 use mysql_ha_agent::core::view::{Health, Node};
-
-use super::world::{NOW, World, asked, gtids, names, primary, request, seen};
+use support::world::{NOW, World, asked, gtids, names, primary, request, seen};
 
 fn failed_for(seconds: u64) -> World {
     let since = NOW - Duration::from_secs(seconds);

@@ -8,11 +8,11 @@ use mysql_ha_agent::core::memory::Setting;
 use mysql_ha_agent::core::outcome::Decision;
 use mysql_ha_agent::core::records::{Durability, DurabilityMode, MemberState, Mode};
 use mysql_ha_agent::core::view::{Failure, Heartbeat, Node, SemiSyncReplica};
-
-use super::scenarios::Add;
-use super::world::{
+use support::world::{
     NOW, T, VERSION, World, beat_at, gtids, names, primary, promoted, replica, unadopted, uuid, vacant, voted, write,
 };
+
+use super::scenarios::Add;
 
 /// All of them.
 pub(crate) fn scenarios(case: Add<'_>) {

@@ -8,12 +8,12 @@ use mysql_ha_agent::core::memory::{Frozen, Growth};
 use mysql_ha_agent::core::records::{DurabilityMode, Lease, Progress, SwitchoverRequest, Topology};
 use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::core::view::{Failure, Heartbeat, IoThread, Node, Session};
-
-use super::scenarios::Add;
-use super::world::{
+use support::world::{
     NOW, T, VERSION, World, beat_at, gtids, master, names, primary, promoted, replica, request, seen, uuid, vacant,
     voted, write,
 };
+
+use super::scenarios::Add;
 
 const P: Duration = Duration::from_secs(4);
 

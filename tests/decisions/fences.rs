@@ -7,11 +7,11 @@ use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{DurabilityMode, MemberState, Progress, SwitchoverRequest};
 use mysql_ha_agent::core::unit::{Hand, OwnEnd};
 use mysql_ha_agent::core::view::{Enabling, Health, IoThread, Node, Process};
-
-use super::scenarios::Add;
-use super::world::{
+use support::world::{
     NOW, T, World, asked, gtids, led_away, master, primary, replica, request, seen, switch, vacant, voted, write,
 };
+
+use super::scenarios::Add;
 
 const MOMENT: Duration = Duration::from_millis(100);
 

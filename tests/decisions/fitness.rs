@@ -15,8 +15,7 @@ use mysql_ha_agent::core::rows::switchover::{unfit, unfit_to_lead};
 use mysql_ha_agent::core::status::Ages;
 use mysql_ha_agent::core::time::{Moment, Wall};
 use mysql_ha_agent::core::view::{Node, Room};
-
-use super::world::{
+use support::world::{
     NOW, World, address, asked, gtids, names, primary, replica, request, seen, unadopted, uuid, vacant, voted,
 };
 

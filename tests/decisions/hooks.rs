@@ -9,9 +9,11 @@ use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{MemberState, Progress};
 use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::core::view::{Node, Process, Session};
+use support::world::{
+    NOW, T, World, address, asked, handed_over, names, primary, replica, request, seen, vacant, voted,
+};
 
 use super::scenarios::Add;
-use super::world::{NOW, T, World, address, asked, handed_over, names, primary, replica, request, seen, vacant, voted};
 
 fn with_hook(world: &mut World) {
     world.view.own.pre_promote = true;
@@ -46,7 +48,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         voted().with(said("epoch 8", no())).with(|w| w.vote(2).priority = 0)
     });
     case("R12", "catching_up", "WaitApplied AskHook", "asked while it applies what was received", {
-        voted().with(with_hook).with(|w| w.facts().executed = super::world::gtids(5))
+        voted().with(with_hook).with(|w| w.facts().executed = support::world::gtids(5))
     });
     case("R14", "mysql_down", "Claim", "the last writer takes its own role back: no hook is asked", {
         voted().with(with_hook).with(|w| {

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::view::{IoThread, Node, SemiSyncReplica};
-
-use super::world::{World, address, gtids, master, names, replica, seen, vacant};
+use support::world::{World, address, gtids, master, names, replica, seen, vacant};
 
 /// db2 leads, and db3 has received more.
 fn behind() -> World {

@@ -12,11 +12,11 @@ use mysql_ha_agent::core::records::{HistoryRecord, Lease, MemberState, Mode, Pau
 use mysql_ha_agent::core::status::{Ages, status};
 use mysql_ha_agent::core::time::Wall;
 use mysql_ha_agent::core::view::{Failure, Health, Node, Process, Session};
-
-use super::scenarios::Add;
-use super::world::{
+use support::world::{
     NOW, T, VERSION, World, gtids, names, primary, promoted, replica, request, seen, unadopted, vacant, voted, write,
 };
+
+use super::scenarios::Add;
 
 /// The agent of the primary is gone and its lease is over.
 fn lost() -> World {

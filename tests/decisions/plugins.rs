@@ -5,9 +5,9 @@ use mysql_ha_agent::core::fitness::{Fault, Unfit};
 use mysql_ha_agent::core::outcome::Decision;
 use mysql_ha_agent::core::records::DurabilityMode;
 use mysql_ha_agent::core::view::{Failure, SemiSync, SemiSyncReplica};
+use support::world::{World, names, primary, replica};
 
 use super::fitness::later;
-use super::world::{World, names, primary, replica};
 
 /// Whether they are to be loaded, and `super_read_only` lifted for that.
 fn loads(decision: &Decision) -> Option<bool> {

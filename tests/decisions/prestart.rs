@@ -13,8 +13,7 @@ use mysql_ha_agent::core::successor::{
     Down, HOLD, MayMove, Noted, Ours, Patience, Roles, about_to, held, roles, still_counts,
 };
 use mysql_ha_agent::core::view::{Ensemble, Node};
-
-use crate::world::{NOW, World, primary, uuid, vacant, voted};
+use support::world::{NOW, World, primary, uuid, vacant, voted};
 
 const LIFE: FileId = FileId { inode: 7, born: 7 };
 /// The newest binary log file.

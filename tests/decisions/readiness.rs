@@ -11,8 +11,7 @@ use mysql_ha_agent::core::left_out::LeftOut;
 use mysql_ha_agent::core::no_ops::Scan;
 use mysql_ha_agent::core::prospects::forecast;
 use mysql_ha_agent::core::reason::Reason;
-
-use super::world::{NOW, T, World, beat_at, gtids, handed_over, names, primary, replica, uuid, voted, write};
+use support::world::{NOW, T, World, beat_at, gtids, handed_over, names, primary, replica, uuid, voted, write};
 
 const SHARED: &str = "Replicate_Ignore_DB: scratch";
 

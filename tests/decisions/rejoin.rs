@@ -12,9 +12,9 @@ use mysql_ha_agent::core::records::{DurabilityMode, Handover};
 use mysql_ha_agent::core::rejoin::{ATTEMPTS, Copy, CopySeen, CopyState, CopyStatus, Policy, RejoinProgress, Wish};
 use mysql_ha_agent::core::time::Wall;
 use mysql_ha_agent::core::view::{Failure, Health, IoThread, Node, Process};
+use support::world::{NOW, World, address, gtids, names, primary, replica, uuid, vacant};
 
 use super::scenarios::Add;
-use super::world::{NOW, World, address, gtids, names, primary, replica, uuid, vacant};
 
 /// Its account is locked at the primary, say: whoever asked is told why, and that it has failed.
 #[test]
@@ -376,7 +376,7 @@ fn a_server_that_is_being_copied_has_no_vote() {
     let decision = begun(vacant()).step();
     assert!(decision.row == "C1" && decision.outcome.actions.is_empty(), "{} {decision:?}", decision.row);
     let withdrawn = begun(vacant().lock(1, "db2", 9)).step();
-    assert_eq!(super::world::names(&withdrawn), ["Withdraw"]);
+    assert_eq!(support::world::names(&withdrawn), ["Withdraw"]);
     // Asked for, and nothing begun: it votes.
     let asked = vacant().with(|world| world.view.server.rejoin = Some(wish(true))).step();
     assert_eq!(asked.row, "R8");
@@ -396,7 +396,7 @@ fn the_policy_asks_for_a_copy_of_who_is_apart_and_of_nobody_else() {
                     for_ms: None,
                     reason: String::new(),
                 };
-                world.view.ensemble.pause = Node::Here(super::world::seen(pause, 0, SECOND));
+                world.view.ensemble.pause = Node::Here(support::world::seen(pause, 0, SECOND));
             }
         })
     };

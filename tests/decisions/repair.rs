@@ -9,9 +9,9 @@ use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{Lease, Progress};
 use mysql_ha_agent::core::rows::repair::BY_HAND;
 use mysql_ha_agent::core::view::{IoThread, Node};
+use support::world::{NOW, World, primary, replica, request, seen};
 
 use super::scenarios::Add;
-use super::world::{NOW, World, primary, replica, request, seen};
 
 fn ran() -> World {
     replica().with(|w| drop(w.step()))

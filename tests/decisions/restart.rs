@@ -10,10 +10,10 @@ use mysql_ha_agent::core::rejoin::Copy;
 use mysql_ha_agent::core::rows::restart::{FIRST, SETTLED};
 use mysql_ha_agent::core::unit::{Hand, OwnEnd, Start, Unit, UnitSeen};
 use mysql_ha_agent::core::view::{Health, Node, Process};
+use support::world::{NOW, World, primary, replica, vacant};
 
 use super::repair::told;
 use super::scenarios::Add;
-use super::world::{NOW, World, primary, replica, vacant};
 
 fn down(world: World, hand: Hand) -> World {
     world.with(|w| {
@@ -127,7 +127,7 @@ fn a_primary_that_keeps_its_role_is_started() {
             w.view.own.mode = Mode::Manual;
             w.view.server.own_end = hand.map(|hand| OwnEnd { hand, life: "db1/1".into() });
         });
-        assert_eq!(super::world::names(&world.step()), ["Members"], "first that nobody takes writes");
+        assert_eq!(support::world::names(&world.step()), ["Members"], "first that nobody takes writes");
         world.topology().primary = None;
         let mut world = patient(world, FIRST);
         world.held().until = world.now + Duration::from_secs(3);

@@ -8,8 +8,7 @@ use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{MemberState, Progress};
 use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::core::view::{Failure, Health, Held, IoThread, Node, Process, Session};
-
-use super::world::{
+use support::world::{
     NOW, T, VERSION, World, asked, gtids, handed_over, led_away, master, primary, promoted, replica, request, seen,
     switch, unadopted, uuid, vacant, voted,
 };
@@ -19,7 +18,7 @@ pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     pub(crate) row: &'static str,
     pub(crate) reason: &'static str,
-    /// As [`super::world::names`] gives them, separated by spaces.
+    /// As [`support::world::names`] gives them, separated by spaces.
     pub(crate) actions: &'static str,
     pub(crate) world: World,
 }

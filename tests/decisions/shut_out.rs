@@ -9,11 +9,11 @@ use mysql_ha_agent::core::outcome::Decision;
 use mysql_ha_agent::core::records::{DurabilityMode, MemberState, Pause, Topology};
 use mysql_ha_agent::core::time::Wall;
 use mysql_ha_agent::core::view::{AccountChange, Failure, LockedFor, Node};
-
-use super::scenarios::Add;
-use super::world::{
+use support::world::{
     NOW, T, VERSION, World, account, address, beat_at, gtids, primary, replica, seen, uuid, voted, write,
 };
+
+use super::scenarios::Add;
 
 /// All of them.
 pub(crate) fn scenarios(case: Add<'_>) {

@@ -5,10 +5,10 @@ use std::time::Duration;
 use mysql_ha_agent::core::action::{Action, MysqlAction};
 use mysql_ha_agent::core::unmanaged::{DumpThread, RETENTION};
 use mysql_ha_agent::core::view::Heartbeat;
+use support::world::{NOW, World, beat_at, gtids, primary, promoted, uuid};
 
 use super::failsafe::outage;
 use super::scenarios::Add;
-use super::world::{NOW, World, beat_at, gtids, primary, promoted, uuid};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,8 +1,8 @@
 //! The operator edits `failover.durability` and `failover.sync_replicas` in the files of running agents, not in all at once.
 
 use mysql_ha_agent::core::records::DurabilityMode;
+use support::rng::Chance;
 
-use super::chance::Chance;
 use super::plan::{Plan, below};
 use super::world::World;
 

@@ -3,8 +3,7 @@
 use mysql_ha_agent::core::fenced::Told;
 use mysql_ha_agent::core::guard;
 use mysql_ha_agent::core::reason::Reason;
-
-use super::chance::Chance;
+use support::rng::Chance;
 
 /// When what is down, cut off or frozen comes back.
 #[derive(Default)]

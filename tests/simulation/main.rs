@@ -10,7 +10,6 @@
 #![allow(clippy::unwrap_used)] // a test ends by it
 
 mod agent;
-mod chance;
 mod ensemble;
 mod faults;
 mod fence;

@@ -7,8 +7,8 @@
 //! moment. Its commits wait until it is over, and no longer: a replica that took it for dead hears it again.
 
 use mysql_ha_agent::core::records::DurabilityMode;
+use support::rng::Chance;
 
-use super::chance::Chance;
 use super::world::World;
 
 /// How old a commit of a primary that is well may become before it is acknowledged, milliseconds.

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::records::{DurabilityMode, Mode};
+use support::rng::Chance;
 
-use super::chance::Chance;
 use super::rooms::ZONES;
 
 /// An index below `end`.

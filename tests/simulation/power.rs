@@ -1,7 +1,8 @@
 //! One host or all hosts lose power, and with it the end of their relay logs, which MySQL does not sync before it
 //! acknowledges (`docs/hazards.md#7-relay-log-loss`).
 
-use super::chance::Chance;
+use support::rng::Chance;
+
 use super::plan::below;
 use super::world::World;
 

@@ -4,8 +4,8 @@
 //! the primary's zone when it failed (`docs/protocol.md#zones`).
 
 use mysql_ha_agent::core::records::Topology;
+use support::rng::Chance;
 
-use super::chance::Chance;
 use super::ensemble::T;
 use super::plan::below;
 use super::world::{TROUBLE, World, host_of};

@@ -7,9 +7,9 @@ use mysql_ha_agent::core::action::{Path, Record};
 use mysql_ha_agent::core::fenced::Told;
 use mysql_ha_agent::core::records::{Lease, Topology};
 use mysql_ha_agent::core::time::Moment;
+use support::rng::Chance;
 
 use super::agent::Agent;
-use super::chance::Chance;
 use super::ensemble::Zookeeper;
 use super::files::Files;
 use super::guard::Guard;

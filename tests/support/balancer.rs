@@ -14,14 +14,14 @@ const WRITES: u16 = 3307;
 const READS: u16 = 3308;
 
 /// A running HAProxy. Ends when dropped.
-pub(crate) struct Balancer {
+pub struct Balancer {
     program: Program,
     address: Ipv4Addr,
 }
 
 impl Balancer {
     /// Starts it where the test lives, beside no server.
-    pub(crate) async fn start(cluster: &Cluster) -> Self {
+    pub async fn start(cluster: &Cluster) -> Self {
         let network = cluster.stage.network();
         // The first cluster of a test: no test has two and a balancer.
         let address = network.own_address(0);
@@ -46,17 +46,17 @@ impl Balancer {
     }
 
     /// A client's connection to whoever takes writes. None where HAProxy has nobody.
-    pub(crate) async fn for_writes(&self) -> Result<mysql_async::Conn, sql::Failure> {
+    pub async fn for_writes(&self) -> Result<mysql_async::Conn, sql::Failure> {
         sql::connect_app_at(self.address, WRITES).await
     }
 
     /// A client's connection to a replica.
-    pub(crate) async fn for_reads(&self) -> Result<mysql_async::Conn, sql::Failure> {
+    pub async fn for_reads(&self) -> Result<mysql_async::Conn, sql::Failure> {
         sql::connect_app_at(self.address, READS).await
     }
 
     /// What it has said, for a failure's report.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         self.program.log()
     }
 }

@@ -9,7 +9,7 @@ use super::writer::Written;
 
 /// Waits until `condition` gives a value, asking again and again; panics with what it said last when `limit` passes. The
 /// limit says when a test gives up, not how fast something has to be.
-pub(crate) async fn wait_for<T>(
+pub async fn wait_for<T>(
     what: &str,
     limit: Duration,
     mut condition: impl AsyncFnMut() -> Result<T, String>,
@@ -26,7 +26,7 @@ pub(crate) async fn wait_for<T>(
 
 /// Panics when a write that was acknowledged to the client is not on the server that now takes writes, or does not arrive on
 /// one that follows it.
-pub(crate) async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
+pub async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
     let acknowledged = written.acknowledged_ids();
     let primary = cluster.writable_host().await;
     let missing = missing(&primary, &acknowledged).await.unwrap_or_else(|failure| panic!("{failure}"));
@@ -50,7 +50,7 @@ pub(crate) async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
 
 /// Waits until the agent of the primary has committed its next heartbeat: the one after that is half a second away. A
 /// commit that waits for its acknowledgement when its server dies may come back as a transaction of that server's own.
-pub(crate) async fn next_heartbeat(host: &Host) {
+pub async fn next_heartbeat(host: &Host) {
     const SEQUENCE: &str = "SELECT MAX(sequence) FROM mysql_ha.heartbeat WHERE server_uuid = @@server_uuid";
     let before: Option<u64> = host.value(SEQUENCE).await;
     wait_for(&format!("a heartbeat is committed on {}", host.name), Duration::from_secs(30), async || {
@@ -64,7 +64,7 @@ pub(crate) async fn next_heartbeat(host: &Host) {
 }
 
 /// Which of the ids the server does not have.
-pub(crate) async fn missing(host: &Host, ids: &BTreeSet<u64>) -> Result<BTreeSet<u64>, String> {
+pub async fn missing(host: &Host, ids: &BTreeSet<u64>) -> Result<BTreeSet<u64>, String> {
     let present: BTreeSet<u64> =
         host.try_query::<(u64,)>("SELECT id FROM app.t").await?.into_iter().map(|row| row.0).collect();
     Ok(ids.difference(&present).copied().collect())

@@ -15,7 +15,7 @@ use super::host::{DATA, Host, Kind, Launch};
 use super::network::{MYSQL_PORT, ZOOKEEPER_PORT};
 use super::options::ClusterOptions;
 use super::process::Bond;
-use super::quick_mysqld::QUICK;
+use super::mysqld_options::QUICK;
 use super::stage::{LEFT_RUNNING, Stage};
 use super::tree::Tree;
 use super::verbs::binary;
@@ -28,21 +28,21 @@ const START: Duration = Duration::from_secs(60);
 static STARTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 /// A running cluster. Ends with all its processes when dropped, unless the stage is to be kept.
-pub(crate) struct Cluster {
+pub struct Cluster {
     /// How it was asked for.
-    pub(crate) options: ClusterOptions,
+    pub options: ClusterOptions,
     /// The hosts, db1 first.
-    pub(crate) hosts: Vec<Arc<Host>>,
+    pub hosts: Vec<Arc<Host>>,
     /// The hosts with a member of ZooKeeper: the same ones, or one more that has nothing else ([`ClusterOptions::standalone`]).
-    pub(crate) members: Vec<Arc<Host>>,
+    pub members: Vec<Arc<Host>>,
     /// A reader of the tree in ZooKeeper.
-    pub(crate) tree: Arc<Tree>,
+    pub tree: Arc<Tree>,
     pub(super) stage: Stage,
 }
 
 impl Cluster {
     /// Starts ZooKeeper and MySQL on every host, replication from db1 and semi-sync, as the options say; no agents.
-    pub(crate) async fn start(stage: &Stage, options: ClusterOptions) -> Self {
+    pub async fn start(stage: &Stage, options: ClusterOptions) -> Self {
         let number = stage.next_cluster();
         stage.network().add_bridge(number);
         let own = 1..=options.hosts;
@@ -88,25 +88,25 @@ impl Cluster {
     }
 
     /// The ensemble as agents and clients name it: `host:port` of each member.
-    pub(crate) fn ensemble(&self) -> Vec<String> {
+    pub fn ensemble(&self) -> Vec<String> {
         self.members.iter().map(|member| format!("{}:{ZOOKEEPER_PORT}", member.address)).collect()
     }
 
     /// The host of that name.
-    pub(crate) fn host(&self, name: &str) -> &Arc<Host> {
+    pub fn host(&self, name: &str) -> &Arc<Host> {
         let found = self.hosts.iter().chain(&self.members).find(|host| host.name == name);
         found.unwrap_or_else(|| panic!("there is no host {name}"))
     }
 
     /// Starts the agent of every host.
-    pub(crate) fn start_agents(&self) {
+    pub fn start_agents(&self) {
         for host in &self.hosts {
             host.start(Kind::Agent);
         }
     }
 
     /// Another machine takes the place and the name of a host that is gone. Its server runs, read-only, with nothing that the old one had.
-    pub(crate) async fn replace_host(&self, name: &str) {
+    pub async fn replace_host(&self, name: &str) {
         let host = self.host(name);
         self.kill_host(name);
         for folder in [DATA, "state", "run"] {
@@ -135,7 +135,7 @@ impl Cluster {
     }
 
     /// Starts mysqld on a host and waits until it answers.
-    pub(crate) async fn start_mysqld(&self, host: &str) {
+    pub async fn start_mysqld(&self, host: &str) {
         let host = self.host(host);
         host.start(Kind::Mysqld);
         wait_for(&format!("mysqld on {} answers", host.name), START, async || {
@@ -148,7 +148,7 @@ impl Cluster {
     /// Semi-sync by hand, the source's side: this server waits without end for one acknowledgement of each commit. Holds
     /// until its next start. For the primary alone: on a replica the applier would wait too, for ever (seen on 9.7), so a test
     /// that makes a primary a replica calls [`Cluster::stop_waiting`].
-    pub(crate) async fn wait_for_acknowledgements(&self, host: &str) {
+    pub async fn wait_for_acknowledgements(&self, host: &str) {
         self.host(host)
             .execute(&[
                 "SET GLOBAL rpl_semi_sync_source_timeout = 4294967295",
@@ -159,18 +159,18 @@ impl Cluster {
     }
 
     /// Undoes [`Cluster::wait_for_acknowledgements`]. Commits that wait return as if they had been acknowledged.
-    pub(crate) async fn stop_waiting(&self, host: &str) {
+    pub async fn stop_waiting(&self, host: &str) {
         self.host(host).execute(&["SET GLOBAL rpl_semi_sync_source_enabled = OFF"]).await;
     }
 
     /// Semi-sync by hand, the replica's side: from the next start of its IO thread this server acknowledges what it receives.
     /// Holds until the server's next start.
-    pub(crate) async fn acknowledge(&self, host: &str) {
+    pub async fn acknowledge(&self, host: &str) {
         self.host(host).execute(&["SET GLOBAL rpl_semi_sync_replica_enabled = ON"]).await;
     }
 
     /// Makes `host` replicate from `source` from now on, by hand.
-    pub(crate) async fn follow(&self, host: &str, source: &str) {
+    pub async fn follow(&self, host: &str, source: &str) {
         let change = format!(
             "CHANGE REPLICATION SOURCE TO SOURCE_HOST='{}', SOURCE_PORT={MYSQL_PORT}, SOURCE_USER='repl', \
              SOURCE_PASSWORD='repl-secret', SOURCE_AUTO_POSITION=1, GET_SOURCE_PUBLIC_KEY=1, SOURCE_CONNECT_RETRY=1{}",
@@ -181,7 +181,7 @@ impl Cluster {
     }
 
     /// Waits until both replication threads of `host` run and its source is `source`.
-    pub(crate) async fn wait_for_replica(&self, host: &str, source: &str) {
+    pub async fn wait_for_replica(&self, host: &str, source: &str) {
         let (host, address) = (self.host(host), self.host(source).address.to_string());
         wait_for(&format!("{} replicates from {source}", host.name), START, async || {
             let state = host.try_query::<(String, String, String, String)>(REPLICA_STATE).await?;
@@ -194,7 +194,7 @@ impl Cluster {
     }
 
     /// The hosts that follow `primary` with both threads running.
-    pub(crate) async fn replicas_of(&self, primary: &str) -> Vec<Arc<Host>> {
+    pub async fn replicas_of(&self, primary: &str) -> Vec<Arc<Host>> {
         let address = self.host(primary).address.to_string();
         let mut all = Vec::new();
         for host in self.hosts.iter().filter(|host| host.name != primary && host.is_running(Kind::Mysqld)) {
@@ -207,7 +207,7 @@ impl Cluster {
     }
 
     /// The host whose server takes writes; panics unless there is exactly one.
-    pub(crate) async fn writable_host(&self) -> Arc<Host> {
+    pub async fn writable_host(&self) -> Arc<Host> {
         let mut all = Vec::new();
         for host in &self.hosts {
             if host.is_running(Kind::Mysqld) && host.is_writable().await == Ok(true) {
@@ -220,7 +220,7 @@ impl Cluster {
     }
 
     /// Waits until the published topology satisfies `condition`, and returns it.
-    pub(crate) async fn wait_for_topology(
+    pub async fn wait_for_topology(
         &self,
         what: &str,
         limit: Duration,
@@ -235,7 +235,7 @@ impl Cluster {
     }
 
     /// The host whose ZooKeeper member leads the ensemble.
-    pub(crate) async fn zookeeper_leader(&self) -> Arc<Host> {
+    pub async fn zookeeper_leader(&self) -> Arc<Host> {
         wait_for("the ensemble has a leader", START, async || {
             let mut seen = Vec::new();
             for host in self.members.iter().filter(|host| host.is_running(Kind::Zookeeper)) {
@@ -251,7 +251,7 @@ impl Cluster {
     }
 
     /// The hosts whose ZooKeeper members hold a connection from `host`; needs namespaces, where addresses tell.
-    pub(crate) async fn members_used_by(&self, host: &str) -> Vec<String> {
+    pub async fn members_used_by(&self, host: &str) -> Vec<String> {
         let from = format!("/{}:", self.host(host).address);
         let mut all = Vec::new();
         for member in &self.members {
@@ -264,12 +264,12 @@ impl Cluster {
     }
 
     /// The answer of a ZooKeeper member to a four-letter command.
-    pub(crate) async fn four_letters(&self, host: &str, word: &str) -> Result<String, String> {
+    pub async fn four_letters(&self, host: &str, word: &str) -> Result<String, String> {
         self.four_letters_at(host, ZOOKEEPER_PORT, word).await
     }
 
     /// The ephemeral nodes in the data of a ZooKeeper member.
-    pub(crate) async fn ephemerals(&self, host: &str, port: u16) -> Result<BTreeSet<String>, String> {
+    pub async fn ephemerals(&self, host: &str, port: u16) -> Result<BTreeSet<String>, String> {
         let answer = self.four_letters_at(host, port, "dump").await?;
         // One that does not serve yet answers as well.
         if !answer.contains("ephemeral nodes dump") {
@@ -294,7 +294,7 @@ impl Cluster {
     }
 
     /// Waits until every member of ZooKeeper serves.
-    pub(crate) async fn wait_for_ensemble(&self) {
+    pub async fn wait_for_ensemble(&self) {
         wait_for("every ZooKeeper member serves", START, async || {
             for host in &self.members {
                 let answer = self.four_letters(&host.name, "srvr").await?;

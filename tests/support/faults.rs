@@ -23,23 +23,23 @@ impl Cluster {
 
     /// Drops everything between this host and the client port of every ZooKeeper member, its own one included. The
     /// member itself stays in the ensemble, and MySQL's traffic passes.
-    pub(crate) fn cut_zookeeper(&self, host: &str) {
+    pub fn cut_zookeeper(&self, host: &str) {
         self.namespace(host).drop_traffic_to(None, ZOOKEEPER_PORT);
     }
 
     /// Drops everything between `host` and the client port of the ZooKeeper member on `member`: no answer, no reset.
-    pub(crate) fn silence_member(&self, host: &str, member: &str) {
+    pub fn silence_member(&self, host: &str, member: &str) {
         self.namespace(host).drop_traffic_to(Some(self.host(member).address), ZOOKEEPER_PORT);
     }
 
     /// Drops what goes one way between this host's clients of ZooKeeper and all members: its requests (`Out`), or the answers
     /// to them (`In`).
-    pub(crate) fn cut_zookeeper_one_way(&self, host: &str, way: Way) {
+    pub fn cut_zookeeper_one_way(&self, host: &str, way: Way) {
         self.namespace(host).drop_packets(way, None, End::Theirs, ZOOKEEPER_PORT);
     }
 
     /// Drops what goes `ways` between this host and `peer` of MySQL's traffic, whoever of the two has connected.
-    pub(crate) fn cut_mysql(&self, host: &str, peer: &str, ways: &[Way]) {
+    pub fn cut_mysql(&self, host: &str, peer: &str, ways: &[Way]) {
         let address = self.host(peer).address;
         for way in ways {
             for end in [End::Ours, End::Theirs] {
@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// The host's virtual machine stands still: nothing runs, nothing is answered.
-    pub(crate) fn freeze_host(&self, host: &str) {
+    pub fn freeze_host(&self, host: &str) {
         let host = self.host(host);
         host.pause_all();
         if let Some(namespace) = &host.namespace {
@@ -58,7 +58,7 @@ impl Cluster {
     }
 
     /// It goes on. The cable first: what has waited for it meanwhile comes in as its processes wake up.
-    pub(crate) fn thaw_host(&self, host: &str) {
+    pub fn thaw_host(&self, host: &str) {
         let host = self.host(host);
         if let Some(namespace) = &host.namespace {
             namespace.set_cable(true);
@@ -77,12 +77,12 @@ impl Cluster {
     }
 
     /// Gives the agent's `state_dir` a small disk of its own, before the agent starts.
-    pub(crate) fn mount_state_disk(&self, host: &str) {
+    pub fn mount_state_disk(&self, host: &str) {
         self.namespace(host).mount_small_disk(&self.host(host).state_directory(), 1);
     }
 
     /// The same, and the disk can be made to hang.
-    pub(crate) fn mount_state_file_system(&self, host: &str) {
+    pub fn mount_state_file_system(&self, host: &str) {
         let host = self.host(host);
         self.namespace(&host.name).mount_file_system(
             &host.state_directory(),
@@ -92,28 +92,28 @@ impl Cluster {
     }
 
     /// The disk under the agent's `state_dir` hangs, until what is returned is dropped.
-    pub(crate) fn freeze_state_disk(&self, host: &str) -> FrozenDisk {
+    pub fn freeze_state_disk(&self, host: &str) -> FrozenDisk {
         self.namespace(host).freeze_disk(&self.host(host).state_directory())
     }
 
     /// That disk can only be read from now on, as a file system makes itself after an error. Nobody may have a file open there for writing.
-    pub(crate) fn protect_state_disk(&self, host: &str) {
+    pub fn protect_state_disk(&self, host: &str) {
         let host = self.host(host);
         host.run(&["mount", "-o", "remount,bind,ro", &host.state_directory().display().to_string()]);
     }
 
     /// Fills that disk to its last byte.
-    pub(crate) fn fill_state_disk(&self, host: &str) {
+    pub fn fill_state_disk(&self, host: &str) {
         fill(self.host(host), &self.host(host).state_directory());
     }
 
     /// Fills the disk of `host` to its last byte (`small_disks`).
-    pub(crate) fn fill_disk(&self, host: &str) {
+    pub fn fill_disk(&self, host: &str) {
         fill(self.host(host), &self.host(host).data_directory());
     }
 
     /// The same but for so much.
-    pub(crate) fn nearly_fill_disk(&self, host: &str, megabytes_left: u32) {
+    pub fn nearly_fill_disk(&self, host: &str, megabytes_left: u32) {
         let host = self.host(host);
         let place = host.data_directory();
         let script = format!(
@@ -125,28 +125,28 @@ impl Cluster {
     }
 
     /// Makes room again, unless somebody has.
-    pub(crate) fn empty_disk(&self, host: &str) {
+    pub fn empty_disk(&self, host: &str) {
         let host = self.host(host);
         host.run(&["rm", "-f", &format!("{}/ballast", host.data_directory().display())]);
     }
 
     /// Pulls the host's cable out. What runs on it goes on.
-    pub(crate) fn cut_host(&self, host: &str) {
+    pub fn cut_host(&self, host: &str) {
         self.namespace(host).set_cable(false);
     }
 
     /// Limits the bandwidth towards the host, in Mbit/s. `None` removes the limit.
-    pub(crate) fn throttle(&self, host: &str, megabits: Option<u32>) {
+    pub fn throttle(&self, host: &str, megabits: Option<u32>) {
         self.namespace(host).throttle(megabits);
     }
 
     /// Undoes every cut of the host.
-    pub(crate) fn heal(&self, host: &str) {
+    pub fn heal(&self, host: &str) {
         self.namespace(host).heal();
     }
 
     /// The power goes: the cable first, so that no process says good-bye, then every process at once.
-    pub(crate) fn kill_host(&self, host: &str) {
+    pub fn kill_host(&self, host: &str) {
         let host = self.host(host);
         if let Some(namespace) = &host.namespace {
             namespace.set_cable(false);
@@ -156,7 +156,7 @@ impl Cluster {
 
     /// The power is back: the cable, ZooKeeper, the agent if `agent`, and mysqld (waits until it answers). In this order, the worst that a boot may
     /// choose: the agent finds no server yet.
-    pub(crate) async fn start_host(&self, host: &str, agent: bool) {
+    pub async fn start_host(&self, host: &str, agent: bool) {
         let host = self.host(host);
         if let Some(namespace) = &host.namespace {
             namespace.heal();

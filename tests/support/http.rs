@@ -13,21 +13,21 @@ const PORT: u16 = 8008;
 
 /// An answer.
 #[derive(Debug, Clone)]
-pub(crate) struct Said {
+pub struct Said {
     /// The status code.
-    pub(crate) code: u16,
+    pub code: u16,
     /// The body.
-    pub(crate) body: String,
+    pub body: String,
 }
 
 impl Said {
     /// The body as JSON.
-    pub(crate) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("no JSON ({error}): {}", self.body))
     }
 
     /// Reads an answer to its end.
-    pub(crate) async fn read(mut stream: TcpStream) -> Result<Self, String> {
+    pub async fn read(mut stream: TcpStream) -> Result<Self, String> {
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).await.map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&bytes);
@@ -38,12 +38,12 @@ impl Said {
 }
 
 /// A connection to the agent of `host`.
-pub(crate) async fn open_connection(host: &Host) -> Result<TcpStream, String> {
+pub async fn open_connection(host: &Host) -> Result<TcpStream, String> {
     TcpStream::connect((host.address, PORT)).await.map_err(|error| error.to_string())
 }
 
 /// GET, within two seconds.
-pub(crate) async fn ask(host: &Host, target: &str) -> Result<Said, String> {
+pub async fn ask(host: &Host, target: &str) -> Result<Said, String> {
     ask_at((host.address, PORT), target).await.map_err(|error| format!("{}: {error}", host.name))
 }
 

@@ -22,9 +22,9 @@ pub(crate) enum Network {
 
 /// The ports are the same everywhere; the addresses differ. Not the usual ones: on loopback addresses a MySQL or ZooKeeper of
 /// the machine that listens on all addresses would be in the way.
-pub(crate) const MYSQL_PORT: u16 = 13306;
+pub const MYSQL_PORT: u16 = 13306;
 /// ZooKeeper's client port.
-pub(crate) const ZOOKEEPER_PORT: u16 = 12181;
+pub const ZOOKEEPER_PORT: u16 = 12181;
 /// The same with TLS, where a cluster has it ([`super::ClusterOptions::secure`]).
 pub(crate) const ZOOKEEPER_SECURE_PORT: u16 = 12281;
 
@@ -194,7 +194,7 @@ impl Namespace {
 }
 
 /// A disk that hangs. While it does, not even SIGKILL ends who waits for it, so that nothing may leave it so.
-pub(crate) struct FrozenDisk {
+pub struct FrozenDisk {
     host: u32,
     place: PathBuf,
 }
@@ -207,7 +207,7 @@ impl Drop for FrozenDisk {
 
 /// A direction, seen from the host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
+pub enum Way {
     /// From the host.
     Out,
     /// To the host.
@@ -216,7 +216,7 @@ pub(crate) enum Way {
 
 impl Way {
     /// Either.
-    pub(crate) const BOTH: [Self; 2] = [Self::Out, Self::In];
+    pub const BOTH: [Self; 2] = [Self::Out, Self::In];
 }
 
 /// Who listens on the port of a connection.

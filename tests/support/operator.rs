@@ -10,7 +10,7 @@ use super::network::MYSQL_PORT;
 impl Cluster {
     /// Transactions that a server alone holds keep it out until an operator decides. Here the operator says that they may stay: the primary
     /// gets empty transactions of these names. How many there were.
-    pub(crate) async fn absolve(&self, old: &str, primary: &str) -> usize {
+    pub async fn absolve(&self, old: &str, primary: &str) -> usize {
         let primary = self.host(primary);
         let of_primary: String = primary.value("SELECT @@global.gtid_executed").await;
         let extra: String =
@@ -26,7 +26,7 @@ impl Cluster {
     /// Waits until the server of `old` follows `primary`, as far as its agent says, with an operator's help: where it is kept out for
     /// transactions of its own, it is absolved. How many those were. For the few cases in which it may truly have some; in all others a
     /// server comes back by itself ([`Cluster::comes_back`]).
-    pub(crate) async fn takes_back(&self, old: &str, primary: &str, limit: Duration) -> usize {
+    pub async fn takes_back(&self, old: &str, primary: &str, limit: Duration) -> usize {
         let mut absolved = 0;
         wait_for(&format!("{old} follows {primary}"), limit, async || {
             if !self.host(old).is_running(Kind::Mysqld) {
@@ -56,7 +56,7 @@ impl Cluster {
     ///
     /// CLONE is refused under `super_read_only` (seen on 9.7), so that is lifted, `read_only` alone stays: its agent, which would
     /// fence it for that, is not to run.
-    pub(crate) async fn rebuild(&self, host: &str, primary: &str) -> Result<(), String> {
+    pub async fn rebuild(&self, host: &str, primary: &str) -> Result<(), String> {
         use mysql_async::prelude::Queryable;
         let (host, donor) = (self.host(host), format!("{}:{MYSQL_PORT}", self.host(primary).address));
         let mut conn = host.connect(false).await?;

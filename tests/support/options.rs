@@ -12,35 +12,35 @@ use super::network::{MYSQL_PORT, ZOOKEEPER_PORT, ZOOKEEPER_SECURE_PORT};
 /// What a test may choose about its cluster. The defaults are those of most live tests: three hosts, semi-synchronous
 /// replication, a session timeout of 3 s.
 #[derive(Clone, Debug)]
-pub(crate) struct ClusterOptions {
+pub struct ClusterOptions {
     /// The cluster's name: its folder, and its node in ZooKeeper.
-    pub(crate) name: String,
+    pub name: String,
     /// How many hosts, named db1, db2, …; db1 starts as the primary.
-    pub(crate) hosts: u8,
+    pub hosts: u8,
     /// Whether the others replicate from db1, which is writable, at the start. Without, every server is writable.
-    pub(crate) replicate: bool,
+    pub replicate: bool,
     /// Whether semi-sync is switched on by hand at the start: db1 waits, the others (and db1 as a replica) acknowledge.
-    pub(crate) semi_sync: bool,
+    pub semi_sync: bool,
     /// Whether each host has a replication account of its own (`repl_db1`, …), named in its agent's file. Replication is set up by
     /// hand with the one for all, as in a cluster that has run before: the agents go over to their own.
-    pub(crate) own_accounts: bool,
+    pub own_accounts: bool,
     /// Whether everything goes over TLS: the agents know ZooKeeper's secure ports and MySQL's certificates alone, mysqld lets nobody
     /// in over TCP without, and replication uses it. ZooKeeper's plain ports stay open for the test itself.
-    pub(crate) secure: bool,
+    pub secure: bool,
     /// What the agents, the guards and verbs have in their environment.
-    pub(crate) environment: Vec<(String, String)>,
+    pub environment: Vec<(String, String)>,
     /// Whether ZooKeeper is one member, on a host of its own, instead of one on each ([`ClusterOptions::standalone`]).
-    pub(crate) standalone: bool,
+    pub standalone: bool,
     /// ZooKeeper's tick in ms: sessions are expired in steps of it.
-    pub(crate) tick_ms: u32,
+    pub tick_ms: u32,
     /// Gives every mysqld a disk of its own of so many MB for its data directory; needs namespaces.
-    pub(crate) small_disks: Option<u32>,
+    pub small_disks: Option<u32>,
     /// Whether those disks are ext4 images in the test's directory instead of a tmpfs.
-    pub(crate) ext4: bool,
+    pub ext4: bool,
     /// More options for every mysqld; a later one beats an earlier.
-    pub(crate) mysqld: Vec<String>,
+    pub mysqld: Vec<String>,
     /// Changes to the agents' configuration, in order ([`ClusterOptions::set`]): host (`*` for all), key with dots, value.
-    pub(crate) settings: Vec<(String, String, Value)>,
+    pub settings: Vec<(String, String, Value)>,
 }
 
 impl Default for ClusterOptions {
@@ -79,30 +79,30 @@ impl Default for ClusterOptions {
 impl ClusterOptions {
     /// With one member of ZooKeeper, on a host that is never lost, for tests that are not about the ensemble: the others' Java takes a third of
     /// what a cluster's start costs.
-    pub(crate) fn standalone(self) -> Self {
+    pub fn standalone(self) -> Self {
         Self { standalone: true, ..self }
     }
 
     /// Uses the product's default timeouts instead of the short ones that most tests run with.
-    pub(crate) fn default_timing(mut self) -> Self {
+    pub fn default_timing(mut self) -> Self {
         let shortened = Self::default().settings;
         self.settings.retain(|setting| setting.1.starts_with("failover.") || !shortened.contains(setting));
         self
     }
 
     /// Sets an agent configuration key on `host`, or on all hosts with `*`.
-    pub(crate) fn set(mut self, host: &str, key: &str, value: impl Into<Value>) -> Self {
+    pub fn set(mut self, host: &str, key: &str, value: impl Into<Value>) -> Self {
         self.settings.push((host.into(), key.into(), value.into()));
         self
     }
 
     /// The replication account in the file of a host's agent.
-    pub(crate) fn account(&self, host: &str) -> String {
+    pub fn account(&self, host: &str) -> String {
         if self.own_accounts { format!("repl_{host}") } else { "repl".into() }
     }
 
     /// The node in ZooKeeper below which the cluster's tree stands.
-    pub(crate) fn node(&self) -> String {
+    pub fn node(&self) -> String {
         format!("/mysql-ha/{}", self.name)
     }
 

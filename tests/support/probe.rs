@@ -34,23 +34,23 @@ const QUESTION: &str = "SELECT NOT @@global.read_only AND NOT @@global.offline_m
 
 /// One answer.
 #[derive(Clone, Copy, Debug)]
-struct Sample {
-    asked: Instant,
-    answered: Instant,
-    writable: bool,
+pub struct Sample {
+    pub asked: Instant,
+    pub answered: Instant,
+    pub writable: bool,
     /// SET statements executed up to now; `None` if `performance_schema` returned no row.
-    sets: Option<u64>,
+    pub sets: Option<u64>,
     /// Counts the connections: an answer over another one follows from nothing before.
-    connection: u32,
+    pub connection: u32,
 }
 
 /// A stretch of time, ends included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Span {
+pub struct Span {
     /// Its first instant.
-    pub(crate) from: Instant,
+    pub from: Instant,
     /// Its last instant.
-    pub(crate) to: Instant,
+    pub to: Instant,
 }
 
 impl Span {
@@ -59,14 +59,14 @@ impl Span {
     }
 
     /// What both have of time.
-    pub(crate) fn common(self, other: Self) -> Option<Self> {
+    pub fn common(self, other: Self) -> Option<Self> {
         let both = Self { from: self.from.max(other.from), to: self.to.min(other.to) };
         (both.from <= both.to).then_some(both)
     }
 }
 
 /// A running probe of all servers of a cluster.
-pub(crate) struct ReadOnlyProbe {
+pub struct ReadOnlyProbe {
     started: Instant,
     stop: watch::Sender<bool>,
     tasks: JoinSet<(String, Vec<Sample>)>,
@@ -74,7 +74,7 @@ pub(crate) struct ReadOnlyProbe {
 
 impl ReadOnlyProbe {
     /// Starts probing.
-    pub(crate) fn start(cluster: &Cluster) -> Self {
+    pub fn start(cluster: &Cluster) -> Self {
         let (stop, stopped) = watch::channel(false);
         let mut tasks = JoinSet::new();
         for host in &cluster.hosts {
@@ -84,7 +84,7 @@ impl ReadOnlyProbe {
     }
 
     /// Ends it and gives what was seen.
-    pub(crate) async fn stop(mut self) -> Probed {
+    pub async fn stop(mut self) -> Probed {
         self.stop.send_replace(true);
         let mut samples = BTreeMap::new();
         while let Some(result) = self.tasks.join_next().await {
@@ -124,35 +124,35 @@ async fn probe(host: Arc<Host>, stopped: watch::Receiver<bool>) -> (String, Vec<
 }
 
 /// What a probe has seen.
-pub(crate) struct Probed {
-    started: Instant,
-    samples: BTreeMap<String, Vec<Sample>>,
+pub struct Probed {
+    pub started: Instant,
+    pub samples: BTreeMap<String, Vec<Sample>>,
 }
 
 impl Probed {
     /// The stretches in which the host's server was certainly writable throughout.
-    pub(crate) fn writable_spans(&self, host: &str) -> Vec<Span> {
+    pub fn writable_spans(&self, host: &str) -> Vec<Span> {
         self.samples.get(host).map(|samples| spans(samples)).unwrap_or_default()
     }
 
     /// How many answers the host's server gave. A verdict over none is worth nothing.
-    pub(crate) fn answers(&self, host: &str) -> usize {
+    pub fn answers(&self, host: &str) -> usize {
         self.samples.get(host).map_or(0, Vec::len)
     }
 
     /// The last instant at which the host's server was certainly still writable, before `limit`.
-    pub(crate) fn last_writable_before(&self, host: &str, limit: Instant) -> Option<Instant> {
+    pub fn last_writable_before(&self, host: &str, limit: Instant) -> Option<Instant> {
         let before = self.writable_spans(host).into_iter().filter(|span| span.from <= limit);
         before.map(|span| span.to.min(limit)).max()
     }
 
     /// The first overlap of two servers that were certainly writable at one instant: both names, and when.
-    pub(crate) fn overlap(&self) -> Option<(String, String, Span)> {
+    pub fn overlap(&self) -> Option<(String, String, Span)> {
         self.overlaps().into_iter().min_by_key(|(_, _, span)| span.from)
     }
 
     /// All of them; one stretch may be shown by several proofs.
-    pub(crate) fn overlaps(&self) -> Vec<(String, String, Span)> {
+    pub fn overlaps(&self) -> Vec<(String, String, Span)> {
         let mut all = Vec::new();
         for one in self.samples.keys() {
             let spans = self.writable_spans(one);
@@ -173,7 +173,7 @@ impl Probed {
 
     /// For how long two servers were certainly writable at once, stretch by stretch joined. A single answer within another's
     /// stretch proves an instant, which has no length: it counts among the overlaps alone.
-    pub(crate) fn overlapping(&self) -> Duration {
+    pub fn overlapping(&self) -> Duration {
         let names = || self.samples.keys();
         let pairs = names().flat_map(|one| names().filter(move |other| *other > one).map(move |other| (one, other)));
         let mut spans: Vec<Span> = pairs.flat_map(|(one, other)| self.met(one, other)).collect();
@@ -187,7 +187,7 @@ impl Probed {
     }
 
     /// The same without what `host` answered within `span`: the one second that a thawed host has to fence itself.
-    pub(crate) fn without(mut self, host: &str, span: Span) -> Self {
+    pub fn without(mut self, host: &str, span: Span) -> Self {
         if let Some(samples) = self.samples.get_mut(host) {
             samples.retain(|sample| sample.answered < span.from || sample.asked > span.to);
         }
@@ -195,7 +195,7 @@ impl Probed {
     }
 
     /// Panics when two servers were certainly writable at one instant, or when hardly anything was seen.
-    pub(crate) fn assert_one_writer(&self) {
+    pub fn assert_one_writer(&self) {
         let all = self.samples.values().flatten().filter(|sample| sample.sets.is_some()).count();
         assert!(all > 0, "the probe had no answer from any server: it proves nothing");
         if let Some((one, other, when)) = self.overlap() {
@@ -206,7 +206,7 @@ impl Probed {
 }
 
 /// Joins what two answers in a row prove.
-fn spans(samples: &[Sample]) -> Vec<Span> {
+pub fn spans(samples: &[Sample]) -> Vec<Span> {
     let mut all: Vec<Span> = Vec::new();
     // Whether the last span ends at the question of the sample before.
     let mut joined = false;
@@ -222,58 +222,4 @@ fn spans(samples: &[Sample]) -> Vec<Span> {
         joined = throughout;
     }
     all
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn sample(base: Instant, asked: u64, writable: bool, sets: u64) -> Sample {
-        let at = |ms| base + Duration::from_millis(ms);
-        Sample { asked: at(asked), answered: at(asked + 2), writable, sets: Some(sets), connection: 0 }
-    }
-
-    fn probed(base: Instant, one: Vec<Sample>, other: Vec<Sample>) -> Probed {
-        Probed { started: base, samples: BTreeMap::from([("a".into(), one), ("b".into(), other)]) }
-    }
-
-    #[test]
-    fn two_writers_are_seen() {
-        let base = Instant::now();
-        let yes = |asked| sample(base, asked, true, 1);
-        assert!(probed(base, vec![yes(0), yes(10)], vec![yes(5)]).overlap().is_some(), "within a span");
-        let meet = probed(base, vec![yes(0), yes(10), yes(20)], vec![yes(9), yes(19)]);
-        assert!(meet.overlap().is_some(), "spans meet");
-        // From the later of the first answers to the earlier of the last questions.
-        assert_eq!(meet.overlapping(), Duration::from_millis(8));
-    }
-
-    #[test]
-    fn a_change_of_hands_is_no_alarm() {
-        let base = Instant::now();
-        let yes = |asked| sample(base, asked, true, 1);
-        let no = |asked| sample(base, asked, false, 2);
-        assert_eq!(probed(base, vec![yes(0), yes(10), no(20)], vec![no(11), yes(21), yes(31)]).overlap(), None);
-        // Both answers may have been given one after the other, although the windows overlap.
-        assert_eq!(probed(base, vec![yes(10), no(20)], vec![no(1), yes(11)]).overlap(), None);
-        // Between the two answers of "a" it was switched off and on again, and "b" had its turn.
-        let again = vec![yes(0), sample(base, 10, true, 3)];
-        assert_eq!(probed(base, again, vec![yes(5)]).overlap(), None);
-    }
-
-    #[test]
-    fn an_answer_without_a_counter_proves_only_an_instant() {
-        let base = Instant::now();
-        let yes = |asked| sample(base, asked, true, 1);
-        let unknown = |asked| Sample { sets: None, ..yes(asked) };
-        assert_eq!(spans(&[unknown(0), unknown(10)]), []);
-        assert!(probed(base, vec![yes(0), yes(10)], vec![unknown(5)]).overlap().is_some());
-    }
-
-    #[test]
-    fn a_restart_breaks_a_span() {
-        let base = Instant::now();
-        let restarted = Sample { connection: 1, ..sample(base, 10, true, 1) };
-        assert_eq!(spans(&[sample(base, 0, true, 1), restarted]), []);
-    }
 }

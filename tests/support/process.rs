@@ -128,7 +128,7 @@ fn spawn_in_nursery(command: Command) -> Child {
 }
 
 /// `VmRSS` of a process, in kB.
-pub(crate) fn resident_kb(pid: u32) -> u64 {
+pub fn resident_kb(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a process has a resident size");
     line.trim().trim_end_matches(" kB").parse().expect("a size is a number")
@@ -150,4 +150,12 @@ pub(crate) fn command(words: &[&str]) -> String {
         String::from_utf8_lossy(&output.stderr)
     );
     String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Whether no thread of it runs any more. After `STOP` one of them takes the signal first, and each ends first what it does in the kernel.
+pub(crate) fn stands_still(pid: u32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("it has not ended");
+    let mut states = threads.flatten().map(|thread| std::fs::read_to_string(thread.path().join("stat")));
+    // "ID (NAME) STATE …"
+    states.all(|stat| stat.is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))))
 }

@@ -6,14 +6,14 @@ use super::cluster::Cluster;
 use super::process::Process;
 
 /// A running program; it ends with this value.
-pub(crate) struct Program {
+pub struct Program {
     process: Process,
     log: PathBuf,
 }
 
 impl Cluster {
     /// Starts `program` with these words. What it says stands in `<name>.log` in the folder of the test.
-    pub(crate) fn start_program(&self, name: &str, program: &Path, words: &[&str]) -> Program {
+    pub fn start_program(&self, name: &str, program: &Path, words: &[&str]) -> Program {
         let log = self.stage.folder().join(format!("{name}.log"));
         let words: Vec<String> = words.iter().map(ToString::to_string).collect();
         let process = Process::start(self.stage.bond(), self.stage.network().hub(), program, &words, &[], &log);
@@ -23,17 +23,17 @@ impl Cluster {
 
 impl Program {
     /// The process's id.
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.process.pid()
     }
 
     /// Whether the process has not exited yet.
-    pub(crate) fn is_running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.process.is_running()
     }
 
     /// What it has said.
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 }

@@ -12,19 +12,19 @@ use super::program::Program;
 use super::verbs::binary;
 
 /// A running router; it ends with this value. It takes writes at a port, reads at a socket.
-pub(crate) struct Router {
+pub struct Router {
     program: Program,
     /// For writes, on 127.0.0.1.
-    pub(crate) port: u16,
+    pub port: u16,
     reads: PathBuf,
     http: u16,
     /// Its `route.state_dir`.
-    pub(crate) state: PathBuf,
+    pub state: PathBuf,
 }
 
 impl Cluster {
     /// Starts a router for this cluster. `settings`: what else stands below `route`.
-    pub(crate) fn start_router(&self, settings: Value) -> Router {
+    pub fn start_router(&self, settings: Value) -> Router {
         let (writes, http) = (free(), free());
         let reads = self.stage.sockets().join(format!("router-{writes}.sock"));
         let mut route = json!({
@@ -47,22 +47,22 @@ impl Cluster {
 
 impl Router {
     /// An application's connection for writes, by one attempt.
-    pub(crate) async fn writes(&self) -> mysql_async::Result<Conn> {
+    pub async fn writes(&self) -> mysql_async::Result<Conn> {
         Conn::new(app().ip_or_hostname("127.0.0.1").tcp_port(self.port).prefer_socket(false)).await
     }
 
     /// An application's connection for reads, by one attempt.
-    pub(crate) async fn reads(&self) -> mysql_async::Result<Conn> {
+    pub async fn reads(&self) -> mysql_async::Result<Conn> {
         Conn::new(app().socket(Some(self.reads.display().to_string()))).await
     }
 
     /// The process's id.
-    pub(crate) fn pid(&self) -> u32 {
+    pub fn pid(&self) -> u32 {
         self.program.pid()
     }
 
     /// What it says over HTTP.
-    pub(crate) async fn ask(&self, target: &str) -> Result<Said, String> {
+    pub async fn ask(&self, target: &str) -> Result<Said, String> {
         ask_at(("127.0.0.1", self.http), target).await
     }
 }

@@ -9,7 +9,7 @@ use super::process::{Bond, command};
 
 /// The stage of one test: where its files lie and where its hosts live. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Stage(Arc<Inner>);
+pub struct Stage(Arc<Inner>);
 
 struct Inner {
     folder: PathBuf,
@@ -23,17 +23,17 @@ struct Inner {
 /// Runs a test's body on a stage of its own. Its files are removed when the body returns, and kept when it panics (until
 /// the same test runs again). `cargo test --test … -- --test-threads=2`: more clusters at once are too much for a
 /// small machine.
-pub(crate) fn run<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
+pub fn run<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
     run_bound(name, "target/live", Bond::Bound, body)
 }
 
 /// Like [`run`], but on a real disk: `tests/run` mounts a tmpfs over the usual directory.
-pub(crate) fn run_on_disk<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
+pub fn run_on_disk<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
     run_bound(name, "target/live-disk", Bond::Bound, body)
 }
 
 /// Like [`run`], but all that was started stays, with its files, unless the body panics.
-pub(crate) fn run_kept<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
+pub fn run_kept<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
     run_bound(name, "target/live", Bond::Free, body)
 }
 
@@ -81,17 +81,17 @@ impl Stage {
     }
 
     /// Where everything of this test lies.
-    pub(crate) fn folder(&self) -> &Path {
+    pub fn folder(&self) -> &Path {
         &self.0.folder
     }
 
     /// Where the Unix sockets lie.
-    pub(crate) fn sockets(&self) -> &Path {
+    pub fn sockets(&self) -> &Path {
         &self.0.sockets
     }
 
     /// Whether hosts can be cut off and packets dropped; with loopback addresses they cannot.
-    pub(crate) fn can_partition(&self) -> bool {
+    pub fn can_partition(&self) -> bool {
         matches!(self.0.network, Network::Namespaces(_))
     }
 
@@ -135,8 +135,8 @@ const SOCKETS: &str = "mysql-ha-live-";
 const KEPT: &str = "FAILED";
 
 /// The repository's top folder.
-pub(crate) fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/support")
 }
 
 /// Removes what runs that are dead left behind (they were killed), and what an earlier failure of this test kept. Their

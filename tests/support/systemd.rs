@@ -27,7 +27,7 @@ exec /lib/systemd/systemd --system --unit=idle.target --log-target=console --sho
 "#;
 
 /// Ends with all that it runs when dropped.
-pub(crate) struct Systemd {
+pub struct Systemd {
     process: Process,
     /// Its control group, seen from outside.
     group: PathBuf,
@@ -36,10 +36,10 @@ pub(crate) struct Systemd {
 
 impl Systemd {
     /// mysqld's unit.
-    pub(crate) const UNIT: &str = "mysql.service";
+    pub const UNIT: &str = "mysql.service";
 
     /// Whether one can be started here; says so where not.
-    pub(crate) fn can_run() -> bool {
+    pub fn can_run() -> bool {
         let able = rustix::process::geteuid().is_root() && Path::new(SYSTEMD).exists() && groups().is_some();
         if !able {
             eprintln!("skipped: a systemd of its own needs root, {SYSTEMD} and control groups of version 2");
@@ -48,7 +48,7 @@ impl Systemd {
     }
 
     /// Starts one on `host` with mysqld's unit, which is not started. `systemctl` in `folder` asks it, from wherever it is run.
-    pub(crate) async fn start(host: &Host, folder: &Path) -> Self {
+    pub async fn start(host: &Host, folder: &Path) -> Self {
         // One of its own: a systemd ends what it finds in its group and did not start, also the mysqld of another test.
         let stage = folder.parent().and_then(Path::file_name).expect("a stage has a folder").display();
         let group = groups().expect("it was asked before").join(format!("mysql-ha-live-{stage}"));
@@ -86,7 +86,7 @@ impl Systemd {
     }
 
     /// Installs a drop-in of mysqld's unit as it is shipped, but for where the program and its file are on this host.
-    pub(crate) fn install(&self, host: &Host, drop_in: &str) {
+    pub fn install(&self, host: &Host, drop_in: &str) {
         let shipped = std::fs::read_to_string(repository().join("packaging").join(drop_in)).expect("it is shipped");
         let (program, file) = (binary().display().to_string(), host.config().display().to_string());
         let text = shipped.replace("/usr/bin/mysql-ha-agent pre", &format!("{program} --config {file} pre"));
@@ -98,13 +98,13 @@ impl Systemd {
     }
 
     /// What `systemctl` says; panics when it fails.
-    pub(crate) fn ctl(&self, words: &[&str]) -> String {
+    pub fn ctl(&self, words: &[&str]) -> String {
         let program = self.folder.join("systemctl").display().to_string();
         command(&[&[program.as_str()], words].concat())
     }
 
     /// A property of mysqld's unit.
-    pub(crate) fn property(&self, name: &str) -> String {
+    pub fn property(&self, name: &str) -> String {
         self.ctl(&["show", "--value", "-p", name, Self::UNIT]).trim().to_owned()
     }
 }

@@ -19,7 +19,7 @@ const CALL: Duration = Duration::from_secs(2);
 const ANSWERS: Duration = Duration::from_secs(30);
 
 /// Reads the tree, with a session of the test's own that is made anew when it was lost.
-pub(crate) struct Tree {
+pub struct Tree {
     members: String,
     base: String,
     /// User and password, where the nodes are not open to all.
@@ -29,12 +29,12 @@ pub(crate) struct Tree {
 
 impl Tree {
     /// A reader of the tree below `base`; `members` is a list `host:port,…`. Connects at the first call.
-    pub(crate) fn new(members: String, base: String, auth: Option<(String, String)>) -> Self {
+    pub fn new(members: String, base: String, auth: Option<(String, String)>) -> Self {
         Self { members, base, auth, client: Mutex::new(None) }
     }
 
     /// A node's content; none where there is no such node. An error when ZooKeeper does not answer.
-    pub(crate) async fn get(&self, node: &str) -> Result<Option<Value>, String> {
+    pub async fn get(&self, node: &str) -> Result<Option<Value>, String> {
         let client = self.client().await?;
         let path = format!("{}/{node}", self.base);
         match limited(client.get_data(&path)).await {
@@ -45,7 +45,7 @@ impl Tree {
     }
 
     /// Deletes a node, whatever its version.
-    pub(crate) async fn delete(&self, node: &str) {
+    pub async fn delete(&self, node: &str) {
         let path = format!("{}/{node}", self.base);
         // Again where the answer is lost, since a member stands still: it is gone then.
         wait_for(&format!("{path} is deleted"), ANSWERS, async || {
@@ -59,7 +59,7 @@ impl Tree {
     }
 
     /// Overwrites a node, whatever its version.
-    pub(crate) async fn put(&self, node: &str, content: &str) {
+    pub async fn put(&self, node: &str, content: &str) {
         let path = format!("{}/{node}", self.base);
         // Again where the answer is lost, since a member stands still: it says the same.
         wait_for(&format!("{path} is written"), ANSWERS, async || {
@@ -70,7 +70,7 @@ impl Tree {
     }
 
     /// The contents of all children of a node, by name; empty where there is no such node.
-    pub(crate) async fn children(&self, node: &str) -> Result<BTreeMap<String, Value>, String> {
+    pub async fn children(&self, node: &str) -> Result<BTreeMap<String, Value>, String> {
         let client = self.client().await?;
         let path = format!("{}/{node}", self.base);
         let names = match limited(client.list_children(&path)).await {
@@ -89,7 +89,7 @@ impl Tree {
     }
 
     /// Everything in the ensemble as text, ZooKeeper's own nodes too: paths and contents.
-    pub(crate) async fn everything(&self) -> Result<String, String> {
+    pub async fn everything(&self) -> Result<String, String> {
         let client = self.client().await?;
         let (mut text, mut nodes) = (String::new(), vec![String::from("/")]);
         while let Some(node) = nodes.pop() {
@@ -108,7 +108,7 @@ impl Tree {
 
     /// Follows `topology` as the product's own programs do, the receiver always holds its newest content: with the crate's own
     /// session a client may find the way back to the ensemble seconds after its leader was lost. Ends when all receivers are dropped.
-    pub(crate) fn follow_topology(&self) -> watch::Receiver<Option<Value>> {
+    pub fn follow_topology(&self) -> watch::Receiver<Option<Value>> {
         let (root, cluster) = self.base.rsplit_once('/').expect("a cluster stands below a root");
         let options = session::Options {
             hosts: self.members.split(',').map(str::to_owned).collect(),
@@ -138,7 +138,7 @@ impl Tree {
     }
 
     /// The session, made anew where there is none or the last one ended.
-    pub(crate) async fn client(&self) -> Result<Client, String> {
+    pub async fn client(&self) -> Result<Client, String> {
         let mut slot = self.client.lock().await;
         if let Some(client) = slot.as_ref().filter(|client| !client.state().is_terminated()) {
             return Ok(client.clone());

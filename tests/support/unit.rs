@@ -12,7 +12,7 @@ const HELD: Duration = Duration::from_secs(90);
 
 impl Cluster {
     /// Runs `prestart` again and again while it says not yet, as the drop-in does.
-    pub(crate) async fn may_start(&self, host: &str) -> VerbOutput {
+    pub async fn may_start(&self, host: &str) -> VerbOutput {
         wait_for(&format!("mysqld of {host} may start"), HELD, async || {
             match self.verb(host, &["--json", "prestart"]).await {
                 again if again.code == 7 => Err(again.stdout),
@@ -23,7 +23,7 @@ impl Cluster {
     }
 
     /// Starts a mysqld that has ended, whatever comes of `prestart`.
-    pub(crate) async fn restart_mysqld(&self, host: &str) {
+    pub async fn restart_mysqld(&self, host: &str) {
         let said = self.may_start(host).await;
         // Where the server does not come back by itself, this is the reason.
         eprintln!("prestart on {host}: {}", said.stdout.trim_end());
@@ -32,7 +32,7 @@ impl Cluster {
 
     /// Waits until the server of `old` follows `primary`, as far as its agent says. It is back by itself: a mysqld that has ended is started
     /// again by its unit, and nobody decides anything.
-    pub(crate) async fn comes_back(&self, old: &str, primary: &str, limit: Duration) {
+    pub async fn comes_back(&self, old: &str, primary: &str, limit: Duration) {
         if !self.host(old).is_running(Kind::Mysqld) {
             self.restart_mysqld(old).await;
         }

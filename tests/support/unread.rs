@@ -8,10 +8,10 @@ use std::path::Path;
 use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat};
 
 /// A pipe at `path` that is full and that nobody reads: whoever writes to it waits for ever. While this lives it can be opened.
-pub(crate) struct Unread(#[allow(dead_code, reason = "only held open")] File);
+pub struct Unread(#[allow(dead_code, reason = "only held open")] File);
 
 impl Unread {
-    pub(crate) fn at(path: &Path) -> Self {
+    pub fn at(path: &Path) -> Self {
         mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a pipe can be made there");
         let at_once = i32::try_from(OFlags::NONBLOCK.bits()).expect("a flag of open(2)");
         let mut pipe =

@@ -9,45 +9,44 @@ use serde_json::Value;
 use super::checks::wait_for;
 use super::cluster::Cluster;
 use super::network::Namespace;
-use super::stage::repository;
 
 /// What a verb answered.
 #[derive(Debug)]
-pub(crate) struct VerbOutput {
+pub struct VerbOutput {
     /// The exit code; -1 when a signal ended it.
-    pub(crate) code: i32,
+    pub code: i32,
     /// What it printed as its result.
-    pub(crate) stdout: String,
+    pub stdout: String,
     /// What it complained about.
-    pub(crate) stderr: String,
+    pub stderr: String,
 }
 
 impl VerbOutput {
     /// The result as JSON; panics with everything there is when it is none.
-    pub(crate) fn json(&self) -> Value {
+    pub fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}) in {self:?}"))
     }
 
     /// Panics with everything there is unless the exit code is `code`.
-    pub(crate) fn expect_code(self, code: i32) -> Self {
+    pub fn expect_code(self, code: i32) -> Self {
         assert_eq!(self.code, code, "unexpected exit code: {self:?}");
         self
     }
 }
 
-/// The binary under test: `MYSQL_HA_AGENT` in the environment, else what cargo built for this test or benchmark, else (for
-/// an example) the release build.
-pub(crate) fn binary() -> PathBuf {
+/// The binary under test: `MYSQL_HA_AGENT`, or the one that Cargo built with the same profile as this program.
+pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("MYSQL_HA_AGENT") {
         return path.into();
     }
-    option_env!("CARGO_BIN_EXE_mysql-ha-agent")
-        .map_or_else(|| repository().join("target/release/mysql-ha-agent"), PathBuf::from)
+    let program = std::env::current_exe().expect("this program has a path");
+    let profile = program.ancestors().nth(2).expect("this program is in PROFILE/deps or PROFILE/examples");
+    profile.join("mysql-ha-agent")
 }
 
 impl Cluster {
     /// The command line of a verb on a host with that host's configuration file, to be run from outside its namespace.
-    pub(crate) fn verb_line(&self, host: &str, words: &[&str]) -> Vec<String> {
+    pub fn verb_line(&self, host: &str, words: &[&str]) -> Vec<String> {
         let host = self.host(host);
         let mut line: Vec<String> = Vec::new();
         if let Some(pid) = host.namespace.as_ref().map(Namespace::pid) {
@@ -61,7 +60,7 @@ impl Cluster {
     }
 
     /// Runs a verb on a host with that host's configuration file, and waits for its end (at most a minute).
-    pub(crate) async fn verb(&self, host: &str, words: &[&str]) -> VerbOutput {
+    pub async fn verb(&self, host: &str, words: &[&str]) -> VerbOutput {
         let line = self.verb_line(host, words);
         let mut command = tokio::process::Command::new(&line[0]);
         command.envs(self.host(host).environment.iter().cloned());
@@ -79,7 +78,7 @@ impl Cluster {
 
     /// The same of a verb that only reads. Asked again while ZooKeeper does not answer it (exit code 3): one that stands still for half a second is
     /// given up for that.
-    pub(crate) async fn answer_of(&self, host: &str, words: &[&str]) -> VerbOutput {
+    pub async fn answer_of(&self, host: &str, words: &[&str]) -> VerbOutput {
         wait_for(&format!("{words:?} is answered"), Duration::from_secs(30), async || {
             match self.verb(host, words).await {
                 silent if silent.code == 3 => Err(silent.stdout + &silent.stderr),

@@ -11,17 +11,17 @@ const LARGEST: u64 = 16 << 20;
 
 impl Host {
     /// Whether the server is MySQL 8.0, which has no tagged GTIDs and uses older statement names.
-    pub(crate) async fn is_mysql_8_0(&self) -> bool {
+    pub async fn is_mysql_8_0(&self) -> bool {
         self.value::<String>("SELECT @@version").await.starts_with("8.0.")
     }
 
     /// Deletes the binary logs and the GTID history.
-    pub(crate) async fn reset_binary_logs(&self) {
+    pub async fn reset_binary_logs(&self) {
         self.execute(&[if self.is_mysql_8_0().await { "RESET MASTER" } else { "RESET BINARY LOGS AND GTIDS" }]).await;
     }
 
     /// Its running mysqld says from now on, until its end, that it is of MySQL `series` (such as `9.8`).
-    pub(crate) async fn call_itself(&self, series: &str) {
+    pub async fn call_itself(&self, series: &str) {
         let version: String = self.value("SELECT @@version").await;
         let rest = version.get(series.len()..).filter(|rest| rest.starts_with('.'));
         let rest = rest.unwrap_or_else(|| panic!("{series} takes other bytes than the series of {version}"));

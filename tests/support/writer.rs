@@ -18,7 +18,7 @@ use super::line::{Answer, Line, Order};
 
 /// Where the writer finds the primary.
 #[derive(Clone, Debug)]
-pub(crate) enum Follow {
+pub enum Follow {
     /// `topology` in ZooKeeper.
     Topology,
     /// Always this host: for a cluster without agents.
@@ -27,15 +27,15 @@ pub(crate) enum Follow {
 
 /// What a test may choose about its writer.
 #[derive(Clone, Debug)]
-pub(crate) struct WriterOptions {
+pub struct WriterOptions {
     /// Writes at once, each over connections of its own.
-    pub(crate) workers: u32,
+    pub workers: u32,
     /// Writes per second of all workers together; none: as many as the primary takes.
-    pub(crate) rate: Option<u32>,
+    pub rate: Option<u32>,
     /// Where the primary is found.
-    pub(crate) follow: Follow,
+    pub follow: Follow,
     /// How long a write waits for its answer before it counts as unknown and its connection is given up.
-    pub(crate) timeout: Duration,
+    pub timeout: Duration,
 }
 
 impl Default for WriterOptions {
@@ -46,7 +46,7 @@ impl Default for WriterOptions {
 
 /// What became of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// The server said OK.
     Acknowledged(Instant),
     /// The server refused it (read-only or offline): it is nowhere.
@@ -57,13 +57,13 @@ pub(crate) enum Outcome {
 
 /// One write.
 #[derive(Clone, Debug)]
-pub(crate) struct Write {
+pub struct Write {
     /// The host it was sent to.
-    pub(crate) host: String,
+    pub host: String,
     /// When it was sent.
-    pub(crate) sent: Instant,
+    pub sent: Instant,
     /// What became of it; unknown until an answer comes.
-    pub(crate) outcome: Outcome,
+    pub outcome: Outcome,
 }
 
 /// All writes by their ids.
@@ -78,7 +78,7 @@ pub(super) fn entries(log: &Log) -> MutexGuard<'_, BTreeMap<u64, Write>> {
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 /// A running writer.
-pub(crate) struct Writer {
+pub struct Writer {
     log: Log,
     started: Instant,
     gate: Arc<RwLock<()>>,
@@ -87,11 +87,11 @@ pub(crate) struct Writer {
 }
 
 /// While this lives no write is in flight and none is sent.
-pub(crate) struct Paused(#[allow(dead_code, reason = "held, not read")] OwnedRwLockWriteGuard<()>);
+pub struct Paused(#[allow(dead_code, reason = "held, not read")] OwnedRwLockWriteGuard<()>);
 
 impl Writer {
     /// Starts writing.
-    pub(crate) fn start(cluster: &Cluster, options: WriterOptions) -> Self {
+    pub fn start(cluster: &Cluster, options: WriterOptions) -> Self {
         let log = Log::default();
         let gate = Arc::new(RwLock::new(()));
         let (stop, stopped) = watch::channel(false);
@@ -105,7 +105,6 @@ impl Writer {
             let lines = cluster.hosts.iter().map(|host| (host.name.clone(), Line::open(host, &log, options.timeout)));
             let worker = Worker {
                 lines: lines.collect(),
-                log: Arc::clone(&log),
                 gate: Arc::clone(&gate),
                 topology: topology.clone(),
                 stopped: stopped.clone(),
@@ -118,17 +117,17 @@ impl Writer {
 
     /// Waits until no write is in flight, also none that was left behind, and holds the writer there. What is in flight when
     /// a server dies may come back as a transaction nobody else has; a test that does not want that pauses first.
-    pub(crate) async fn pause_between_writes(&self) -> Paused {
+    pub async fn pause_between_writes(&self) -> Paused {
         Paused(Arc::clone(&self.gate).write_owned().await)
     }
 
     /// What was written up to now.
-    pub(crate) fn so_far(&self) -> Written {
+    pub fn so_far(&self) -> Written {
         Written { writes: entries(&self.log).clone(), started: self.started, ended: Instant::now() }
     }
 
     /// Waits until `count` more writes are acknowledged.
-    pub(crate) async fn wait_for_acknowledged(&self, count: usize) {
+    pub async fn wait_for_acknowledged(&self, count: usize) {
         let count_now =
             || entries(&self.log).values().filter(|write| matches!(write.outcome, Outcome::Acknowledged(_))).count();
         let before = count_now();
@@ -144,7 +143,7 @@ impl Writer {
     }
 
     /// Stops after the writes in flight, and gives all there is.
-    pub(crate) async fn stop(mut self) -> Written {
+    pub async fn stop(mut self) -> Written {
         let ended = Instant::now();
         self.stop.send_replace(true);
         while let Some(worker) = self.workers.join_next().await {
@@ -156,7 +155,6 @@ impl Writer {
 
 struct Worker {
     lines: BTreeMap<String, Line>,
-    log: Log,
     gate: Arc<RwLock<()>>,
     topology: watch::Receiver<Option<Value>>,
     stopped: watch::Receiver<bool>,
@@ -213,50 +211,50 @@ impl Worker {
 
 /// All that a writer has written.
 #[derive(Clone, Debug)]
-pub(crate) struct Written {
+pub struct Written {
     /// Every write by its id.
-    pub(crate) writes: BTreeMap<u64, Write>,
+    pub writes: BTreeMap<u64, Write>,
     started: Instant,
     ended: Instant,
 }
 
 /// A stretch of time in which no write was acknowledged.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Gap {
+pub struct Gap {
     /// The last acknowledgement before it.
-    pub(crate) from: Instant,
+    pub from: Instant,
     /// The first one after it.
-    pub(crate) to: Instant,
+    pub to: Instant,
 }
 
 impl Gap {
     /// Its length.
-    pub(crate) fn length(self) -> Duration {
+    pub fn length(self) -> Duration {
         self.to - self.from
     }
 }
 
 impl Written {
     /// The ids of all writes to which a server said OK.
-    pub(crate) fn acknowledged_ids(&self) -> BTreeSet<u64> {
+    pub fn acknowledged_ids(&self) -> BTreeSet<u64> {
         let acknowledged = self.writes.iter().filter(|(_, write)| matches!(write.outcome, Outcome::Acknowledged(_)));
         acknowledged.map(|(id, _)| *id).collect()
     }
 
     /// How many writes this host's server has acknowledged.
-    pub(crate) fn acknowledged_by(&self, host: &str) -> usize {
+    pub fn acknowledged_by(&self, host: &str) -> usize {
         let its = self.writes.values().filter(|write| write.host == host);
         its.filter(|write| matches!(write.outcome, Outcome::Acknowledged(_))).count()
     }
 
     /// How many were acknowledged later than `limit`.
-    pub(crate) fn acknowledged_after(&self, limit: Instant) -> usize {
+    pub fn acknowledged_after(&self, limit: Instant) -> usize {
         let late = |write: &&Write| matches!(write.outcome, Outcome::Acknowledged(at) if at > limit);
         self.writes.values().filter(late).count()
     }
 
     /// How many were acknowledged, refused, and without a certain answer.
-    pub(crate) fn counts(&self) -> (usize, usize, usize) {
+    pub fn counts(&self) -> (usize, usize, usize) {
         let mut counts = (0, 0, 0);
         for write in self.writes.values() {
             match write.outcome {
@@ -269,7 +267,7 @@ impl Written {
     }
 
     /// The longest stretch without an acknowledgement from the first one after `since` until the writer was stopped.
-    pub(crate) fn longest_gap_since(&self, since: Instant) -> Gap {
+    pub fn longest_gap_since(&self, since: Instant) -> Gap {
         let acknowledged = self.writes.values().filter_map(|write| match write.outcome {
             Outcome::Acknowledged(at) => Some(at),
             _ => None,
@@ -283,7 +281,7 @@ impl Written {
     }
 
     /// The longest stretch without an acknowledgement since the writer was started.
-    pub(crate) fn longest_gap(&self) -> Gap {
+    pub fn longest_gap(&self) -> Gap {
         self.longest_gap_since(self.started)
     }
 

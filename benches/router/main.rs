@@ -1,0 +1,122 @@
+//! What it costs to go through a router: `cargo bench --bench router`, some two minutes.
+//!
+//! One mysqld, and the same load on it four ways: directly, through `mysql-ha-agent route`, through HAProxy in TCP mode, and through MySQL Router.
+//! They take turns of a second, so that whatever else the machine does meets all of them. All of it, the client too, runs on this one machine:
+//! the fewer cores, the more of the difference in throughput is the processor time that each of them takes from mysqld and client.
+//!
+//! *Added* is the difference to the direct way. Resident is the process in between with so many idle connections, each logged in. Nothing
+//! is asserted about any of it.
+
+mod ways;
+
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, stream};
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
+use mysql_ha_agent::host::limits::raise_open_files;
+use support::manual_topology::{Hand, LIMIT};
+use support::statistics::percentile;
+use support::{resident_kb, wait_for};
+use tokio::task::JoinSet;
+
+use ways::Way;
+
+/// How often each way has its turn.
+const ROUNDS: usize = 8;
+/// How long a turn takes, once for each figure.
+const TURN: Duration = Duration::from_secs(1);
+/// Connections that ask at once for the throughput; one alone for the time that an answer takes.
+const BUSY: usize = 8;
+const IDLE: usize = 5000;
+/// What mysqld and the routers are to take.
+const CONNECTIONS: usize = IDLE + 500;
+
+/// What was found of one way.
+#[derive(Default)]
+struct Found {
+    /// Answers a second, turn by turn.
+    rates: Vec<f64>,
+    /// Microseconds, answer by answer.
+    times: Vec<f64>,
+    idle_mb: Option<f64>,
+}
+
+fn main() {
+    let _ = raise_open_files(2 * CONNECTIONS as u64);
+    support::run("router", async |stage| {
+        let mysqld = [format!("--max-connections={CONNECTIONS}"), "--open-files-limit=20000".into()];
+        let hand = Hand::with(&stage, mysqld.to_vec()).await;
+        let ways = Way::all(&hand, stage.folder(), CONNECTIONS).await;
+        let mut all = ways.each_ref().map(|_| Found::default());
+        for _ in 0..ROUNDS {
+            for (way, found) in ways.iter().zip(&mut all) {
+                // A task, as applications have it: an answer to what runs here would come by way of another thread.
+                let alone = tokio::spawn(answers(way.connect().await, Instant::now() + TURN));
+                found.times.extend(alone.await.expect("it does not panic"));
+                found.rates.push(rate(way).await);
+            }
+        }
+        for (way, found) in ways.iter().zip(&mut all) {
+            if let Some(pid) = way.pid() {
+                found.idle_mb = Some(idle_mb(way, pid).await);
+                all_gone(&hand).await;
+            }
+        }
+        print(&ways, &mut all);
+    });
+}
+
+/// How long each answer took until `end`, one question after the other.
+async fn answers(mut conn: Conn, end: Instant) -> Vec<f64> {
+    let mut times = Vec::new();
+    while Instant::now() < end {
+        let asked = Instant::now();
+        conn.query_drop("DO 1").await.expect("it answers");
+        times.push(asked.elapsed().as_secs_f64() * 1e6);
+    }
+    times
+}
+
+async fn rate(way: &Way) -> f64 {
+    let conns: Vec<Conn> = stream::iter(0..BUSY).then(|_| way.connect()).collect().await;
+    let end = Instant::now() + TURN;
+    let clients: JoinSet<_> = conns.into_iter().map(|conn| answers(conn, end)).collect();
+    clients.join_all().await.iter().map(Vec::len).sum::<usize>() as f64 / TURN.as_secs_f64()
+}
+
+async fn idle_mb(way: &Way, pid: u32) -> f64 {
+    let held: Vec<Conn> = stream::iter(0..IDLE).map(|_| way.connect()).buffer_unordered(50).collect().await;
+    assert_eq!(held.len(), IDLE);
+    resident_kb(pid) as f64 / 1024.0
+}
+
+/// Waits until mysqld has ended the connections of the last turn.
+async fn all_gone(hand: &Hand) {
+    wait_for("idle connections are closed", LIMIT, async || {
+        let count =
+            hand.cluster.host("db1").try_query::<(u64,)>("SELECT COUNT(*) FROM performance_schema.processlist").await?;
+        if count[0].0 < 100 { Ok(()) } else { Err(format!("{count:?}")) }
+    })
+    .await;
+}
+
+fn print(ways: &[Way], all: &mut [Found]) {
+    println!(
+        "\n| in between | answers a second, {BUSY} connections | median, µs | p99 | max | added median | added p99 | resident MB, {IDLE} idle |\n\
+         | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: |"
+    );
+    let mut direct = None;
+    for (way, found) in ways.iter().zip(all) {
+        let rate = percentile(&mut found.rates, 0.5);
+        let [median, p99, max] = [0.5, 0.99, 1.0].map(|share| percentile(&mut found.times, share));
+        let (direct_median, direct_p99) = *direct.get_or_insert((median, p99));
+        let idle = found.idle_mb.map_or_else(String::new, |mb| format!("{mb:.0}"));
+        println!(
+            "| {} | {rate:.0} | {median:.0} | {p99:.0} | {max:.0} | {:.0} | {:.0} | {idle} |",
+            way.name,
+            median - direct_median,
+            p99 - direct_p99,
+        );
+    }
+}

@@ -1,0 +1,103 @@
+//! The ways from a client to the same server.
+
+use std::path::Path;
+use std::process::Command;
+
+use mysql_async::Conn;
+use serde_json::json;
+use support::manual_topology::{Hand, LIMIT, app};
+use support::{MYSQL_PORT, Program, Router, free, repository, wait_for};
+
+/// One of them.
+pub(crate) struct Way {
+    pub(crate) name: &'static str,
+    host: String,
+    port: u16,
+    /// What stands in between.
+    through: Through,
+}
+
+enum Through {
+    Nothing,
+    Router(Router),
+    Other(Program),
+}
+
+impl Way {
+    /// All of them, ready.
+    pub(crate) async fn all(hand: &Hand, folder: &Path, connections: usize) -> [Self; 4] {
+        let db1 = format!("{}:{MYSQL_PORT}", hand.cluster.host("db1").address);
+        let router = hand.cluster.start_router(json!({"max_connections": connections}));
+        let all = [
+            Self {
+                name: "none: straight to mysqld",
+                host: hand.cluster.host("db1").address.to_string(),
+                port: MYSQL_PORT,
+                through: Through::Nothing,
+            },
+            Self::local("`mysql-ha-agent route`", router.port, Through::Router(router)),
+            haproxy(hand, folder, &db1, connections),
+            mysqlrouter(hand, folder, &db1, connections),
+        ];
+        for way in &all {
+            wait_for(&format!("{} leads to mysqld", way.name), LIMIT, async || {
+                Conn::new(way.options()).await.map(drop).map_err(|error| error.to_string())
+            })
+            .await;
+        }
+        all
+    }
+
+    fn local(name: &'static str, port: u16, through: Through) -> Self {
+        Self { name, host: "127.0.0.1".into(), port, through }
+    }
+
+    fn options(&self) -> mysql_async::OptsBuilder {
+        app().ip_or_hostname(self.host.clone()).tcp_port(self.port).prefer_socket(false)
+    }
+
+    pub(crate) async fn connect(&self) -> Conn {
+        Conn::new(self.options()).await.unwrap_or_else(|error| panic!("{}: {error}", self.name))
+    }
+
+    /// The process in between.
+    pub(crate) fn pid(&self) -> Option<u32> {
+        match &self.through {
+            Through::Nothing => None,
+            Through::Router(router) => Some(router.pid()),
+            Through::Other(program) => Some(program.pid()),
+        }
+    }
+}
+
+fn haproxy(hand: &Hand, folder: &Path, server: &str, connections: usize) -> Way {
+    let port = free();
+    let text = format!(
+        "global\n maxconn {connections}\ndefaults\n mode tcp\n timeout connect 5s\n timeout client 1h\n timeout server 1h\n\
+         listen compared\n bind 127.0.0.1:{port}\n server db1 {server}\n"
+    );
+    Way::local("HAProxy, TCP mode", port, start(hand, folder, "haproxy", &["-db", "-f"], &text))
+}
+
+/// TLS and login pass through it as well.
+fn mysqlrouter(hand: &Hand, folder: &Path, server: &str, connections: usize) -> Way {
+    let port = free();
+    let fetched = Command::new(repository().join("tests/servers")).arg("mysqlrouter").status();
+    assert!(fetched.is_ok_and(|status| status.success()), "tests/servers has not brought MySQL Router");
+    let plugins = repository().join("target/servers/mysqlrouter/usr/lib/mysqlrouter/plugin");
+    let (plugins, folder_name) = (plugins.display(), folder.display());
+    let text = format!(
+        "[DEFAULT]\nplugin_folder={plugins}\nlogging_folder=\nruntime_folder={folder_name}\ndata_folder={folder_name}\n\
+         max_total_connections={connections}\n[logger]\nlevel=WARNING\n[routing:compared]\nbind_address=127.0.0.1\nbind_port={port}\n\
+         destinations={server}\nrouting_strategy=first-available\nprotocol=classic\nclient_ssl_mode=PASSTHROUGH\nserver_ssl_mode=AS_CLIENT\n"
+    );
+    Way::local("MySQL Router", port, start(hand, folder, "mysqlrouter", &["-c"], &text))
+}
+
+/// A program with a configuration file, which is named last.
+fn start(hand: &Hand, folder: &Path, name: &str, words: &[&str], text: &str) -> Through {
+    let file = folder.join(name).with_extension("conf").display().to_string();
+    std::fs::write(&file, text).expect("its configuration can be written");
+    let program = repository().join("target/servers/bin").join(name);
+    Through::Other(hand.cluster.start_program(name, &program, &[words, &[&file]].concat()))
+}

@@ -1,0 +1,475 @@
+//! A run: rounds of faults under several writers, and what has to hold after each.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use serde_json::Value;
+use support::scene::{at_rest, in_sync_set, lossless};
+use support::{Cluster, ClusterOptions, Host, Kind, Probed, ReadOnlyProbe, Stage, Writer, WriterOptions, missing};
+
+use super::plan::{Fault, Plan, Round, What, may_change_a_role};
+use super::report::Figures;
+use super::strike::{Strike, Struck, Why, host_of, room, supervise};
+use super::workload::{self, Job, Sysbench};
+use super::{ensemble, password};
+
+/// How long the cluster may take to come back to one primary with all others following, once every fault is over: some
+/// session timeouts, mysqld's crash recovery, and a rebuilt server, on a machine that does other things too.
+const HEALED: Duration = Duration::from_secs(90);
+/// How often a mysqld that has found its disk full looks for room.
+const ROOM: Duration = Duration::from_secs(60);
+/// Clients that write all the while, each with so many connections and rows a second.
+const WRITERS: usize = 3;
+const WORKERS: u32 = 2;
+const RATE: u32 = 20;
+/// The size of each server's ext4 image in MB. It holds the data, the relay logs and ten minutes of binary logs.
+const DISK: u32 = 6000;
+/// Binary logs are kept longer than any server can be down.
+const MYSQLD: [&str; 5] = [
+    "--max-binlog-size=64M",
+    "--binlog-expire-logs-seconds=600",
+    "--innodb-buffer-pool-size=256M",
+    "--innodb-log-buffer-size=16M",
+    "--loose-innodb-redo-log-capacity=100M",
+];
+
+/// What was asked for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Order {
+    /// For how long; a round that has begun is brought to its end.
+    pub(crate) length: Duration,
+    /// Decides the plan.
+    pub(crate) seed: u64,
+    /// 3 or 5.
+    pub(crate) hosts: u8,
+    /// Whether only the workload runs.
+    pub(crate) no_faults: bool,
+}
+
+/// What has happened so far: for the report of a failure, which comes out of a panic.
+pub(crate) type Story = Arc<Mutex<Vec<String>>>;
+
+/// A run under way.
+struct Run<'a> {
+    cluster: &'a Cluster,
+    struck: &'a Struck,
+    story: &'a Story,
+    sysbench_paused: &'a AtomicBool,
+    figures: Figures,
+    acknowledged: BTreeSet<u64>,
+    epoch: u64,
+    started: Instant,
+}
+
+/// A cluster in which all is well.
+#[derive(Clone, Debug)]
+struct Rest {
+    primary: String,
+    epoch: u64,
+    renewals: u64,
+}
+
+/// Runs rounds until the time is over; the figures. Panics with what was broken, so that the files are kept.
+pub(crate) async fn run(stage: &Stage, order: Order, story: &Story) -> Figures {
+    let options = ClusterOptions {
+        name: "chaos".into(),
+        hosts: order.hosts,
+        small_disks: Some(DISK),
+        ext4: true,
+        mysqld: MYSQLD.map(String::from).into(),
+        ..lossless().default_timing()
+    };
+    // With five hosts the loss of one replica and the primary must leave a quorum: |S| - k + 1 = 3 of 4.
+    let options = options.set("*", "failover.sync_replicas", if order.hosts > 3 { 2 } else { 1 });
+    let options = (1..=order.hosts)
+        .map(|host| format!("db{host}"))
+        .fold(options, |options, host| options.set(&host, "zone", room(&host, usize::from(order.hosts))));
+    let cluster = Cluster::start(stage, options).await;
+    workload::prepare(cluster.host("db1")).await;
+    cluster.start_agents();
+    at_rest(&cluster, "db1").await;
+    cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
+    let mut plan = Plan::new(order.seed, order.hosts);
+    let struck = Struck::default();
+    let sysbench_paused = AtomicBool::new(false);
+    let mut run = Run {
+        cluster: &cluster,
+        struck: &struck,
+        story,
+        sysbench_paused: &sysbench_paused,
+        figures: Figures::default(),
+        acknowledged: BTreeSet::new(),
+        epoch: 1,
+        started: Instant::now(),
+    };
+    let rounds = async {
+        let mut sysbench = Sysbench::default();
+        while run.started.elapsed() < order.length {
+            sysbench_paused.store(false, Ordering::Relaxed);
+            let faults = if order.no_faults { Round::new() } else { plan.round() };
+            tokio::select! {
+                () = run.round(&faults, plan.job()) => {}
+                never = sysbench.run(&cluster, &sysbench_paused) => never,
+            }
+        }
+        run.figures.sysbench_transactions = sysbench.stop();
+        run.everywhere().await;
+        workload::assert_equal_checksums(&cluster, HEALED).await;
+        run.tell("table checksums are equal on all servers".into());
+        run.roles_passed_on();
+    };
+    tokio::select! {
+        () = rounds => {}
+        fault = disturbance(&cluster), if order.no_faults => panic!("{fault}"),
+        fault = supervise(&cluster, &struck), if !order.no_faults => panic!("{fault}"),
+        fault = epochs_grow(&cluster) => panic!("{fault}"),
+    }
+    run.figures
+}
+
+/// Returns when any process has exited or the primary has changed. Without faults, neither may happen.
+async fn disturbance(cluster: &Cluster) -> String {
+    let topology = cluster.tree.follow_topology();
+    loop {
+        for host in &cluster.hosts {
+            if let Some(kind) = Kind::ALL.into_iter().find(|kind| !host.is_running(*kind)) {
+                return format!("{kind:?} on {} exited without a fault: {:?}", host.name, host.exit_status(kind));
+            }
+        }
+        if let Some(now) = topology.borrow().as_ref().filter(|now| now["primary"] != "db1" || now["epoch"] != 1) {
+            return format!("a role changed without a fault: {now}");
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Follows `topology` and ends only when its epoch went backwards.
+async fn epochs_grow(cluster: &Cluster) -> String {
+    let mut topology = cluster.tree.follow_topology();
+    let mut highest = 0;
+    loop {
+        if topology.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+        let now = topology.borrow_and_update().as_ref().and_then(|topology| topology["epoch"].as_u64());
+        match now {
+            Some(now) if now < highest => return format!("epoch {highest} was followed by epoch {now}"),
+            Some(now) => highest = now,
+            None => {}
+        }
+    }
+}
+
+impl Run<'_> {
+    fn tell(&self, line: String) {
+        println!("{line}");
+        self.story.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+    }
+
+    /// One round, from rest to rest.
+    async fn round(&mut self, faults: &Round, (job, head_start): (Job, Duration)) {
+        let number = self.figures.rounds + 1;
+        let at = self.started.elapsed().as_secs();
+        self.tell(format!("round {number} ({}:{:02}): {job:?}", at / 60, at % 60));
+        let probe = ReadOnlyProbe::start(self.cluster);
+        let options = WriterOptions {
+            workers: WORKERS,
+            rate: Some(RATE),
+            // Without faults every write must be answered, even behind a large commit.
+            timeout: if faults.is_empty() { HEALED } else { Duration::from_secs(10) },
+            ..WriterOptions::default()
+        };
+        let writers: Vec<Writer> = (0..WRITERS).map(|_| Writer::start(self.cluster, options.clone())).collect();
+        join_all(writers.iter().map(|writer| writer.wait_for_acknowledged(10))).await;
+
+        let strikes = async {
+            tokio::time::sleep(head_start).await;
+            join_all(faults.iter().map(|fault| self.strike(fault))).await;
+        };
+        if let (Err(error), ()) = tokio::join!(job.run(self.cluster), strikes) {
+            assert!(!faults.is_empty(), "the job failed without a fault: {error}");
+            self.tell(format!("  the job was interrupted: {error}"));
+        }
+        let paused = faults.iter().any(|fault| fault.what == What::Pause);
+        for fault in faults {
+            *self.figures.faults.entry(fault.what.name()).or_default() += 1;
+            self.figures.outlasting += u32::from(fault.outlasts_the_lease() && !paused);
+        }
+        let was_full = faults.iter().any(|fault| fault.what == What::FillDisk);
+        let primary = self.heal(if was_full { HEALED + ROOM } else { HEALED }).await;
+        // The clients get on again, all of them.
+        join_all(writers.iter().map(|writer| writer.wait_for_acknowledged(10))).await;
+
+        for written in join_all(writers.into_iter().map(Writer::stop)).await {
+            let (_, failed, unknown) = written.counts();
+            assert!(!faults.is_empty() || failed + unknown == 0, "{failed} writes failed, {unknown} had no answer");
+            self.acknowledged.extend(written.acknowledged_ids());
+        }
+        self.figures.acknowledged = self.acknowledged.len();
+        self.one_writer(probe.stop().await);
+        self.nothing_lost(primary).await;
+        self.paused_means_no_role_change().await;
+        self.count_role_changes(faults).await;
+        self.figures.rounds += 1;
+    }
+
+    async fn strike(&self, fault: &Fault) {
+        tokio::time::sleep(fault.after).await;
+        let host = host_of(self.cluster, fault.place).await;
+        self.tell(format!("  {fault} (on {})", host.name));
+        Strike { cluster: self.cluster, struck: self.struck, host, fault }.run().await;
+    }
+
+    /// All faults are over: everything comes back by itself, but for what an operator has to decide. The primary.
+    ///
+    /// What is published may be older than the last fault, which may yet have its consequences: all has to be well, with the
+    /// same primary in the same epoch, for so many renewals of its lease.
+    async fn heal(&mut self, limit: Duration) -> String {
+        const RENEWALS: u64 = 10;
+        let mut over = Instant::now();
+        let mut looked_at_ensemble = false;
+        let mut well: Option<(Instant, Rest)> = None;
+        loop {
+            let seen = match self.look(over).await {
+                Ok(now) => {
+                    let (since, first) = match well.take() {
+                        Some((since, first)) if first.primary == now.primary && first.epoch == now.epoch => {
+                            (since, first)
+                        }
+                        _ => (Instant::now(), now.clone()),
+                    };
+                    if now.renewals >= first.renewals + RENEWALS {
+                        let took = since.duration_since(over);
+                        self.figures.longest_healing = self.figures.longest_healing.max(took);
+                        let seconds = took.as_secs_f64();
+                        self.tell(format!(
+                            "  healed {seconds:.1} s after the last fault: {} in epoch {}",
+                            now.primary, now.epoch
+                        ));
+                        return now.primary;
+                    }
+                    well = Some((since, first));
+                    "all is well, and the lease is not renewed".to_owned()
+                }
+                Err(seen) => {
+                    well = None;
+                    seen
+                }
+            };
+            if !looked_at_ensemble && over.elapsed() > HEALED / 3 {
+                looked_at_ensemble = true;
+                if self.mend_ensemble(&seen).await {
+                    over = Instant::now();
+                }
+            }
+            if over.elapsed() > limit {
+                self.figures.unhealed += 1;
+                self.tell(self.figures.to_string());
+                panic!("not healed {limit:?} after the last fault: {seen}");
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    /// What no agent can mend and an operator would; whether it was that.
+    async fn mend_ensemble(&mut self, seen: &str) -> bool {
+        if let Some(leader) = ensemble::stands_still(self.cluster).await {
+            self.tell(format!("  ZooKeeper stands still: its leader, on {}, is restarted ({seen})", leader.name));
+            self.figures.stood_still += 1;
+            leader.kill(Kind::Zookeeper);
+            leader.start(Kind::Zookeeper);
+        } else if let Some(member) = ensemble::holds_other_data(self.cluster).await {
+            self.tell(format!(
+                "  ZooKeeper on {} holds other data than the others: it is emptied ({seen})",
+                member.name
+            ));
+            self.figures.other_data += 1;
+            member.empty_zookeeper();
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// The primary, if all is well; else what is not.
+    async fn look(&mut self, faults_ended: Instant) -> Result<Rest, String> {
+        // First, since it may be what keeps the agents from all else.
+        let put_back = password::put_back(self.cluster, self.struck).await;
+        let tree = &self.cluster.tree;
+        let topology = tree.get("topology").await?.ok_or("there is no topology")?;
+        let primary = topology["primary"].as_str().ok_or_else(|| topology.to_string())?.to_owned();
+        for host in &self.cluster.hosts {
+            let name = &host.name;
+            let agent = tree.get(&format!("agents/{name}")).await?.ok_or_else(|| format!("{name}: no agent"))?;
+            let (reason, detail) = (&agent["reason"], &agent["detail"]);
+            // Transactions of its own; or the host that it was being copied from was struck meanwhile, and it has nothing.
+            let words = detail.as_str().unwrap_or_default();
+            if (*reason == "diverged" || words.contains("copy that was not completed")) && *name != primary {
+                self.struck.unwatched(host, self.cluster.rebuild(name, &primary)).await?;
+                self.tell(format!("  {name} was rebuilt from {primary}: {detail}"));
+                self.figures.rebuilt += 1;
+            }
+            let (state, expected) = (&topology["members"][name]["state"], *name == primary);
+            let well = match expected {
+                true => *state == "READ_WRITE" && *reason == "primary",
+                false => {
+                    let receives = agent["server"]["source"]["io_running"] == Value::Bool(true);
+                    *state == "READ" && *reason == "following" && receives
+                }
+            };
+            if !well {
+                return Err(format!("{name} is {state}: {reason}: {detail} (primary {primary})"));
+            }
+        }
+        // Protected again, too: undegraded, and all who should acknowledge do.
+        let durability = &topology["durability"];
+        let expected = in_sync_set(self.cluster, &primary, &topology).await?;
+        if durability["degraded"] != false || durability["sync"] != serde_json::json!(expected) {
+            return Err(format!("not protected as it should be: {durability}"));
+        }
+        let caught_up = self.alike(&primary).await;
+        // The agents have recovered under load. On a slow machine the appliers have no capacity left for a backlog.
+        let lagging = caught_up.is_err() && faults_ended.elapsed() > HEALED / 3;
+        if lagging && !self.sysbench_paused.swap(true, Ordering::Relaxed) {
+            self.tell("  replicas still lag: sysbench pauses until the next round".into());
+        }
+        caught_up?;
+        put_back?;
+        password::forget_second(self.cluster, self.struck).await?;
+        let lease = tree.get("lease").await?.ok_or("there is no lease")?;
+        let number = |value: &Value| value.as_u64().unwrap_or_default();
+        Ok(Rest { primary, epoch: number(&topology["epoch"]), renewals: number(&lease["sequence"]) })
+    }
+
+    /// Whatever their agents say: each replica executes what the primary has executed by now, and has nothing that the primary lacks.
+    async fn alike(&self, primary: &str) -> Result<(), String> {
+        let primary = self.cluster.host(primary);
+        let of_primary = executed(primary).await?;
+        for replica in self.cluster.hosts.iter().filter(|host| host.name != primary.name) {
+            executes(replica, &of_primary).await?;
+            // It has a transaction a moment before the primary has committed it.
+            executes(primary, &executed(replica).await?).await?;
+        }
+        Ok(())
+    }
+
+    /// Never two servers writable at once, but for what is forgiven.
+    fn one_writer(&mut self, probed: Probed) {
+        let forgiven = self.struck.take_forgiven();
+        let but_for = |probed: Probed, why: Why| {
+            let spans = forgiven.iter().filter(|(_, _, its)| *its == why);
+            spans.fold(probed, |probed, (host, span, _)| probed.without(host, *span))
+        };
+        let all = probed.overlapping();
+        let probed = but_for(probed, Why::Thawed);
+        let unthawed = probed.overlapping();
+        let probed = but_for(probed, Why::Unwatched);
+        let left = probed.overlapping();
+        self.figures.thawed += all.saturating_sub(unthawed);
+        self.figures.unwatched += unthawed.saturating_sub(left);
+        self.figures.two_writers += left;
+        if !left.is_zero() {
+            self.tell(self.figures.to_string());
+        }
+        probed.assert_one_writer();
+    }
+
+    /// The primary has every acknowledged write. It may be lost once more before it can be asked: on a machine whose disk stands
+    /// still for seconds a server is rightly given up that no fault has struck. Then its successor is asked.
+    async fn nothing_lost(&mut self, mut primary: String) {
+        let missing = loop {
+            match missing(self.cluster.host(&primary), &self.acknowledged).await {
+                Ok(missing) => break missing,
+                Err(failure) => self.tell(format!("  {primary} was lost again: {failure}")),
+            }
+            primary = self.heal(HEALED).await;
+        };
+        self.figures.lost += missing.len();
+        if !missing.is_empty() {
+            self.tell(self.figures.to_string());
+            let some: Vec<&u64> = missing.iter().take(10).collect();
+            panic!("{} acknowledged writes are not on the primary {primary}: {some:?} …", missing.len());
+        }
+    }
+
+    /// In the end every server has everything.
+    async fn everywhere(&mut self) {
+        for host in &self.cluster.hosts {
+            support::wait_for(&format!("{} has every acknowledged write", host.name), HEALED, async || {
+                match missing(host, &self.acknowledged).await?.len() {
+                    0 => Ok(()),
+                    count => Err(format!("{count} are missing")),
+                }
+            })
+            .await;
+        }
+    }
+
+    /// A cluster that only ever waits for its old primary heals as well, and so does one that refuses each planned switch.
+    fn roles_passed_on(&self) {
+        let Figures { outlasting, taken_over, switches, refused, .. } = self.figures;
+        if (outlasting >= 3 && taken_over == 0) || (refused >= 10 && switches == 0) {
+            self.tell(self.figures.to_string());
+            panic!("no server ever took over from another, or none when asked to");
+        }
+    }
+
+    /// No epoch began by itself during a pause. The first is enough: whoever takes over by hand acknowledges the pause anew, a moment later.
+    async fn paused_means_no_role_change(&mut self) {
+        const BY_HAND: [&str; 3] = ["switchover", "switchover_undone", "promoted_by_hand"];
+        let pauses = std::mem::take(&mut *self.struck.pauses.lock().unwrap_or_else(PoisonError::into_inner));
+        for began in pauses {
+            self.figures.pauses += 1;
+            let Some(epoch) = began else { continue };
+            let history = self.cluster.tree.get(&format!("history/{epoch}")).await.ok().flatten().unwrap_or_default();
+            // One that was begun and never opened has no history.
+            if history["cause"].as_str().is_some_and(|cause| !BY_HAND.contains(&cause)) {
+                self.tell(self.figures.to_string());
+                panic!("epoch {epoch} began by itself during a pause: {history}");
+            }
+        }
+    }
+
+    async fn count_role_changes(&mut self, faults: &Round) {
+        let topology = self.cluster.tree.get("topology").await.ok().flatten().unwrap_or_default();
+        let now = topology["epoch"].as_u64().unwrap_or(self.epoch);
+        for epoch in self.epoch + 1..=now {
+            let history = self.cluster.tree.get(&format!("history/{epoch}")).await.ok().flatten().unwrap_or_default();
+            match history["cause"].as_str() {
+                Some("switchover") => self.figures.switches += 1,
+                // One that was begun and never opened has no history.
+                Some(_) | None => {
+                    let another = history["to"].is_string() && history["to"] != history["from"];
+                    self.figures.failovers += 1;
+                    self.figures.taken_over += u32::from(another);
+                    // Named and no failure: a machine or a disk that stands still for seconds looks the same from here.
+                    if !may_change_a_role(faults) {
+                        self.figures.unprovoked += 1;
+                        self.tell(format!("  epoch {epoch} began unprovoked by this round's faults: {history}"));
+                    }
+                }
+            }
+        }
+        self.epoch = now;
+        let switches = std::mem::take(&mut *self.struck.switches.lock().unwrap_or_else(PoisonError::into_inner));
+        self.figures.refused += u32::try_from(switches.iter().filter(|code| **code != 0).count()).unwrap_or(u32::MAX);
+    }
+}
+
+/// What the server has executed.
+async fn executed(host: &Host) -> Result<String, String> {
+    let rows = host.try_query::<(String,)>("SELECT @@global.gtid_executed").await?;
+    rows.into_iter().next().map(|row| row.0).ok_or_else(|| format!("{} says nothing of its transactions", host.name))
+}
+
+/// Waits a second for the server to have executed all of this.
+async fn executes(host: &Host, gtids: &str) -> Result<(), String> {
+    let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', 1)");
+    match host.try_query::<(bool,)>(&wait).await?.as_slice() {
+        [(false,)] => Ok(()),
+        _ => Err(format!("{} has not executed all of {gtids}", host.name)),
+    }
+}

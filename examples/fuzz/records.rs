@@ -1,0 +1,104 @@
+//! Decodes ZooKeeper records and passes them to the decision core, the status page and the metrics.
+//!
+//! Each input line is `NODE JSON`. The JSON is merged into the node's valid record, so short inputs reach the core.
+
+use std::time::Duration;
+
+use mysql_ha_agent::core::records::{HistoryRecord, Incident};
+use mysql_ha_agent::core::serving::Sight;
+use mysql_ha_agent::core::status::Ages;
+use mysql_ha_agent::core::time::Wall;
+use mysql_ha_agent::core::view::{Node, Seen};
+use mysql_ha_agent::http::answer::{Known, answer};
+use mysql_ha_agent::http::tally::Tally;
+use mysql_ha_agent::zookeeper::tree::{Tree, decode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use support::world::{self, World};
+
+const WORLDS: [fn() -> World; 7] =
+    [world::primary, world::replica, world::promoted, world::vacant, world::voted, world::asked, || {
+        world::unadopted("db1")
+    }];
+
+pub(crate) fn fuzz(data: &[u8]) {
+    let _ = (Tree::new("/mysql-ha", "orders").topology(data), decode::<Incident>(data));
+    let text = String::from_utf8_lossy(data);
+    let lines = text.lines().filter_map(|line| line.split_once(' '));
+    let patches = lines.map(|(node, json)| decode::<Value>(json.as_bytes()).map(|patch| (node, patch)));
+    let patches = match patches.collect::<Result<Vec<_>, _>>() {
+        Ok(patches) if !patches.is_empty() => patches,
+        _ => return,
+    };
+    let mut world = WORLDS[data.len() % WORLDS.len()]();
+    let mut history = Vec::new();
+    for (node, patch) in patches {
+        let tree = &mut world.view.ensemble;
+        match node {
+            "topology" => patch_node(&mut tree.topology, patch),
+            "master" => patch_node(&mut tree.master, patch),
+            "lease" => patch_node(&mut tree.lease, patch),
+            "switchover" => patch_node(&mut tree.switchover, patch),
+            "pause" => patch_node(&mut tree.pause, patch),
+            "agent" => patch_child(tree.agents.values_mut().next_back(), patch),
+            "vote" => patch_child(tree.locks.values_mut().next_back(), patch),
+            "history" => history.extend(patched::<HistoryRecord>(None, patch)),
+            _ => return,
+        }
+    }
+    world.step();
+    world.now = world.now + Duration::from_millis(500);
+    let sight = step(world);
+    for target in ["/status", "/metrics", "/replica?lag=5s"] {
+        request(&sight, &history, "GET", target);
+    }
+}
+
+pub(crate) fn step(mut world: World) -> Sight {
+    let decision = world.step();
+    Sight { view: world.view, decision, at: world.now, cooldown: None }
+}
+
+pub(crate) fn request(sight: &Sight, history: &[HistoryRecord], method: &str, target: &str) {
+    let known = Known {
+        sight: Some(sight),
+        server: &sight.view.server,
+        history: Some(history),
+        guard: Some(true),
+        tally: &Tally::default(),
+        ages: &Ages { now: Wall::default(), between: |_, _| None, lives_within: Duration::ZERO },
+        now: sight.at,
+    };
+    assert_ne!(answer(method, target, &known).status, 500);
+}
+
+fn patch_node<T: Serialize + DeserializeOwned>(node: &mut Node<T>, patch: Value) {
+    *node = match patched(node.record(), patch) {
+        Ok(record) => Node::Here(world::seen(record, node.here().map_or(0, |seen| seen.owner), Duration::ZERO)),
+        Err(why) => Node::Unreadable { why, version: world::VERSION },
+    };
+}
+
+fn patch_child<T: Serialize + DeserializeOwned>(child: Option<&mut Seen<T>>, patch: Value) {
+    if let Some(child) = child
+        && let Ok(record) = patched(Some(&child.record), patch)
+    {
+        child.record = record;
+    }
+}
+
+fn patched<T: Serialize + DeserializeOwned>(record: Option<&T>, patch: Value) -> Result<T, String> {
+    let mut value = serde_json::to_value(record).unwrap();
+    merge(&mut value, patch);
+    decode(value.to_string().as_bytes())
+}
+
+fn merge(value: &mut Value, patch: Value) {
+    match (value, patch) {
+        (Value::Object(fields), Value::Object(patch)) => {
+            patch.into_iter().for_each(|(key, patch)| merge(fields.entry(key).or_insert(Value::Null), patch));
+        }
+        (value, patch) => *value = patch,
+    }
+}

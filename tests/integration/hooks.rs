@@ -1,0 +1,54 @@
+//! The hooks that we ship, with the programs that they are for. `virtual-ip` is tried on whole clusters (`live/hooks.rs`).
+
+use std::process::{Command, Output, Stdio};
+
+use support::dns::Bind;
+use support::repository;
+
+/// Runs a hook with the tools of the tests on its PATH.
+fn hook(name: &str, words: &[&str], environment: &[(&str, &str)]) -> Output {
+    let path = format!("{}:{}", repository().join("target/servers/bin").display(), std::env::var("PATH").unwrap());
+    let mut command = Command::new(repository().join("packaging/hooks").join(name));
+    command.args(words).env("PATH", path).env_remove("MYSQL_HA_EVENT").envs(environment.iter().copied());
+    command.stdin(Stdio::null()).output().unwrap()
+}
+
+/// The hook `dns-name` as it is run after a promotion.
+fn promoted(bind: &Bind, name: &str, address: &str) -> Output {
+    let (key, port) = (bind.path("key").display().to_string(), bind.port.to_string());
+    let environment = [("MYSQL_HA_EVENT", "post_promote"), ("MYSQL_HA_NEW_PRIMARY_ADDRESS", address)];
+    hook("dns-name", &[name, "127.0.0.1", &key, "5", &port], &environment)
+}
+
+#[test]
+fn a_dns_name_follows_the_primary() {
+    let bind = Bind::start();
+    for (address, expected) in [
+        ("192.0.2.1:3306", "192.0.2.1"),
+        // Of another type, and back: what stood there before is gone.
+        ("ns.example.org:3306", "ns.example.org.\n127.0.0.1"),
+        ("192.0.2.2:3306", "192.0.2.2"),
+    ] {
+        let output = promoted(&bind, "db.example.org", address);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(bind.address("db"), expected);
+    }
+    // A name that the key may not change: the hook fails, and says what the server says.
+    let refused = promoted(&bind, "ns.example.org", "192.0.2.3:3306");
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("REFUSED"), "{refused:?}");
+    assert_eq!(bind.address("ns"), "127.0.0.1");
+}
+
+#[test]
+fn what_cannot_be_meant_is_refused() {
+    for (name, words) in [
+        ("virtual-ip", &["10.0.0.100/24"][..]),
+        ("virtual-ip", &["10.0.0.100/24", "eth0"]),
+        ("dns-name", &["db.example.org"]),
+        ("dns-name", &["db.example.org", "ns1", "key"]),
+    ] {
+        let output = hook(name, words, &[("MYSQL_HA_EVENT", "pre_promote")]);
+        assert_eq!(output.status.code(), Some(2), "{name} {words:?}: {output:?}");
+        assert!(!output.stderr.is_empty());
+    }
+}

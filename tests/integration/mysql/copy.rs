@@ -1,0 +1,75 @@
+//! A copy of another server's data, from its first statement until what was there is gone.
+
+use std::time::Duration;
+
+use mysql_ha_agent::core::action::MysqlAction;
+use mysql_ha_agent::core::rejoin::Begin;
+use mysql_ha_agent::mysql::connect::{Line, Target};
+use mysql_ha_agent::mysql::control::{Control, ControlError, Done};
+use mysql_ha_agent::mysql::copy::said;
+use support::mysqld::{LONG, Server};
+
+use super::control::settings;
+
+/// Begins to copy `donor` on a server that the agent reaches as `own`.
+pub(crate) async fn copy(own: Target, donor: &Server) -> Result<Done, ControlError> {
+    let begin = Begin {
+        donor: "donor".into(),
+        address: donor.address(),
+        server_uuid: donor.uuid().await,
+        operation: "op".into(),
+        from: None,
+        attempt: 1,
+        dropped: false,
+    };
+    Control::new(own, settings(false)).execute(&MysqlAction::Clone(Box::new(begin))).await
+}
+
+/// What it held is there still, and it takes no writes.
+pub(crate) async fn is_as_it_was(server: &Server) {
+    let tables = "(SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME = 'of_its_own')";
+    assert_eq!(server.value(tables).await, "1");
+    assert_eq!(server.value("@@global.super_read_only").await, "1");
+}
+
+pub(crate) const OF_ITS_OWN: [&str; 3] = [
+    "INSTALL PLUGIN clone SONAME 'mysql_clone.so'",
+    "CREATE TABLE app.of_its_own (id INT PRIMARY KEY)",
+    "SET GLOBAL super_read_only=ON",
+];
+
+/// Waits until the server says how much it has copied, and of how much. mysqld ends when all is copied: whoever asks then gets an error.
+async fn tells_its_progress(line: &mut Line) {
+    let told = async {
+        while !said(line, LONG).await.map(|said| said.bytes > 0 && said.of > 0).unwrap() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(LONG, told).await.expect("it copies and tells no progress");
+}
+
+#[tokio::test]
+async fn whether_anything_was_dropped_is_told() {
+    let (donor, mut server) = tokio::join!(Server::start(), Server::start());
+    let [plugin, table, read_only] = OF_ITS_OWN;
+    server.root_runs(&[table, read_only]).await;
+    // Loaded by the copy itself the plugin would be gone with the data, and with it what has become of the copy.
+    let refused = copy(server.agent(), &donor).await.unwrap_err().to_string();
+    assert!(refused.contains("nothing was dropped") && refused.contains("mysql-ha.cnf"), "{refused}");
+    is_as_it_was(&server).await;
+    server.root_runs(&["SET GLOBAL super_read_only=OFF", plugin, read_only]).await;
+    // A donor that refuses costs nothing, and so this server stays who it is.
+    donor.root_runs(&["REVOKE BACKUP_ADMIN ON *.* FROM mysql_ha_agent"]).await;
+    let refused = copy(server.agent(), &donor).await;
+    assert!(matches!(refused, Ok(Done::Copies { dropped: false }) | Err(_)), "{refused:?}");
+    is_as_it_was(&server).await;
+    donor.root_runs(&["GRANT BACKUP_ADMIN ON *.* TO mysql_ha_agent"]).await;
+    // Logged in before it begins, as the agent is.
+    let mut line = Line::new(server.agent());
+    line.open(LONG).await.unwrap();
+    // MiB/s: slow enough to be looked at, also by a test that gets no processor for a while.
+    server.root_runs(&["SET GLOBAL clone_max_data_bandwidth = 30"]).await;
+    assert_eq!(copy(server.agent(), &donor).await.unwrap(), Done::Copies { dropped: true });
+    tells_its_progress(&mut line).await;
+    server.ended().await;
+}

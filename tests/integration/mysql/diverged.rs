@@ -1,0 +1,428 @@
+//! Transactions that a server alone holds, on the files of real servers: where they stand, what can be said of them, and the copy. The cluster
+//! is made up here; the whole way is a live test.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use mysql_ha_agent::agent::diverged::{Asked, examine};
+use mysql_ha_agent::binlog::event::Fault;
+use mysql_ha_agent::binlog::tail;
+use mysql_ha_agent::core::action::MysqlAction;
+use mysql_ha_agent::core::divergence::Examined;
+use mysql_ha_agent::core::gtid::GtidSet;
+use mysql_ha_agent::core::records::Topology;
+use mysql_ha_agent::core::rewind::{LastSeen, Wrote};
+use mysql_ha_agent::host::decrypted::Client;
+use mysql_ha_agent::host::{datadir, rewind};
+use mysql_ha_agent::mysql::connect::Connection;
+use mysql_ha_agent::mysql::control::Done;
+use mysql_ha_agent::mysql::facts::{Reader, Reading};
+use support::mysqld::{LONG, Server, encrypted};
+
+use super::control::{act, executed, follow};
+use super::fence::{server, session};
+use super::probe::{no_acknowledgement, prober, tried};
+
+/// A primary whose commits wait without end, as its agent has noted it, and what it had before.
+struct Bed {
+    server: Server,
+    state_dir: tempfile::TempDir,
+    before: GtidSet,
+    asked: Asked,
+    /// The client tool: a shell's script.
+    tool: String,
+}
+
+impl Bed {
+    async fn new() -> Self {
+        Self::of(server().await).await
+    }
+
+    async fn of(server: Server) -> Self {
+        server.root_runs(&["REPLACE INTO app.x VALUES (1)"]).await;
+        let before = executed(&server).await;
+        no_acknowledgement(&server).await;
+        let mut connection = Connection::open(&server.agent(), LONG).await.unwrap();
+        let Reading::Facts(facts) = Reader::new("mysql_ha").read(&mut connection, "life", LONG).await.unwrap() else {
+            panic!("a server that is not for us")
+        };
+        let files = facts.files.clone().expect("its variables name its files");
+        let newest = datadir::newest_binary_log(files.index.as_ref(), files.datadir.as_ref()).unwrap();
+        let state_dir = tempfile::tempdir().unwrap();
+        let seen = LastSeen {
+            cluster: "c".into(),
+            server_uuid: facts.server_uuid.clone(),
+            life: datadir::file_id(files.temporary.as_ref()).unwrap(),
+            files: files.clone(),
+            synced: facts.synced_commits,
+            wrote: Some(Wrote { epoch: 7, lossless: true, waited: facts.semi_sync.waits_for_any().is_some() }),
+            strangers: Vec::new(),
+            log: Some(newest.file_name().unwrap().to_str().unwrap().to_owned()),
+            answers: true,
+            ending: false,
+            former: None,
+        };
+        rewind::note_last_seen(state_dir.path(), &seen).unwrap();
+        let server_uuid = facts.server_uuid.clone();
+        let asked = Asked { extra: GtidSet::new(), server_uuid, files: Some(files), schema: "mysql_ha".into() };
+        let tool = format!("exec {} \"$@\"", program("mysqlbinlog"));
+        Self { server, state_dir, before, asked, tool }
+    }
+
+    /// So many sessions commit `statements`, and wait.
+    async fn in_flight(&self, statements: &[&'static str]) {
+        for (count, statement) in statements.iter().enumerate() {
+            let mut session = session(&self.server.root(), &[]).await;
+            let tag = if statement.contains("/* tagged */") { "AUTOMATIC:moved" } else { "AUTOMATIC" };
+            session.run(&format!("SET gtid_next='{tag}'"), LONG).await.unwrap();
+            let statement = *statement;
+            tokio::spawn(async move { session.run(statement, LONG * 10).await });
+            let written = async {
+                while self.written() <= count {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            };
+            tokio::time::timeout(LONG, written).await.expect("it is never written");
+        }
+    }
+
+    /// How many stand in the newest file behind what was there before; more than anybody waits for where one has a tag.
+    fn written(&self) -> usize {
+        let bytes = std::fs::read(self.newest()).unwrap();
+        match tail::read(&bytes[..], bytes.len() as u64, &self.before, || false) {
+            Ok(tail) => tail.transactions.len(),
+            Err(Fault::Checksum { .. }) => 0,
+            Err(_) => usize::MAX,
+        }
+    }
+
+    fn newest(&self) -> PathBuf {
+        let data = self.server.data();
+        datadir::newest_binary_log(&data.join("binlog.index"), &data).unwrap()
+    }
+
+    /// What it holds now that it did not hold before is what the primary lacks.
+    async fn examined(&mut self, topology: &Topology) -> Examined {
+        self.asked.extra = executed(&self.server).await.subtract(&self.before);
+        let (state_dir, asked, topology) = (self.state_dir.path().to_owned(), self.asked.clone(), topology.clone());
+        let (login, script) = (self.server.agent().option_file(), format!("#!/bin/sh\n{}\n", self.tool));
+        tokio::task::spawn_blocking(move || {
+            let tool = state_dir.join("tool");
+            write_program(&tool, &script);
+            examine(&state_dir, &asked, Some(&topology), Client { tool: &tool, login: &login })
+        })
+        .await
+        .unwrap()
+    }
+}
+
+/// Epoch 8 began with all that had been acknowledged in epoch 7.
+fn topology() -> Topology {
+    serde_json::from_value(serde_json::json!({
+        "format": 1, "cluster": "c", "epoch": 8, "primary": "db2", "since": "", "reason": "mysql_down", "members": {},
+        "last_writer": "db2", "durability": {"mode": "lossless", "sync_replicas": 1}, "kept_since": 7,
+    }))
+    .unwrap()
+}
+
+/// How a shell calls a client program of the servers that are tested, without an installation.
+pub(crate) fn program(name: &str) -> String {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/servers/mysql/usr");
+    let library = root.join("lib/x86_64-linux-gnu");
+    format!("{0}/ld-linux-x86-64.so.2 --library-path {0} {1}/bin/{name}", library.display(), root.display())
+}
+
+/// By another process: what this one has open for writing is open in a child, too, that another test begins at that moment, and until that one has
+/// become its own program nobody can start the file ("Text file busy").
+fn write_program(file: &Path, text: &str) {
+    let write = r#"printf %s "$1" > "$0" && chmod 755 "$0""#;
+    assert!(Command::new("sh").args(["-c", write]).arg(file).arg(text).status().unwrap().success());
+}
+
+/// What the client tool has read in the copy of one file.
+fn read(copy: &Path) -> String {
+    let mut texts = std::fs::read_dir(copy).unwrap().map(|entry| entry.unwrap().path());
+    std::fs::read_to_string(texts.find(|path| path.extension().is_some_and(|end| end == "txt")).unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn what_a_killed_primary_held_in_flight_is_kept_and_cannot_have_been_acknowledged() {
+    let mut bed = Bed::new().await;
+    bed.in_flight(&["INSERT INTO app.x VALUES (70)", "INSERT INTO app.x VALUES (71) /* tagged */"]).await;
+    bed.server.kill();
+    bed.server.restart().await;
+    let found = bed.examined(&topology()).await;
+    assert_eq!(found.extra.count(), 2, "{found:?}");
+    assert!(found.extra.to_string().contains(":moved:1"), "one has a tag: {}", found.extra);
+    assert_eq!(found.verdict.unacknowledged, found.extra, "{found:?}");
+    assert!(
+        found.text().starts_with("they cannot have been acknowledged to a client; a copy is kept in"),
+        "{}",
+        found.text()
+    );
+    let copy = PathBuf::from(found.copy.clone().unwrap());
+    let text = read(&copy);
+    for (part, count) in [("GTID_NEXT= '", 3), ("@1=70", 1), ("@1=71", 1), ("@1=1\n", 0)] {
+        // The tool ends by `SET @@SESSION.GTID_NEXT= 'AUTOMATIC'`.
+        assert_eq!(text.matches(part).count(), count, "{part} in {text}");
+    }
+    assert_eq!(std::fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o700);
+    assert_eq!(bed.examined(&topology()).await, found, "the same set is copied once");
+    // Another life without a write changes nothing; by force, it is not certain.
+    std::fs::remove_dir_all(bed.state_dir.path().join("diverged")).unwrap();
+    bed.server.kill();
+    bed.server.restart().await;
+    assert_eq!(bed.examined(&topology()).await.verdict, found.verdict);
+    std::fs::remove_dir_all(bed.state_dir.path().join("diverged")).unwrap();
+    let forced = bed.examined(&Topology { forced: Some(8), ..topology() }).await;
+    assert!(
+        forced.verdict.unacknowledged.is_empty() && forced.text().contains("may have been acknowledged"),
+        "{forced:?}"
+    );
+}
+
+#[tokio::test]
+async fn what_was_written_otherwise_may_have_been_acknowledged() {
+    // An orderly end answers what waits.
+    let mut bed = Bed::new().await;
+    bed.in_flight(&["INSERT INTO app.x VALUES (70)"]).await;
+    bed.server.terminate().await;
+    bed.server.restart().await;
+    let found = bed.examined(&topology()).await;
+    assert!(found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("orderly"), "{found:?}");
+    assert!(read(Path::new(&found.copy.unwrap())).contains("@1=70"));
+    // By hand, in a later life; what was in flight before is told apart from it. A set that has grown is copied anew.
+    let mut bed = Bed::of(bed.server).await;
+    bed.in_flight(&["INSERT INTO app.x VALUES (71)"]).await;
+    bed.server.kill();
+    bed.server.restart().await;
+    let first = bed.examined(&topology()).await;
+    bed.server.root_runs(&["FLUSH BINARY LOGS", "INSERT INTO app.x VALUES (72)"]).await;
+    let second = bed.examined(&topology()).await;
+    assert_eq!((second.verdict.unacknowledged, second.extra.count()), (first.extra, 2));
+    assert_ne!(first.copy, second.copy);
+    // In this life, which no agent has seen.
+    bed.before = executed(&bed.server).await;
+    bed.server.root_runs(&["INSERT INTO app.x VALUES (73)"]).await;
+    bed.server.kill();
+    bed.server.restart().await;
+    let found = bed.examined(&topology()).await;
+    assert!(found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("not noted"), "{found:?}");
+}
+
+#[tokio::test]
+async fn a_binary_log_without_checksums_is_copied_too() {
+    let mut bed = Bed::new().await;
+    let by_hand = "INSERT INTO app.x VALUES (70)";
+    bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF, GLOBAL binlog_checksum=NONE", by_hand]).await;
+    let found = bed.examined(&topology()).await;
+    assert!(found.whole && found.extra.count() == 1, "{found:?}");
+    assert!(read(Path::new(&found.copy.unwrap())).contains("@1=70"));
+}
+
+#[tokio::test]
+async fn a_large_errant_transaction_is_saved_in_full() {
+    let mut bed = Bed::new().await;
+    let statements = [
+        "SET GLOBAL rpl_semi_sync_source_enabled=OFF",
+        "CREATE TABLE app.big (v LONGBLOB) ENGINE=BLACKHOLE",
+        "INSERT INTO app.big VALUES (REPEAT('x', 50000000)), (REPEAT('y', 50000000))",
+    ];
+    bed.server.root_runs(&statements).await;
+    let found = bed.examined(&topology()).await;
+    assert!(found.whole, "{found:?}");
+    let copy = Path::new(&found.copy.unwrap()).join(bed.newest().file_name().unwrap());
+    assert!(std::fs::metadata(copy).unwrap().len() > 100_000_000);
+}
+
+#[tokio::test]
+async fn what_cannot_be_copied_is_named() {
+    let mut bed = Bed::new().await;
+    bed.in_flight(&["INSERT INTO app.x VALUES (70)"]).await;
+    bed.server.kill();
+    bed.server.restart().await;
+    // A full disk, as far as a test can make one: no folder can be made there.
+    std::fs::write(bed.state_dir.path().join("diverged"), "").unwrap();
+    let found = bed.examined(&topology()).await;
+    assert!(found.copy.is_none() && found.fault.unwrap().contains("make room"), "{:?}", found.verdict);
+    assert_eq!(found.verdict.unacknowledged, found.extra, "what can be said is said");
+    std::fs::remove_file(bed.state_dir.path().join("diverged")).unwrap();
+    bed.server.root_runs(&["FLUSH BINARY LOGS", "FLUSH BINARY LOGS"]).await;
+    let newest = bed.server.row("SHOW BINARY LOG STATUS").await.text_or_empty("File");
+    bed.server.root_runs(&[&format!("PURGE BINARY LOGS TO '{newest}'")]).await;
+    let found = bed.examined(&topology()).await;
+    assert!(found.copy.is_some() && found.fault.as_ref().unwrap().contains("no binary log file"), "{found:?}");
+    assert!(found.verdict.unacknowledged.is_empty());
+    let asked = Asked { server_uuid: "another".into(), ..bed.asked.clone() };
+    let found = examine(bed.state_dir.path(), &asked, None, Client { tool: "no-such-tool".as_ref(), login: "" });
+    assert!(found.fault.unwrap().contains("same host"));
+}
+
+impl Bed {
+    /// All files but the newest are endless for the tool: whoever reads one of them whole waits in vain.
+    fn with_endless_files(&mut self) {
+        let (newest, tool) = (self.newest(), program("mysqlbinlog"));
+        let newest = newest.file_name().unwrap().to_str().unwrap();
+        let endless = format!("*--read-from-remote-server*) {tool} \"$@\"; exec sleep 1000 ;;");
+        self.tool = format!("case \"$*\" in *{newest}) ;; {endless} esac\n{}", self.tool);
+    }
+
+    /// The tool's user has a login file, which leads all clients to where no server is.
+    fn with_a_login_file(&mut self) {
+        let home = self.state_dir.path();
+        let set = format!("{} set --host=127.0.0.1 --port=1", program("mysql_config_editor"));
+        let mut editor = Command::new("sh");
+        editor.args(["-c", &set]).env("MYSQL_TEST_LOGIN_FILE", home.join(".mylogin.cnf"));
+        assert!(editor.status().unwrap().success());
+        self.tool = format!("export HOME={}\n{}", home.display(), self.tool);
+    }
+}
+
+/// mysqld alone has the key, and its client tool reads them through it: of most files no more than how they begin.
+#[tokio::test]
+async fn an_encrypted_binary_log_is_copied_and_judged_alike() {
+    let mut server = Server::start_with(encrypted).await;
+    server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
+    for (orderly, insert, row) in
+        [(false, "INSERT INTO app.x VALUES (70)", "@1=70"), (true, "INSERT INTO app.x VALUES (71)", "@1=71")]
+    {
+        let mut bed = Bed::of(server).await;
+        bed.server.root_runs(&["FLUSH BINARY LOGS", "FLUSH BINARY LOGS"]).await;
+        bed.with_endless_files();
+        bed.with_a_login_file();
+        if orderly {
+            bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF", insert]).await;
+            assert!(bed.server.terminate().await.success());
+        } else {
+            bed.in_flight(&[insert]).await;
+            let waits = "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE STATE LIKE '%semi-sync ACK%')";
+            bed.server.until(waits).await;
+            bed.server.kill();
+        }
+        bed.server.restart_with(&["--binlog-encryption=ON"]).await;
+        let found = bed.examined(&topology()).await;
+        assert!(found.whole, "{found:?}");
+        assert_eq!(found.verdict.unacknowledged.is_empty(), orderly, "{found:?}");
+        assert_eq!(found.verdict.why.contains("orderly"), orderly, "{found:?}");
+        assert!(read(found.copy.unwrap().as_ref()).contains(row));
+        assert!(!bed.state_dir.path().join("decrypted").exists(), "what was read for it is gone");
+        server = bed.server;
+    }
+}
+
+/// As an agent writes it.
+const HEARTBEAT: &str = "REPLACE INTO mysql_ha.heartbeat (server_uuid, name, epoch, sequence, written_at) \
+                         VALUES (@@server_uuid, 'db1', 7, 1, UTC_TIMESTAMP(6))";
+
+impl Bed {
+    /// With the heartbeat's table and a row in it that is everywhere. No commit waits until [`Bed::begin`].
+    async fn with_heartbeats(server: Server) -> Self {
+        let bed = Self::of(server).await;
+        bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
+        act(&bed.server, MysqlAction::CreateHeartbeatTable).await.unwrap();
+        let marker = "INSERT INTO mysql_ha.heartbeat VALUES ('marker-1', 'marker', 0, 1, UTC_TIMESTAMP(6))";
+        bed.server.root_runs(&["DELETE FROM mysql_ha.heartbeat", marker]).await;
+        bed
+    }
+
+    /// All that it holds by now is everywhere, and its commits wait.
+    async fn begin(&mut self) {
+        self.before = executed(&self.server).await;
+        no_acknowledgement(&self.server).await;
+    }
+
+    /// The same, and another server that holds all that this one does.
+    async fn with_another() -> (Self, Server) {
+        let with_heartbeats = async { Self::with_heartbeats(server().await).await };
+        let (mut bed, another) = tokio::join!(with_heartbeats, Server::start());
+        another.replicate_from(&bed.server).await;
+        another.root_runs(&["STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only=OFF"]).await;
+        bed.begin().await;
+        (bed, another)
+    }
+}
+
+/// The first heartbeat that a server has ever written: its row is nowhere else, and what it writes there next is to find it on every replica.
+#[tokio::test]
+async fn a_heartbeat_in_flight_is_given_to_the_primary_and_its_server_follows() {
+    let (mut bed, primary) = Bed::with_another().await;
+    bed.in_flight(&[HEARTBEAT]).await;
+    bed.server.kill();
+    bed.server.restart().await;
+    let found = bed.examined(&topology()).await;
+    assert!(found.heartbeats && found.extra.count() == 1, "{found:?}");
+    let diverged = follow(&bed.server, &primary).await.unwrap();
+    assert_eq!(diverged, Done::Diverged { extra: found.extra.clone() });
+    let (address, server_uuid) = (primary.address(), primary.uuid().await);
+    let give = MysqlAction::GiveHeartbeats { address, server_uuid, set: found.extra.clone() };
+    for _ in 0..2 {
+        assert_eq!(act(&bed.server, give.clone()).await.unwrap(), Done::Done);
+    }
+    assert!(executed(&primary).await.contains(&found.extra));
+    assert_eq!(follow(&bed.server, &primary).await.unwrap(), Done::Done);
+    // The roles pass back.
+    bed.server.catch_up(&primary).await;
+    bed.server.root_runs(&["STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only=OFF", HEARTBEAT]).await;
+    primary.replicate_from(&bed.server).await;
+    primary.catch_up(&bed.server).await;
+    let rows = "(SELECT GROUP_CONCAT(server_uuid, written_at) FROM mysql_ha.heartbeat)";
+    assert_eq!(primary.value(rows).await, bed.server.value(rows).await);
+}
+
+/// Statements in a compressed log are what these settings make of all that clients write.
+#[tokio::test]
+async fn a_heartbeat_in_flight_is_known_whatever_the_format_of_the_log() {
+    let mut bed = Bed::with_heartbeats(server().await).await;
+    bed.server.root_runs(&["SET GLOBAL binlog_format=STATEMENT, GLOBAL binlog_transaction_compression=ON"]).await;
+    bed.begin().await;
+    let mut prober = prober(&bed.server);
+    tokio::spawn(async move { tried(&mut prober, LONG).await });
+    let waits = "STATE LIKE 'Waiting for semi-sync ACK%' AND INFO LIKE 'REPLACE INTO%'";
+    bed.server.until(&format!("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE {waits})")).await;
+    bed.server.kill();
+    bed.server.restart().await;
+    let found = bed.examined(&topology()).await;
+    assert!(found.heartbeats && found.extra.count() == 1, "{found:?}");
+}
+
+/// The primary's commits wait for the very server that holds it. It stands in the primary's binary log then, and that server acknowledges it.
+#[tokio::test]
+async fn a_heartbeat_is_given_to_a_primary_that_waits_for_its_server() {
+    let (mut bed, primary) = Bed::with_another().await;
+    bed.in_flight(&[HEARTBEAT]).await;
+    bed.server.kill();
+    bed.server.restart().await;
+    let set = bed.examined(&topology()).await.extra;
+    no_acknowledgement(&primary).await;
+    let (address, server_uuid) = (primary.address(), primary.uuid().await);
+    let give =
+        MysqlAction::GiveHeartbeats { address: address.clone(), server_uuid: server_uuid.clone(), set: set.clone() };
+    act(&bed.server, give.clone()).await.expect_err("it waits for its acknowledgement");
+    assert_eq!(act(&bed.server, give).await.unwrap(), Done::Done);
+    assert!(!executed(&primary).await.contains(&set));
+    let follow = MysqlAction::Follow { address, server_uuid, acknowledge: true };
+    assert_eq!(act(&bed.server, follow).await.unwrap(), Done::Done);
+    // What comes after it is acknowledged, and all before with it.
+    primary.root_runs(&["INSERT INTO app.x VALUES (72)"]).await;
+    assert!(executed(&primary).await.contains(&set));
+}
+
+#[tokio::test]
+async fn what_a_client_has_written_is_no_heartbeat() {
+    let both = "UPDATE app.x, mysql_ha.heartbeat SET app.x.id = app.x.id + 10, name = 'db9'";
+    let definition = "CREATE TABLE mysql_ha.more (id INT PRIMARY KEY)";
+    let mut server = server().await;
+    for statements in [&[HEARTBEAT, "INSERT INTO app.x VALUES (70)"][..], &[both], &[HEARTBEAT, definition]] {
+        let mut bed = Bed::with_heartbeats(server).await;
+        bed.begin().await;
+        bed.in_flight(statements).await;
+        bed.server.kill();
+        bed.server.restart().await;
+        let found = bed.examined(&topology()).await;
+        assert_eq!(found.extra.count(), statements.len() as u64, "{found:?}");
+        assert!(!found.heartbeats && found.copy.is_some(), "{statements:?}: {found:?}");
+        server = bed.server;
+    }
+}

@@ -1,0 +1,348 @@
+//! The ladder against everything that holds `super_read_only` up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mysql_ha_agent::core::fencing::Rung;
+use mysql_ha_agent::host::process::Mysqld;
+use mysql_ha_agent::mysql::connect::{Connection, Place, Target};
+use mysql_ha_agent::mysql::fault::Fault;
+use mysql_ha_agent::mysql::fence::{Fence, Fenced, Report};
+use support::mysqld::{LONG, Server};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// Far more than the ladder needs, so that a rung is taken for its reason and not because the machine was busy. Where the first rung has
+/// to do it is [`LONG`]: nobody waits for the others.
+const BUDGET: Duration = Duration::from_secs(5);
+
+pub(crate) async fn server() -> Server {
+    let server = Server::start().await;
+    server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
+    server
+}
+
+pub(crate) async fn fence_of(server: &Server, known: bool) -> Fence {
+    let mysqld = known.then(|| Arc::new(Mysqld::behind(&server.socket()).unwrap()));
+    let (_, receiver) = watch::channel(mysqld);
+    let mut fence = Fence::new(&server.agent(), vec!["spared".into()], receiver);
+    fence.keep_open(LONG).await.unwrap();
+    fence
+}
+
+/// A session that has executed `statements` and stays.
+pub(crate) async fn session(target: &Target, statements: &[&str]) -> Connection {
+    let mut session = Connection::open_waiting(target, LONG, 1000).await.unwrap();
+    for sql in statements {
+        session.run(sql, LONG).await.unwrap();
+    }
+    session
+}
+
+/// A statement that hangs, seen hanging in `state`.
+pub(crate) async fn hanging(
+    server: &Server,
+    target: &Target,
+    sql: &'static str,
+    state: &str,
+) -> JoinHandle<Result<(), Fault>> {
+    let mut connection = session(target, &[]).await;
+    let statement = tokio::spawn(async move { connection.run(sql, LONG * 10).await });
+    server.until(&format!("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE STATE LIKE '{state}%')")).await;
+    statement
+}
+
+async fn assert_read_only(server: &Server, report: &Report, rung: Rung) {
+    assert_eq!((&report.fenced, report.rung), (&Fenced::ReadOnly, Some(rung)), "{report:?}");
+    assert_eq!(server.value("@@global.super_read_only").await, "1");
+}
+
+#[tokio::test]
+async fn an_idle_server_is_closed_at_once_and_a_read_only_one_is_left_alone() {
+    let server = server().await;
+    // A fence whose connections were killed meanwhile opens new ones.
+    for killed in [true, false] {
+        let mut client = session(&server.app(), &["SELECT 1"]).await;
+        let mut fence = fence_of(&server, true).await;
+        if killed {
+            server.kill_sessions_of("agent").await;
+        }
+        let report = fence.climb(LONG, || true).await;
+        assert_read_only(&server, &report, Rung::ReadOnly).await;
+        assert!(client.run("SELECT 1", LONG).await.is_err(), "connections killed: {killed}");
+        assert!(Connection::open(&server.app(), LONG).await.is_err(), "connections killed: {killed}");
+        server.reopen().await;
+    }
+    server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
+    let report = fence_of(&server, true).await.climb(LONG, || true).await;
+    assert_eq!((report.fenced, report.rung), (Fenced::ReadOnly, None));
+    assert_eq!(server.value("@@global.offline_mode").await, "0");
+}
+
+/// A client goes with all others, an administrator when sessions are killed. His global read lock need not be in the way at all.
+#[tokio::test]
+async fn who_holds_locks_does_not_keep_it_writable() {
+    let server = server().await;
+    let (app, root) = (server.app(), server.root());
+    for (target, lock, rung) in [
+        (&app, "LOCK TABLES app.x WRITE", Some(Rung::Offline)),
+        (&root, "LOCK TABLES app.x WRITE", Some(Rung::KillSessions)),
+        (&root, "FLUSH TABLES WITH READ LOCK", None),
+    ] {
+        let holder = session(target, &[lock]).await;
+        let report = fence_of(&server, true).await.climb(BUDGET, || true).await;
+        let case = format!("{lock} of {}: {report:?}", target.user());
+        assert_eq!(report.fenced, Fenced::ReadOnly, "{case}");
+        assert!(rung.is_none_or(|rung| report.rung == Some(rung)), "{case}");
+        assert_eq!(server.value("@@global.super_read_only").await, "1", "{case}");
+        drop(holder);
+        server.reopen().await;
+    }
+    // DDL that waits for a metadata lock.
+    let _reader = session(&root, &["BEGIN", "SELECT * FROM app.x"]).await;
+    let alter = hanging(&server, &root, "ALTER TABLE app.x ADD c INT", "Waiting for table metadata lock").await;
+    let report = fence_of(&server, true).await.climb(BUDGET, || true).await;
+    assert_read_only(&server, &report, Rung::KillSessions).await;
+    assert!(alter.await.unwrap().is_err());
+}
+
+/// Read-only alone does not stop the commit of a branch that was prepared before, or this test shows nothing: after a fence no client is
+/// left who could send it, whomever the operator spares.
+#[tokio::test]
+async fn what_was_prepared_before_a_fence_is_not_committed_after_it() {
+    let server = server().await;
+    for fenced in [false, true] {
+        let insert = format!("INSERT INTO app.x VALUES ({})", u8::from(fenced));
+        let mut client = session(&server.app(), &["XA START 'a'", &insert, "XA END 'a'", "XA PREPARE 'a'"]).await;
+        if fenced {
+            let mut fence = fence_of(&server, true).await;
+            fence.heed(false);
+            let report = fence.climb(LONG, || true).await;
+            assert_read_only(&server, &report, Rung::ReadOnly).await;
+        } else {
+            server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
+        }
+        let commit = client.run("XA COMMIT 'a'", LONG).await;
+        assert_eq!(commit.is_ok(), !fenced, "fenced: {fenced}, {commit:?}");
+        server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
+    }
+}
+
+#[tokio::test]
+async fn whom_the_operator_spares_stays_connected_until_he_is_in_the_way() {
+    let server = server().await;
+    server.root_runs(&["CREATE USER spared@localhost"]).await;
+    let spared = Target::new(server.root().place().clone(), "spared", "");
+    // Neither has CONNECTION_ADMIN: `offline_mode` would end both, as it does where the fence can be noted nowhere else.
+    for kill_connections in [false, true] {
+        let mut client = session(&server.app(), &["SELECT 1"]).await;
+        let mut spared = session(&spared, &["SELECT 1"]).await;
+        let mut fence = fence_of(&server, true).await;
+        fence.heed(kill_connections);
+        let report = fence.climb(LONG, || true).await;
+        assert_read_only(&server, &report, Rung::ReadOnly).await;
+        assert_eq!(client.run("SELECT 1", LONG).await.is_ok(), !kill_connections, "{report:?}");
+        spared.run("SELECT 1", LONG).await.unwrap();
+        assert!(report.unmarked);
+        fence.mark().await;
+        // A busy server may be left alone with the statement, which is then done a moment later.
+        server.until("@@global.offline_mode").await;
+        spared.run("SELECT 1", LONG).await.expect_err("nothing tells this read-only from an operator's");
+        server.reopen().await;
+    }
+    // With CONNECTION_ADMIN: `offline_mode` ends all others.
+    server.root_runs(&["GRANT ALL ON *.* TO spared@localhost"]).await;
+    let mut idle = session(&spared, &["SELECT 1"]).await;
+    let mut holder = session(&spared, &["LOCK TABLES app.x WRITE"]).await;
+    let report = fence_of(&server, true).await.climb(BUDGET, || true).await;
+    assert_read_only(&server, &report, Rung::KillSessions).await;
+    assert!(holder.run("SELECT 1", LONG).await.is_err());
+    idle.run("SELECT 1", LONG).await.unwrap();
+}
+
+/// The commit must not succeed, whichever fencing step is needed (`docs/hazards.md#10-released-commits`).
+#[tokio::test]
+async fn interleaving_10_a_commit_that_waits_for_an_acknowledgement_never_returns_ok() {
+    let server = server().await;
+    let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    server.root_runs(&never).await;
+    let commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
+    let mysqld = Mysqld::behind(&server.socket()).unwrap();
+    let report = fence_of(&server, true).await.climb(BUDGET, || true).await;
+    assert!(commit.await.unwrap().is_err(), "an unacknowledged commit returned success");
+    match report.fenced {
+        Fenced::Dead => mysqld.exited().await,
+        Fenced::ReadOnly => assert_eq!(server.value("@@global.super_read_only").await, "1"),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The usual fence: clients commit all the while and a replica acknowledges. Whatever cuts the replica off while a commit is
+/// under way leaves that commit waiting for ever, and the process to be killed for it.
+#[tokio::test]
+async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
+    let (server, replica) = tokio::join!(server(), Server::start());
+    replica.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON"]).await;
+    replica.replicate_from(&server).await;
+    let on = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    server.root_runs(&on).await;
+    for round in 0..5 {
+        let mut fence = fence_of(&server, true).await;
+        let mut clients = Vec::new();
+        for client in 0..4 {
+            // All of them have logged in before the fence, which lets nobody in.
+            let mut connection = session(&server.app(), &[]).await;
+            let first = (round * 4 + client) * 100_000;
+            clients.push(tokio::spawn(async move {
+                let mut written = 0;
+                while connection.run(&format!("INSERT INTO app.x VALUES ({})", first + written), LONG).await.is_ok() {
+                    written += 1;
+                }
+            }));
+        }
+        server.until("(SELECT COUNT(*) FROM app.x) > 0").await;
+        let report = fence.climb(LONG, || true).await;
+        assert_eq!((&report.fenced, report.rung), (&Fenced::ReadOnly, Some(Rung::ReadOnly)), "{report:?}");
+        for client in clients {
+            client.await.unwrap();
+        }
+        server.reopen().await;
+        server.until("@@global.rpl_semi_sync_source_enabled AND (SELECT VARIABLE_VALUE FROM performance_schema.global_status \
+             WHERE VARIABLE_NAME = 'Rpl_semi_sync_source_clients') = '1'").await;
+        server.root_runs(&["DELETE FROM app.x"]).await;
+    }
+}
+
+/// What another has begun and left hanging is finished, not believed: an agent that froze in the midst of its ladder, or an operator,
+/// in whatever words, whichever of the two variables is the one that waits. The session with the lock goes on writing meanwhile.
+#[tokio::test]
+async fn a_read_only_that_still_waits_is_not_taken_for_done() {
+    let server = server().await;
+    server.root_runs(&["CREATE TABLE app.locked (id INT PRIMARY KEY)"]).await;
+    for (before, words) in [
+        ("OFF", "SET GLOBAL super_read_only = ON"),
+        ("OFF", "SET @@global.super_read_only=ON"),
+        ("OFF", "/* ticket 4711 */ SET GLOBAL super_read_only=ON"),
+        ("OFF", "SET PERSIST super_read_only=ON"),
+        ("OFF", "SET GLOBAL read_only=1, GLOBAL super_read_only=1"),
+        ("ON", "SET @@global.super_read_only=1"),
+    ] {
+        server.root_runs(&[&format!("SET GLOBAL read_only = {before}")]).await;
+        let mut holder = session(&server.root(), &["LOCK TABLES app.locked WRITE"]).await;
+        let other = hanging(&server, &server.root(), words, "Waiting for global read lock").await;
+        holder.run("REPLACE INTO app.locked VALUES (1)", LONG).await.expect("the holder of the lock writes on");
+        let mut fence = fence_of(&server, true).await;
+        assert!(!fence.look(LONG).await.unwrap().0, "{words}: not in force, and taken for it");
+        // The rungs ahead of the one that helps are only waited through.
+        let report = fence.climb(BUDGET / 2, || true).await;
+        assert_eq!((&report.fenced, report.rung), (&Fenced::ReadOnly, Some(Rung::KillSessions)), "{words}: {report:?}");
+        holder.run("INSERT INTO app.locked VALUES (2)", LONG).await.expect_err("the holder of the lock was killed");
+        assert!(fence.look(LONG).await.unwrap().0, "{words}: {report:?}");
+        // Killed, or done by now: nothing of it comes true in the next case.
+        let _ = other.await.unwrap();
+        server.reopen().await;
+    }
+}
+
+/// The same where nothing but the end of the process helps.
+#[tokio::test]
+async fn a_read_only_that_waits_for_a_commit_without_acknowledgement_is_not_taken_for_done() {
+    let server = server().await;
+    let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    server.root_runs(&never).await;
+    let _commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
+    let _other = hanging(&server, &server.agent(), "SET @@global.super_read_only = ON", "").await;
+    server.until("@@global.super_read_only").await;
+    let report = fence_of(&server, true).await.climb(BUDGET, || true).await;
+    assert_eq!((&report.fenced, report.rung), (&Fenced::Dead, Some(Rung::KillProcess)), "{report:?}");
+}
+
+/// A lease that was renewed in the midst of the fence: nothing is killed, and nothing of the fence closes the server later.
+#[tokio::test]
+async fn a_fence_that_is_not_needed_any_more_kills_nothing() {
+    let server = server().await;
+    let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    server.root_runs(&never).await;
+    let _commit = hanging(&server, &server.root(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
+    let mysqld = Mysqld::behind(&server.socket()).unwrap();
+    let report = fence_of(&server, true).await.climb(BUDGET, || false).await;
+    assert_eq!((&report.fenced, report.rung), (&Fenced::Withdrawn, Some(Rung::KillSessions)), "{report:?}");
+    assert!(!mysqld.has_exited());
+    let closers = "(SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'SET GLOBAL super_read_only%')";
+    server.until(&format!("{closers} = 0")).await;
+    assert_eq!(server.value("@@global.super_read_only").await, "0");
+}
+
+#[tokio::test]
+async fn a_frozen_server_is_killed_and_one_that_has_exited_is_dead() {
+    let server = Server::start().await;
+    let (mut fence, mut next) = (fence_of(&server, true).await, fence_of(&server, true).await);
+    let mysqld = Mysqld::behind(&server.socket()).unwrap();
+    server.signal("STOP");
+    // Long enough for a busy kernel to take back what the process has in memory, which the report waits for.
+    let report = fence.climb(Duration::from_secs(5), || true).await;
+    assert_eq!((&report.fenced, report.rung), (&Fenced::Dead, Some(Rung::KillProcess)), "{report:?}");
+    mysqld.exited().await;
+    let report = next.climb(BUDGET, || true).await;
+    assert_eq!((report.fenced, report.rung), (Fenced::Dead, None));
+}
+
+/// Its next life may stand where the watch on the process does not look, or has not looked yet.
+#[tokio::test]
+async fn a_server_that_takes_writes_is_closed_though_the_process_that_is_known_has_exited() {
+    let mut server = server().await;
+    let mut fence = fence_of(&server, true).await;
+    server.kill();
+    server.restart().await;
+    assert!(!fence.process_lives());
+    let report = fence.climb(LONG, || true).await;
+    assert_read_only(&server, &report, Rung::ReadOnly).await;
+}
+
+/// The watch on the process does not move either.
+#[tokio::test]
+async fn a_reload_changes_the_account_and_not_the_server() {
+    let server = Server::start().await;
+    let mut fence = fence_of(&server, true).await;
+    server.root_runs(&["ALTER USER agent IDENTIFIED BY 'rotated'"]).await;
+    fence.retarget(&Target::new(Place::Socket("/no/such/socket".into()), "agent", "rotated"));
+    server.kill_sessions_of("agent").await;
+    assert_eq!(fence.look(LONG).await.unwrap().1, server.uuid().await);
+}
+
+/// `fencing.command` comes first, and what it should have done is done all the same where it fails, hangs, or only says that it did.
+#[tokio::test]
+async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
+    let told = "fencing.command";
+    for (script, rung, said) in [
+        ("kill -KILL $0", Rung::Command, ""),
+        ("exit 0", Rung::KillProcess, ""),
+        ("exit 3", Rung::KillProcess, "exit status: 3"),
+        ("sleep 1000", Rung::KillProcess, "took longer"),
+    ] {
+        let server = Server::start().await;
+        let mysqld = Mysqld::behind(&server.socket()).unwrap();
+        let words = ["sh", "-c", script, &mysqld.pid().to_string()].map(str::to_owned);
+        let mut fence = fence_of(&server, true).await.with_command(Some(words.to_vec()));
+        server.signal("STOP");
+        let report = fence.climb(BUDGET, || true).await;
+        assert_eq!((&report.fenced, report.rung), (&Fenced::Dead, Some(rung)), "{script}: {report:?}");
+        let trouble = report.trouble.iter().find(|text| text.contains(told)).cloned().unwrap_or_default();
+        assert!(trouble.contains(said) && trouble.is_empty() == said.is_empty(), "{script}: {report:?}");
+    }
+}
+
+/// Nobody sees it end, and the word of a command is not enough.
+#[tokio::test]
+async fn a_frozen_server_whose_process_is_not_known_is_not_called_fenced() {
+    let server = Server::start().await;
+    let words = ["sh", "-c", "exit 0"].map(str::to_owned);
+    let with = fence_of(&server, false).await.with_command(Some(words.to_vec()));
+    let without = fence_of(&server, false).await;
+    server.signal("STOP");
+    for (mut fence, command) in [(with, true), (without, false)] {
+        let report = fence.climb(Duration::from_millis(500), || true).await;
+        assert_eq!(report.rung == Some(Rung::Command), command, "{report:?}");
+        assert!(matches!(&report.fenced, Fenced::Failed(why) if why.contains("mysqld_pid_file")), "{report:?}");
+    }
+}

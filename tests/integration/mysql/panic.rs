@@ -1,0 +1,117 @@
+//! The agent's fencing task on a real server: a panic anywhere in the agent ends in the fence, and hooks are told of what was fenced by hand.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use mysql_ha_agent::agent::fencer::{Fencer, PanicFlag, on_panic};
+use mysql_ha_agent::agent::hooks::Order;
+use mysql_ha_agent::agent::note::{self, Note};
+use mysql_ha_agent::agent::run::own;
+use mysql_ha_agent::agent::shared::{Deadline, GuardsFile, Notes, ServerCell, Shared};
+use mysql_ha_agent::config;
+use mysql_ha_agent::core::gtid::GtidSet;
+use mysql_ha_agent::core::holdings::Holdings;
+use mysql_ha_agent::core::reason::Reason;
+use mysql_ha_agent::host::killed::KilledNote;
+use support::mysqld::Server;
+use tokio::sync::{mpsc, watch};
+
+use super::fence::fence_of;
+
+fn configuration(server: &Server) -> config::Config {
+    let socket = server.socket();
+    let text = format!(
+        "cluster: c\nname: db1\nzookeeper: {{hosts: ['127.0.0.1:1'], session_timeout: 1m}}\nfailover: {{durability: async}}\n\
+         fencing: {{budget: 30s}}\n\
+         mysql: {{socket: '{}', user: agent, password: agent-secret, advertise: '127.0.0.1:3306', \
+         replication: {{user: repl, password: repl-secret}}}}\n",
+        socket.display()
+    );
+    config::parse(&text, "test", &|_| None).unwrap()
+}
+
+/// The task before it runs, with `folder` for its notes; `noted`: what an earlier process has fenced for. Its orders go into the sender,
+/// and what hooks are to be told comes out of the receiver.
+async fn fencing_task(
+    server: &Server,
+    folder: &Path,
+    noted: Option<&str>,
+    panic: PanicFlag,
+) -> (Fencer, mpsc::Sender<Reason>, mpsc::Receiver<Order>) {
+    let notes = Notes {
+        fence: note::keep(Note::of_fence(folder)),
+        holdings: note::keep(Note::of_holdings(folder)),
+        own_end: note::keep(Note::of_own_end(folder)),
+        left_out: note::keep(Note::of_left_out(folder)),
+    };
+    let shared = Shared {
+        own: watch::channel(Arc::new(own(&configuration(server), "instance", true).unwrap())).1,
+        server: ServerCell::new(noted, Holdings::default(), Some(notes)),
+        decision: watch::channel(None).1,
+        watermark: watch::channel(GtidSet::new()).1,
+        guard: GuardsFile::new(folder.join("none"), "boot"),
+        tally: Arc::default(),
+    };
+    let (orders, ordered) = mpsc::channel(1);
+    let (hooks, told) = mpsc::channel(1);
+    let fencer = Fencer {
+        shared,
+        fence: fence_of(server, true).await,
+        // A lease that goes on: the ladder has all of its budget, of which its first question may take a part on a busy machine.
+        deadline: Deadline::new(Arc::new(AtomicU64::new(u64::MAX))),
+        orders: ordered,
+        panic,
+        killed: KilledNote::new(folder, folder.to_owned(), "c", "db1"),
+        hooks,
+        last: None,
+    };
+    (fencer, orders, told)
+}
+
+#[tokio::test]
+async fn a_panic_in_another_thread_makes_the_server_read_only() {
+    let server = Server::start().await;
+    assert_eq!(server.value("@@global.super_read_only").await, "0");
+    let folder = tempfile::tempdir().unwrap();
+    let (fencer, _orders, _told) = fencing_task(&server, folder.path(), None, on_panic()).await;
+    let running = tokio::spawn(fencer.run());
+    assert!(std::thread::spawn(|| panic!("on purpose")).join().is_err());
+    running.await.unwrap();
+    assert_eq!(server.value("@@global.super_read_only").await, "1");
+    assert_eq!(Note::of_fence(folder.path()).read().as_deref(), Some("fenced"));
+}
+
+/// The verb `fence` was faster than its agent, and runs no hook itself. An order that comes again after its fence tells nothing new.
+#[tokio::test]
+async fn hooks_are_told_once_of_what_the_verb_has_closed() {
+    let server = Server::start().await;
+    server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
+    for (noted, tells) in [(None, true), (Some("fenced_by_hand"), false)] {
+        let folder = tempfile::tempdir().unwrap();
+        let (fencer, orders, mut told) = fencing_task(&server, folder.path(), noted, PanicFlag::default()).await;
+        let mut seen = fencer.shared.server.changes();
+        let running = tokio::spawn(fencer.run());
+        orders.send(Reason::FencedByHand).await.unwrap();
+        // The task tells its hooks in the same breath, and shares its thread with this test.
+        seen.wait_for(|server| server.fenced_at.is_some()).await.unwrap();
+        let order = told.try_recv().ok();
+        assert_eq!(matches!(order, Some(Order::Fenced(Reason::FencedByHand))), tells, "{noted:?}: {order:?}");
+        running.abort();
+    }
+}
+
+/// An account is spared, so that read-only alone would do. The next process would take that for an operator's.
+#[tokio::test]
+async fn a_fence_that_cannot_be_noted_is_told_by_the_server() {
+    let server = Server::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let nowhere = folder.path().join("missing");
+    let (fencer, orders, mut told) = fencing_task(&server, &nowhere, None, PanicFlag::default()).await;
+    let running = tokio::spawn(fencer.run());
+    orders.send(Reason::MysqlSilent).await.unwrap();
+    told.recv().await.unwrap();
+    // A busy server may be left alone with the statement, which is then done a moment later.
+    server.until("@@global.offline_mode").await;
+    running.abort();
+}

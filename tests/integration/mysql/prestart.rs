@@ -1,0 +1,614 @@
+//! `prestart` on the files of real servers: commits in flight, SIGKILL, the cut, the next start. The cluster is made up here, the set of the
+//! new primary is what the server had before; the whole way, with ZooKeeper and a promotion, is a live test.
+
+use std::fs;
+use std::os::unix::fs::{chown, symlink};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use mysql_ha_agent::binlog::event::Fault;
+use mysql_ha_agent::binlog::tail;
+use mysql_ha_agent::cli::rewind::{Done, Keep, Scene, Successor, find};
+use mysql_ha_agent::core::gtid::GtidSet;
+use mysql_ha_agent::core::rewind::{LastSeen, Leave, Tail, Wrote};
+use mysql_ha_agent::host::{datadir, rewind};
+use mysql_ha_agent::mysql::connect::Connection;
+use mysql_ha_agent::mysql::facts::{Reader, Reading};
+use support::mysqld::{LONG, Server, encrypted};
+
+use super::control::executed;
+use super::diverged::program;
+use super::fence::{hanging, server, session};
+use super::probe::no_acknowledgement;
+
+/// A server whose commits wait without end, with its note and what it had before.
+struct Bed {
+    server: Server,
+    state_dir: tempfile::TempDir,
+    before: GtidSet,
+}
+
+impl Bed {
+    /// `statements` are committed and acknowledged before.
+    async fn with(statements: &[&str]) -> Self {
+        Self::of(server().await, statements).await
+    }
+
+    async fn of(server: Server, statements: &[&str]) -> Self {
+        server.root_runs(&["INSERT INTO app.x VALUES (1)"]).await;
+        server.root_runs(statements).await;
+        let mut bed = Self { server, state_dir: tempfile::tempdir().unwrap(), before: GtidSet::new() };
+        bed.begin().await;
+        bed
+    }
+
+    /// Its commits wait from now on. What it holds is acknowledged, and its agent has seen it so.
+    async fn begin(&mut self) {
+        self.before = executed(&self.server).await;
+        no_acknowledgement(&self.server).await;
+        self.note(Some(true)).await;
+    }
+
+    /// As the agent notes it. `lossless`: what `topology` said when it was the primary; none: it was not.
+    async fn note(&self, lossless: Option<bool>) {
+        let mut connection = Connection::open(&self.server.agent(), LONG).await.unwrap();
+        let Reading::Facts(facts) = Reader::new("mysql_ha").read(&mut connection, "life", LONG).await.unwrap() else {
+            panic!("a server that is not for us")
+        };
+        let files = facts.files.clone().expect("its variables name its files");
+        let seen = LastSeen {
+            cluster: "c".into(),
+            server_uuid: facts.server_uuid.clone(),
+            life: datadir::file_id(files.temporary.as_ref()).expect("the temporary tablespace"),
+            files,
+            synced: facts.synced_commits,
+            wrote: lossless.map(|lossless| Wrote {
+                epoch: 1,
+                lossless,
+                waited: facts.semi_sync.waits_for_any().is_some(),
+            }),
+            strangers: Vec::new(),
+            log: None,
+            answers: false,
+            ending: false,
+            former: None,
+        };
+        rewind::note_last_seen(self.state_dir.path(), &seen).unwrap();
+    }
+
+    /// Commits `statements`, each in a session of its own; all of them wait.
+    async fn in_flight(&self, statements: &[&'static str]) {
+        for statement in statements {
+            self.waits(&[], statement).await;
+        }
+    }
+
+    /// The last one of a session's statements waits.
+    async fn waits(&self, before: &[&str], statement: &'static str) {
+        let waiting = self.written();
+        let mut session = session(&self.server.root(), before).await;
+        let hangs = tokio::spawn(async move { session.run(statement, LONG * 10).await });
+        self.until_written(waiting.saturating_add(1)).await;
+        assert!(!hangs.is_finished(), "{statement}: {:?}", hangs.await);
+    }
+
+    /// Until so many stand in the file behind what was there before. No state of a session tells that, and with an account statement
+    /// among them nobody could ask.
+    async fn until_written(&self, count: usize) {
+        let waiting = async {
+            while self.written() < count {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(LONG, waiting)
+            .await
+            .unwrap_or_else(|_| panic!("never {count} in the file: {:?}", self.scan()));
+    }
+
+    /// How many stand there; more than anybody waits for where the file is one that is not understood.
+    fn scan(&self) -> Result<Tail, Fault> {
+        let data = self.server.data();
+        let file = datadir::newest_binary_log(&data.join("binlog.index"), &data).unwrap();
+        let bytes = std::fs::read(file).unwrap();
+        tail::read(&bytes[..], bytes.len() as u64, &self.before, || false)
+    }
+
+    fn written(&self) -> usize {
+        match self.scan() {
+            Ok(tail) => tail.transactions.len(),
+            Err(Fault::Checksum { .. }) => 0,
+            Err(_) => usize::MAX,
+        }
+    }
+
+    fn scene(&self) -> Result<Scene, Leave> {
+        find(self.state_dir.path())
+    }
+
+    fn newest(&self) -> PathBuf {
+        self.scene().unwrap().file
+    }
+
+    fn length(&self) -> u64 {
+        std::fs::metadata(self.newest()).unwrap().len()
+    }
+
+    /// The new primary has what this server had before. `late`: the time is over from the first.
+    fn decided(&self, scene: &Scene, dry_run: bool, late: bool) -> Result<Done, Leave> {
+        let open = scene.examine(self.state_dir.path(), "c")?;
+        let keep = Keep { state_dir: self.state_dir.path(), at: "now", dry_run };
+        scene.take_back(&open, &self.successor(), keep, &|| late)
+    }
+
+    fn successor(&self) -> Successor {
+        Successor { executed: self.before.clone(), ..Successor::default() }
+    }
+
+    /// Dead, it is looked at as `prestart` does.
+    fn prestart(&self, dry_run: bool) -> Result<Done, Leave> {
+        let scene = self.scene()?;
+        let decided = self.decided(&scene, dry_run, false);
+        if !dry_run {
+            scene.note_start(self.state_dir.path()).unwrap();
+        }
+        decided
+    }
+
+    /// SIGKILL, and nothing is taken back, for the reason of this row.
+    fn left(&mut self, row: &str, part: &str) {
+        self.server.kill();
+        let length = self.length();
+        let leave = self.prestart(false).expect_err("it was cut");
+        assert!(leave.row == row && leave.why.contains(part), "{leave:?}");
+        assert_eq!(self.length(), length);
+    }
+
+    /// Where another may have received what is in flight nothing is taken back, and with nothing in flight nobody waits for that.
+    fn doubted(&self, row: &str, executed: &GtidSet) {
+        let (scene, length) = (self.scene().unwrap(), self.length());
+        let open = scene.examine(self.state_dir.path(), "c").unwrap();
+        let doubt = Some(Leave::refused("C9", "why"));
+        let successor = Successor { executed: executed.clone(), doubt, ..Successor::default() };
+        let keep = Keep { state_dir: self.state_dir.path(), at: "now", dry_run: false };
+        let leave = scene.take_back(&open, &successor, keep, &|| false).expect_err("it was cut");
+        assert_eq!((leave.row, self.length()), (row, length), "{leave:?}");
+    }
+
+    /// SIGKILL: out of time nothing is taken back, in time so many, and the server comes up with nothing but what it had before.
+    async fn taken_back(&mut self, count: usize) -> Done {
+        self.server.kill();
+        let would = self.prestart(true).unwrap();
+        self.doubted("T3", &self.before.union(&would.cut.gtids));
+        let length = self.length();
+        let late = self.decided(&self.scene().unwrap(), false, true).expect_err("it was cut");
+        assert_eq!((late.row, self.length()), ("L14", length), "{late:?}");
+        self.doubted("C9", &self.before);
+        let done = self.prestart(false).unwrap();
+        assert_eq!((&would.cut, would.copy, done.cut.count), (&done.cut, None, count));
+        assert!(done.cut.at < length);
+        self.server.restart().await;
+        assert_eq!(executed(&self.server).await, self.before, "{}", self.server.log());
+        done
+    }
+
+    async fn rows(&self) -> String {
+        self.server.value("(SELECT GROUP_CONCAT(id ORDER BY id) FROM app.x)").await
+    }
+}
+
+const THREE: [&str; 3] =
+    ["INSERT INTO app.x VALUES (11)", "INSERT INTO app.x VALUES (12)", "INSERT INTO app.x VALUES (13)"];
+
+/// Killed, and not gone yet: waited for, since whoever starts the next one does not wait either.
+#[tokio::test]
+async fn a_mysqld_that_is_going_is_waited_for() {
+    let mut bed = Bed::with(&[]).await;
+    bed.in_flight(&THREE).await;
+    let folder = bed.state_dir.path().to_owned();
+    let looks = tokio::task::spawn_blocking(move || find(&folder).map(|scene| scene.file.clone()));
+    // Long enough for a look that does not wait to have come back.
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    assert!(!looks.is_finished(), "{:?}", looks.await);
+    bed.server.kill();
+    assert_eq!(looks.await.unwrap().expect("it is gone"), bed.newest());
+}
+
+/// The victim is a valid copy of the binlog, such as a backup, so only the path checks protect it.
+#[tokio::test]
+async fn paths_that_the_mysql_user_controls_are_not_followed() {
+    let mut bed = Bed::with(&[]).await;
+    bed.in_flight(&THREE).await;
+    bed.server.kill();
+    let (data, binlog, length) = (bed.server.data(), bed.newest(), bed.length());
+    let (index, original) = (data.join("binlog.index"), data.join("original"));
+    let victim = bed.server.folder().join(binlog.file_name().unwrap());
+    fs::copy(&binlog, &victim).unwrap();
+    let refused = |path: &PathBuf, replace: &dyn Fn() -> std::io::Result<()>, reason: &str| {
+        fs::rename(path, &original).unwrap();
+        replace().unwrap();
+        let leave = bed.scene().and_then(|scene| bed.decided(&scene, false, false)).expect_err(reason);
+        assert!(leave.why.contains(reason), "{leave:?}");
+        fs::rename(&original, path).unwrap();
+    };
+    refused(&binlog, &|| symlink(&victim, &binlog), "symbolic link");
+    refused(&binlog, &|| fs::hard_link(&victim, &binlog), "hard links");
+    refused(&index, &|| symlink("/dev/zero", &index), "symbolic link");
+    refused(&index, &|| fs::File::create(&index)?.set_len(1 << 36), "larger than");
+    for entry in [victim.display().to_string(), format!("../{}", victim.file_name().unwrap().display())] {
+        refused(&index, &|| fs::write(&index, &entry), "outside the binary log directory");
+    }
+    for entry in ["./--plugin-dir.000001", "./$(reboot).000001", "/etc/shadow"] {
+        refused(&index, &|| fs::write(&index, entry), "invalid file name");
+    }
+    let fifo = |path: &PathBuf| Command::new("mkfifo").arg(path).status().map(drop);
+    for path in [&binlog, &index, &data.join("ibdata1")] {
+        refused(path, &|| fifo(path), "not a regular file");
+    }
+    refused(&data.join("auto.cnf"), &|| fifo(&data.join("auto.cnf")), "is of another");
+    if rustix::process::geteuid().is_root() {
+        for path in [&binlog, &data.join("ibdata1")] {
+            refused(path, &|| fs::copy(&victim, path).and_then(|_| chown(path, Some(12_345), None)), "uid 12345");
+        }
+    }
+
+    // A symlinked data directory works, and replacing the file after the checks has no effect.
+    let relocated = bed.server.folder().join("relocated");
+    fs::rename(&data, &relocated).unwrap();
+    symlink(&relocated, &data).unwrap();
+    let scene = bed.scene().unwrap();
+    let open = scene.examine(bed.state_dir.path(), "c").unwrap();
+    fs::rename(&binlog, &original).unwrap();
+    symlink(&victim, &binlog).unwrap();
+    let keep = Keep { state_dir: bed.state_dir.path(), at: "now", dry_run: false };
+    let done = scene.take_back(&open, &bed.successor(), keep, &|| false).unwrap();
+    assert_eq!([victim, original].map(|path| fs::metadata(path).unwrap().len()), [length, done.cut.at]);
+}
+
+/// Without the verb the same death gives three rows that nobody else has.
+#[tokio::test]
+async fn interleaving_11_a_start_commits_what_was_in_flight() {
+    let mut bed = Bed::with(&[]).await;
+    bed.in_flight(&THREE).await;
+    bed.server.kill();
+    bed.server.restart().await;
+    assert_eq!(bed.rows().await, "1,11,12,13");
+    assert_eq!(executed(&bed.server).await.subtract(&bed.before).count(), 3);
+}
+
+#[tokio::test]
+async fn interleaving_11_three_inserts_in_flight_are_taken_back() {
+    let mut bed = Bed::with(&[]).await;
+    bed.in_flight(&THREE).await;
+    let done = bed.taken_back(3).await;
+    assert_eq!(bed.rows().await, "1");
+    assert_eq!(done.cut.gtids.count(), 3);
+    // The numbers are free again, and mean something else now.
+    bed.server.root_runs(&["INSERT INTO app.x VALUES (21)"]).await;
+    assert!(done.cut.gtids.contains(&executed(&bed.server).await.subtract(&bed.before)));
+    // The client tool reads the copy as a file of its own.
+    let tool = format!("exec {} --no-defaults --verbose --base64-output=DECODE-ROWS \"$0\"", program("mysqlbinlog"));
+    let output = Command::new("sh").args(["-c", &tool]).arg(done.copy.unwrap()).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    let rows = ["@1=11", "@1=12", "@1=13", "@1="].map(|part| text.matches(part).count());
+    assert!(output.status.success() && rows == [1, 1, 1, 3], "{output:?}");
+    // A second death finds nothing to take back.
+    bed.begin().await;
+    bed.left("T3", "has everything");
+}
+
+/// Many at once, so that groups are committed together, and the file ends within another one.
+#[tokio::test]
+async fn interleaving_11_many_waiters_and_a_torn_end() {
+    let mut bed = Bed::with(&[]).await;
+    bed.in_flight(&["INSERT INTO app.x VALUES (10)"]).await;
+    for id in 0..24 {
+        let mut session = session(&bed.server.root(), &[]).await;
+        tokio::spawn(async move { session.run(&format!("INSERT INTO app.x VALUES ({})", 100 + id), LONG * 10).await });
+    }
+    bed.until_written(25).await;
+    bed.server.kill();
+    let file = bed.newest();
+    let whole = std::fs::read(&file).unwrap();
+    // Half of one more transaction: what a host's crash can leave.
+    let tail = tail::read(&whole[..], whole.len() as u64, &bed.before, || false).unwrap();
+    let last = usize::try_from(tail.transactions[24].at).unwrap();
+    std::fs::write(&file, &whole[..(last + whole.len()) / 2]).unwrap();
+    let done = bed.prestart(false).unwrap();
+    assert_eq!(done.cut.count, 24);
+    bed.server.restart().await;
+    assert_eq!((executed(&bed.server).await, bed.rows().await), (bed.before.clone(), "1".to_owned()));
+}
+
+/// Definitions that the engine carries, many in flight at once. Each can be made again afterwards, as replication will.
+#[tokio::test]
+async fn interleaving_11_definitions_are_taken_back() {
+    // Of its own for each that changes one, so that none waits for another's lock.
+    let tables = ["altered", "indexed", "dropped", "emptied", "renamed"];
+    let made = tables.map(|table| format!("CREATE TABLE app.{table} (id INT PRIMARY KEY) SELECT id FROM app.x"));
+    let mut bed = Bed::with(&made.each_ref().map(String::as_str)).await;
+    // While an account statement waits nobody logs in: it comes last, and there is one at a time.
+    let all: [&[&'static str]; 2] = [
+        &[
+            "CREATE TABLE app.made (id INT PRIMARY KEY)",
+            "CREATE TABLE app.copied AS SELECT id FROM app.x",
+            "ALTER TABLE app.altered ADD COLUMN n INT",
+            "CREATE INDEX i ON app.indexed (id)",
+            "DROP TABLE app.dropped",
+            "TRUNCATE TABLE app.emptied",
+            "RENAME TABLE app.renamed TO app.y",
+            "CREATE VIEW app.v AS SELECT id FROM app.x",
+            "CREATE PROCEDURE app.p() SELECT 1",
+            "CREATE USER u IDENTIFIED BY 'password-of-u'",
+        ],
+        &["ALTER DATABASE app CHARACTER SET latin1", "GRANT SELECT ON app.* TO app"],
+    ];
+    for definitions in all {
+        bed.begin().await;
+        bed.in_flight(definitions).await;
+        bed.taken_back(definitions.len()).await;
+    }
+    for table in ["x"].iter().chain(&tables) {
+        assert_eq!(bed.server.value(&format!("(SELECT GROUP_CONCAT(id) FROM app.{table})")).await, "1", "{table}");
+    }
+    bed.server.root_runs(&all.concat()).await;
+}
+
+/// What leaves traces outside of the engine's transaction. All are in flight at once; each in its turn is the first that the new primary lacks.
+#[tokio::test]
+async fn interleaving_11_other_definitions_and_engines_are_left() {
+    let mut bed = Bed::with(&[
+        "CREATE DATABASE dropped",
+        "CREATE TABLE app.dropped (id INT) ENGINE=MyISAM",
+        "CREATE TABLE app.filled (id INT) ENGINE=MyISAM",
+        "CREATE TABLE app.altered (id INT) ENGINE=MyISAM",
+    ])
+    .await;
+    let statements = [
+        "DROP DATABASE dropped",
+        "CREATE DATABASE made",
+        "CREATE TABLE app.made (id INT) ENGINE=MyISAM",
+        "DROP TABLE app.dropped",
+        "INSERT INTO app.filled VALUES (1)",
+        "ALTER TABLE app.altered ENGINE=InnoDB",
+        "ALTER TABLE app.x DISCARD TABLESPACE",
+        "FLUSH PRIVILEGES",
+    ];
+    bed.in_flight(&statements).await;
+    bed.server.kill();
+    let (length, transactions) = (bed.length(), bed.scan().unwrap().transactions);
+    assert_eq!(transactions.len(), statements.len(), "{transactions:?}");
+    let scene = bed.scene().unwrap();
+    for (statement, transaction) in statements.iter().zip(transactions) {
+        let leave = bed.decided(&scene, false, false).expect_err(statement);
+        let it_is_this = leave.why.starts_with(&format!("{} is ", transaction.gtid));
+        let why = "the engine would not take it back";
+        assert!(leave.row == "T6" && it_is_this && leave.why.contains(why), "{statement}: {leave:?}");
+        bed.before = bed.before.union(&transaction.gtid);
+    }
+    assert_eq!(bed.length(), length);
+}
+
+#[tokio::test]
+async fn interleaving_11_xa_prepare_is_taken_back_and_xa_commit_is_left() {
+    let branch = |name: &str, row: u8| {
+        [format!("XA START '{name}'"), format!("INSERT INTO app.x VALUES ({row})"), format!("XA END '{name}'")]
+    };
+    let mut bed = Bed::with(&[]).await;
+    for (name, row, last) in [("a", 11, "XA PREPARE 'a'"), ("b", 12, "XA COMMIT 'b' ONE PHASE")] {
+        bed.waits(&branch(name, row).each_ref().map(String::as_str), last).await;
+    }
+    bed.taken_back(2).await;
+    assert_eq!(bed.rows().await, "1");
+    let mut root = session(&bed.server.root(), &[]).await;
+    assert!(root.rows("XA RECOVER", LONG).await.unwrap().is_empty(), "the engine keeps one");
+    // Of a branch that was prepared, and acknowledged, before.
+    for sql in branch("c", 13).iter().map(String::as_str).chain(["XA PREPARE 'c'"]) {
+        root.run(sql, LONG).await.unwrap();
+    }
+    drop(root);
+    bed.begin().await;
+    bed.in_flight(&["XA COMMIT 'c'"]).await;
+    bed.left("T6", "XA COMMIT");
+}
+
+#[tokio::test]
+async fn interleaving_11_compressed_transactions_are_rewound() {
+    let mut bed = Bed::with(&[
+        "SET PERSIST binlog_transaction_compression=ON",
+        "CREATE TABLE app.big (id INT PRIMARY KEY, v LONGBLOB)",
+        "CREATE TABLE app.myisam (v TEXT) ENGINE=MyISAM",
+        "SET binlog_transaction_compression=ON",
+        "INSERT INTO app.big VALUES (0, REPEAT('x', 1000))",
+    ])
+    .await;
+    bed.in_flight(&[
+        "INSERT INTO app.x VALUES (11)",
+        // Larger than the parser's buffer before compression, and after compression.
+        "INSERT INTO app.big VALUES (1, REPEAT('x', 20000000))",
+        "INSERT INTO app.big WITH RECURSIVE n(i) AS (SELECT 100 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) \
+         SELECT i, CONCAT(RANDOM_BYTES(1024), RANDOM_BYTES(1024), REPEAT('x', 1000)) FROM n",
+        "CREATE TABLE app.copied AS SELECT REPEAT('x', 1000) AS v",
+    ])
+    .await;
+    let highest_level = ["SET binlog_transaction_compression_level_zstd=22"];
+    bed.waits(&highest_level, "INSERT INTO app.big VALUES (2, REPEAT('x', 300000))").await;
+    let done = bed.taken_back(5).await;
+    assert!(done.cut.whole - done.cut.at < 3_000_000, "not compressed: {done:?}");
+    assert_eq!(bed.rows().await, "1");
+    assert_eq!(bed.server.value("(SELECT COUNT(*) FROM app.big)").await, "1");
+
+    bed.begin().await;
+    bed.in_flight(&["INSERT INTO app.myisam VALUES (REPEAT('x', 1000))"]).await;
+    bed.left("T6", "without transactions");
+}
+
+#[tokio::test]
+async fn interleaving_11_encrypted_files_are_left() {
+    let server = Server::start_with(encrypted).await;
+    server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
+    let mut bed = Bed::of(server, &[]).await;
+    bed.in_flight(&["INSERT INTO app.x VALUES (11)"]).await;
+    bed.left("T1", "binlog_encryption");
+}
+
+#[tokio::test]
+async fn interleaving_11_gtids_with_a_tag_are_left() {
+    let mut bed = Bed::with(&[]).await;
+    bed.waits(&["SET gtid_next='AUTOMATIC:tag'"], "INSERT INTO app.x VALUES (11)").await;
+    bed.left("T1", "GTID with a tag");
+    // Also where they stand in earlier files alone.
+    bed.server.restart().await;
+    bed.begin().await;
+    bed.in_flight(&["INSERT INTO app.x VALUES (12)"]).await;
+    bed.left("T1", "earlier files");
+}
+
+#[tokio::test]
+async fn interleaving_11_without_checksums_nothing_is_taken_back() {
+    let mut bed = Bed::with(&["SET GLOBAL binlog_checksum=NONE"]).await;
+    bed.in_flight(&THREE).await;
+    bed.left("T1", "checksum");
+}
+
+/// In the new file stands what is in flight; a rotation that waits for it leaves the old one as it was.
+#[tokio::test]
+async fn interleaving_11_a_file_just_begun_and_one_about_to_be_closed() {
+    let mut bed = Bed::with(&["FLUSH LOCAL BINARY LOGS"]).await;
+    bed.in_flight(&THREE).await;
+    let mut rotates = session(&bed.server.root(), &[]).await;
+    tokio::spawn(async move { rotates.run("FLUSH LOCAL BINARY LOGS", LONG * 10).await });
+    bed.server.until("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'FLUSH LOCAL%')").await;
+    bed.taken_back(3).await;
+    assert_eq!(bed.rows().await, "1");
+}
+
+/// All that differs is what the agent has noted last.
+#[tokio::test]
+async fn interleaving_11_unsynced_degraded_or_not_waiting_is_left() {
+    let mut bed = Bed::with(&[]).await;
+    bed.in_flight(&THREE).await;
+    let mut noted = Vec::new();
+    for (set, lossless, row, part) in [
+        ("SET GLOBAL sync_binlog=0", Some(true), "L11", "sync_binlog"),
+        ("SET GLOBAL sync_binlog=1", Some(false), "L10", "degraded"),
+        ("SET GLOBAL sync_binlog=1", None, "L7", "took no writes"),
+        ("SET GLOBAL rpl_semi_sync_source_wait_point=AFTER_COMMIT", Some(true), "L10", "semi-sync"),
+    ] {
+        bed.server.root_runs(&[set]).await;
+        bed.note(lossless).await;
+        noted.push((std::mem::replace(&mut bed.state_dir, tempfile::tempdir().unwrap()), row, part));
+    }
+    for (state_dir, row, part) in noted {
+        bed.state_dir = state_dir;
+        bed.left(row, part);
+    }
+}
+
+/// A running server, a frozen one and one that has just been told to end.
+#[tokio::test]
+async fn interleaving_11_a_mysqld_that_runs_is_left() {
+    let mut bed = Bed::with(&[]).await;
+    for signal in ["CONT", "STOP"] {
+        bed.server.signal(signal);
+        let leave = bed.prestart(false).unwrap_err();
+        assert!(leave.row == "L3" && leave.why.contains("mysqld runs"), "{leave:?}");
+    }
+    bed.server.signal("CONT");
+    bed.server.terminate().await;
+    let leave = bed.prestart(false).unwrap_err();
+    assert!(leave.row == "L6", "{leave:?}");
+}
+
+/// Whoever waited has been told OK, and a start keeps it.
+#[tokio::test]
+async fn interleaving_11_what_an_orderly_end_has_answered_is_left() {
+    let mut bed = Bed::with(&[]).await;
+    let waits = hanging(&bed.server, &bed.server.root(), THREE[0], "Waiting for semi-sync ACK").await;
+    bed.server.terminate().await;
+    waits.await.unwrap().expect("it is answered");
+    let leave = bed.prestart(false).unwrap_err();
+    assert!(leave.row == "L6", "{leave:?}");
+}
+
+/// While it works, a start of mysqld waits.
+#[tokio::test]
+async fn interleaving_11_mysqld_waits_for_prestart() {
+    let mut bed = Bed::with(&[]).await;
+    bed.server.kill();
+    let scene = bed.scene().unwrap();
+    bed.server.begin_start();
+    let waits = async {
+        while !bed.server.log().contains("Unable to lock") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(LONG, waits).await.unwrap_or_else(|_| panic!("it did not wait:\n{}", bed.server.log()));
+    drop(scene);
+    bed.server.kill();
+}
+
+/// A start that dies while it recovers may have committed, with or without `prestart` ahead of it. The engine has made its temporary
+/// tablespace anew by then, or this fails.
+#[tokio::test]
+async fn interleaving_11_after_a_start_that_died_nothing_is_taken_back() {
+    for ahead in [false, true] {
+        let leave = died_while_it_recovered(ahead).await.prestart(false).unwrap_err();
+        // Where recovery came to its end the flag is cleared.
+        let expected = if ahead { ["L8", "L6"] } else { ["L9", "L6"] };
+        assert!(expected.contains(&leave.row), "{leave:?}");
+    }
+}
+
+/// `ahead`: `prestart` has noted the start.
+async fn died_while_it_recovered(ahead: bool) -> Bed {
+    let mut log = String::new();
+    // Recovery takes milliseconds. On a busy machine the test may see it too late, when the start has begun the next file already.
+    for _ in 0..10 {
+        let mut bed = Bed::with(&[]).await;
+        bed.in_flight(&THREE).await;
+        bed.server.kill();
+        if ahead {
+            bed.scene().unwrap().note_start(bed.state_dir.path()).unwrap();
+        }
+        let file = bed.newest();
+        bed.server.begin_start();
+        let recovering = async {
+            while !bed.server.log().contains("Starting XA crash recovery") {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::time::timeout(LONG, recovering).await.unwrap_or_else(|_| panic!("no recovery:\n{}", bed.server.log()));
+        bed.server.kill();
+        if bed.scene().is_ok_and(|scene| scene.file == file) {
+            return bed;
+        }
+        log = bed.server.log();
+    }
+    panic!("it was never killed early enough:\n{log}");
+}
+
+/// What the engine has committed is in its own table of executed GTIDs: a cut that should not have been shows after the start, and
+/// the agent names it.
+#[tokio::test]
+async fn interleaving_11_a_committed_transaction_without_its_event_is_found_again() {
+    let mut bed = Bed::with(&[]).await;
+    bed.in_flight(&THREE).await;
+    // As an orderly end does: it answers them, and dies before it has closed the file.
+    bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
+    bed.server.until("(SELECT COUNT(*) FROM app.x) = 4").await;
+    // Else the engine has it in memory alone, and takes it back.
+    bed.server.root_runs(&["FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS"]).await;
+    bed.taken_back_all_the_same().await;
+    let extra = executed(&bed.server).await.subtract(&bed.before);
+    assert_eq!((extra.count(), bed.rows().await.as_str()), (3, "1,11,12,13"), "{extra}");
+}
+
+impl Bed {
+    /// With the agent's note of a moment ago.
+    async fn taken_back_all_the_same(&mut self) {
+        self.server.kill();
+        assert_eq!(self.prestart(false).unwrap().cut.count, 3);
+        self.server.restart().await;
+    }
+}

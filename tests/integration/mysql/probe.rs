@@ -1,0 +1,398 @@
+//! What a try of the heartbeat shows, on real servers: a missing acknowledgement, a backup's lock or a refusal is no
+//! dead server, and a dead one is not excused.
+
+use std::time::Duration;
+
+use mysql_ha_agent::core::action::MysqlAction;
+use mysql_ha_agent::core::fitness;
+use mysql_ha_agent::core::health::Outcome;
+use mysql_ha_agent::core::records::DurabilityMode;
+use mysql_ha_agent::core::view::ServerFacts;
+use mysql_ha_agent::host::process::Mysqld;
+use mysql_ha_agent::mysql::blockers;
+use mysql_ha_agent::mysql::connect::{Connection, Line, Target};
+use mysql_ha_agent::mysql::control::{Control, Settings};
+use mysql_ha_agent::mysql::facts::{self, Reading};
+use mysql_ha_agent::mysql::fault::Fault;
+use mysql_ha_agent::mysql::probe::{Beat, Prober, Try};
+use support::mysqld::{LONG, Server};
+use tokio::task::JoinHandle;
+
+/// A try's limit where the write is expected to hang.
+pub(crate) const LIMIT: Duration = Duration::from_millis(500);
+
+fn settings() -> Settings {
+    Settings {
+        schema: "mysql_ha".into(),
+        replication_user: "repl".into(),
+        replication_password: "repl-secret".into(),
+        replication_tls: None,
+        spare_users: Vec::new(),
+    }
+}
+
+/// A writable server with the heartbeat table.
+pub(crate) async fn primary() -> Server {
+    let server = Server::start().await;
+    Control::new(server.agent(), settings()).execute(&MysqlAction::CreateHeartbeatTable).await.unwrap();
+    server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
+    server
+}
+
+pub(crate) fn prober(server: &Server) -> Prober {
+    Prober::new(server.agent(), None, "mysql_ha".into())
+}
+
+pub(crate) async fn tried(prober: &mut Prober, limit: Duration) -> Try {
+    let beat = Beat { name: "db1".into(), epoch: 7 };
+    prober.probe(Some(&beat), "life", limit).await
+}
+
+pub(crate) async fn outcome(prober: &mut Prober, limit: Duration) -> Outcome {
+    tried(prober, limit).await.outcome
+}
+
+fn blocked_by(outcome: &Outcome, part: &str) -> bool {
+    matches!(outcome, Outcome::Blocked { by } if by.contains(part))
+}
+
+async fn session(target: &Target, statements: &[&str]) -> Connection {
+    let mut session = Connection::open_waiting(target, LONG, 60).await.unwrap();
+    for sql in statements {
+        session.run(sql, LONG).await.unwrap_or_else(|fault| panic!("{sql}: {fault}"));
+    }
+    session
+}
+
+/// Commits wait for an acknowledgement that never comes: there is no replica.
+pub(crate) async fn no_acknowledgement(server: &Server) {
+    let sql = "SET GLOBAL rpl_semi_sync_source_enabled=ON, GLOBAL rpl_semi_sync_source_timeout=4294967295, \
+               GLOBAL rpl_semi_sync_source_wait_no_replica=ON";
+    server.root_runs(&[sql]).await;
+}
+
+/// A client's commit, left waiting for its acknowledgement.
+async fn waiting_commit(server: &Server, id: u32) -> JoinHandle<()> {
+    let mut client = Connection::open(&server.app(), LONG).await.unwrap();
+    let waiting =
+        tokio::spawn(async move { drop(client.run(&format!("INSERT INTO app.x VALUES ({id})"), LONG).await) });
+    server
+        .until(
+            "(SELECT COUNT(*) FROM performance_schema.processlist WHERE STATE LIKE 'Waiting for semi-sync ACK%') > 0",
+        )
+        .await;
+    waiting
+}
+
+async fn sessions_of_the_agent(server: &Server) -> String {
+    server.value("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent')").await
+}
+
+#[tokio::test]
+async fn interleaving_17_the_watermark_lies_before_the_heartbeat_that_proves_it() {
+    let server = primary().await;
+    let mut prober = prober(&server);
+    let before = server.value("@@global.gtid_executed").await;
+    assert_eq!(prober.probe(None, "life", LONG).await.outcome, Outcome::Success);
+    assert_eq!(server.value("@@global.gtid_executed").await, before, "without a beat nothing is written");
+    let first = tried(&mut prober, LONG).await;
+    assert_eq!(first.outcome, Outcome::Success);
+    assert_eq!(first.heartbeat.unwrap().executed, before.parse().unwrap());
+    let row = server.row("SELECT name, epoch, sequence FROM mysql_ha.heartbeat").await;
+    assert_eq!(
+        (row.text_or_empty("name"), row.number("epoch"), row.number("sequence")),
+        ("db1".into(), Some(7), Some(1))
+    );
+    let second = tried(&mut prober, LONG).await;
+    assert!(second.facts.unwrap().0.heartbeat_age.is_some());
+}
+
+/// A completed heartbeat reports whether it waited for acknowledgements. The failsafe relies on this
+/// (`docs/hazards.md#9-semi-sync-fallback`).
+#[tokio::test]
+async fn missing_acknowledgements_are_no_failure_and_end_by_themselves() {
+    let server = primary().await;
+    let mut prober = prober(&server);
+    let first = tried(&mut prober, LONG).await;
+    assert_eq!(first.outcome, Outcome::Success);
+    let heartbeat = first.heartbeat.unwrap();
+    assert_eq!((heartbeat.acknowledged_by, heartbeat.epoch), (None, 7), "semi-sync is off");
+    no_acknowledgement(&server).await;
+    for _ in 0..3 {
+        let shown = tried(&mut prober, LIMIT).await;
+        assert!(blocked_by(&shown.outcome, "acknowledges") && shown.heartbeat.is_none(), "{:?}", shown.outcome);
+    }
+    let waiting = "(SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'REPLACE INTO%.heartbeat %')";
+    assert_eq!(server.value(waiting).await, "1", "one heartbeat at a time");
+    // Disabling semi-sync makes the heartbeat return unacknowledged. Fencing never does this
+    // (`docs/hazards.md#10-released-commits`).
+    server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
+    server.until(&format!("{waiting} = 0")).await;
+    let back = tried(&mut prober, LONG).await;
+    assert_eq!((back.outcome, back.heartbeat.unwrap().acknowledged_by), (Outcome::Success, None));
+
+    // Behind a client's commit that waits already, the heartbeat's own state is only `waiting for handler commit`.
+    no_acknowledgement(&server).await;
+    let commit = waiting_commit(&server, 1).await;
+    for _ in 0..3 {
+        let shown = outcome(&mut prober, LIMIT).await;
+        assert!(blocked_by(&shown, "acknowledges"), "behind a commit: {shown:?}");
+    }
+    // The local write, which is to prove the engine alive, waits for this lock.
+    let _lock = session(&server.root(), &["LOCK TABLES mysql_ha.local READ"]).await;
+    for _ in 0..2 {
+        let shown = outcome(&mut prober, LIMIT).await;
+        assert!(matches!(shown, Outcome::Blocked { .. }), "beside a backup's lock: {shown:?}");
+    }
+    assert!(!commit.is_finished());
+    let count: u32 = sessions_of_the_agent(&server).await.parse().unwrap();
+    assert!(count <= 5, "{count} sessions: a probe that hangs must not open more and more");
+}
+
+/// Each reading of the server looks at the heartbeat's table, too, and would wait like the write.
+#[tokio::test]
+async fn locks_of_others_are_no_failure() {
+    let server = primary().await;
+    let mut prober = prober(&server);
+    assert_eq!(outcome(&mut prober, LONG).await, Outcome::Success);
+    for (lock, part) in [
+        ("FLUSH TABLES WITH READ LOCK", "global read lock"),
+        ("LOCK TABLES mysql_ha.heartbeat WRITE", "heartbeat table"),
+    ] {
+        let holder = session(&server.root(), &[lock]).await;
+        for _ in 0..2 {
+            let shown = outcome(&mut prober, LIMIT).await;
+            assert!(blocked_by(&shown, part), "{lock}: {shown:?}");
+        }
+        drop(holder);
+        assert_eq!(outcome(&mut prober, LONG).await, Outcome::Success, "after {lock}");
+    }
+    let backup = session(&server.root(), &["LOCK INSTANCE FOR BACKUP"]).await;
+    assert_eq!(outcome(&mut prober, LONG).await, Outcome::Success);
+    drop(backup);
+    // DDL that waits behind a reader lets nobody pass.
+    let _reader = session(&server.root(), &["BEGIN", "SELECT COUNT(*) FROM mysql_ha.heartbeat"]).await;
+    let mut ddl = session(&server.root(), &[]).await;
+    tokio::spawn(async move { drop(ddl.run("ALTER TABLE mysql_ha.heartbeat COMMENT 'altered'", LONG).await) });
+    let waits = "SELECT 1 FROM performance_schema.processlist \
+                 WHERE INFO LIKE 'ALTER TABLE%' AND STATE = 'Waiting for table metadata lock'";
+    server.until(&format!("EXISTS ({waits})")).await;
+    for _ in 0..2 {
+        let shown = outcome(&mut prober, LIMIT).await;
+        assert!(blocked_by(&shown, "heartbeat table"), "{shown:?}");
+    }
+}
+
+/// Killed ones are opened again, what is refused is reported.
+#[tokio::test]
+async fn killed_and_refused_connections_are_no_failure() {
+    let server = primary().await;
+    let mut killed = prober(&server);
+    for _ in 0..3 {
+        assert_eq!(outcome(&mut killed, LONG).await, Outcome::Success);
+        server.kill_sessions_of("agent").await;
+    }
+    assert_eq!(outcome(&mut killed, LONG).await, Outcome::Success);
+    drop(killed);
+
+    let wrong = Target::new(server.agent().place().clone(), "agent", "wrong");
+    let shown = Prober::new(wrong, None, "mysql_ha".into()).probe(None, "life", LONG).await.outcome;
+    assert!(matches!(&shown, Outcome::Refused { why } if why.contains("mysql.password")), "{shown:?}");
+    // An account that is missing: MySQL asks for its password all the same, by a plugin that depends on the name.
+    for number in 0..16 {
+        let missing = Target::new(server.agent().place().clone(), &format!("missing{number}"), "wrong");
+        let shown = Prober::new(missing, None, "mysql_ha".into()).probe(None, "life", LONG).await.outcome;
+        assert!(matches!(&shown, Outcome::Refused { why } if why.contains("mysql.user")), "{number}: {shown:?}");
+    }
+
+    server.root_runs(&["REVOKE INSERT, DELETE, UPDATE ON mysql_ha.* FROM mysql_ha_agent"]).await;
+    let shown = outcome(&mut prober(&server), LONG).await;
+    assert!(matches!(shown, Outcome::Refused { .. }), "a revoked privilege: {shown:?}");
+
+    server.root_runs(&["SET GLOBAL max_connections=10"]).await;
+    // Sessions that are closing still count: wait until only the one that looks is there.
+    server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER IN ('root', 'agent')) = 1").await;
+    let mut sessions = Vec::new();
+    while let Ok(client) = Connection::open(&server.app(), LONG).await {
+        sessions.push(client);
+    }
+    // And the reserved one, for accounts with CONNECTION_ADMIN.
+    while let Ok(root) = Connection::open(&server.root(), LONG).await {
+        sessions.push(root);
+    }
+    let shown = outcome(&mut prober(&server), LONG).await;
+    assert!(matches!(&shown, Outcome::Refused { why } if why.contains("mysql.admin")), "{shown:?}");
+}
+
+#[tokio::test]
+async fn a_server_that_hangs_or_is_gone_is_a_failure() {
+    let mut server = primary().await;
+    let mut probes = prober(&server);
+    assert_eq!(outcome(&mut probes, LONG).await, Outcome::Success);
+    server.signal("STOP");
+    for _ in 0..2 {
+        let shown = outcome(&mut probes, LIMIT).await;
+        assert!(matches!(shown, Outcome::Failure { .. }), "frozen: {shown:?}");
+    }
+    server.signal("CONT");
+    assert_eq!(outcome(&mut probes, LONG).await, Outcome::Success);
+
+    // The binary log cannot be written: commits hang in it, nothing waits for a replica, and reads go on as ever. A delay within the group
+    // commit stands for the disk that does not come back.
+    let slow = "SET GLOBAL binlog_group_commit_sync_delay=1000000, GLOBAL binlog_group_commit_sync_no_delay_count=0";
+    server.root_runs(&[slow]).await;
+    let shown = outcome(&mut probes, Duration::from_millis(200)).await;
+    assert!(matches!(shown, Outcome::Slow { .. } | Outcome::Stalled { .. }), "commits hang: {shown:?}");
+
+    // The process is found through the socket, and its exit is noticed.
+    let mysqld = Mysqld::behind(&server.socket()).unwrap();
+    assert!(!mysqld.has_exited());
+    server.kill();
+    mysqld.exited().await;
+    let shown = outcome(&mut prober(&server), LONG).await;
+    assert!(matches!(shown, Outcome::Failure { .. }), "gone: {shown:?}");
+    server.restart().await;
+    let next = Mysqld::behind(&server.socket()).unwrap();
+    assert_ne!(next.incarnation("boot"), mysqld.incarnation("boot"));
+}
+
+pub(crate) async fn reading(server: &Server) -> Reading {
+    let mut connection = Connection::open(&server.agent(), LONG).await.unwrap();
+    facts::Reader::new("mysql_ha").read(&mut connection, "life", LONG).await.unwrap()
+}
+
+#[tokio::test]
+async fn facts_of_a_primary_and_of_its_replica() {
+    let (primary, replica) = tokio::join!(primary(), Server::start());
+    replica.replicate_from(&primary).await;
+    let (Reading::Facts(source), Reading::Facts(copy)) = (reading(&primary).await, reading(&replica).await) else {
+        panic!("unsupported")
+    };
+    assert!(source.writable() && source.channel.is_none() && source.heartbeat_table && !source.persisted_read_only);
+    assert_eq!(source.replicas, [replica.uuid().await]);
+    let channel = copy.channel.clone().unwrap();
+    assert_eq!((channel.source, channel.source_uuid), (primary.address(), primary.uuid().await));
+    assert!(!copy.writable() && copy.super_read_only && channel.auto_position && channel.sql_running);
+    assert_eq!(copy.received(), source.executed);
+    no_lag_is_hidden_by_a_heartbeat_from_the_future(&primary, &replica).await;
+}
+
+/// The replica's own row: it has been the primary, and its clock ran ahead.
+async fn no_lag_is_hidden_by_a_heartbeat_from_the_future(primary: &Server, replica: &Server) {
+    let (source, former) = (primary.uuid().await, replica.uuid().await);
+    // `ahead`: when each was written, in seconds from now.
+    let age = async |ahead: &[(&String, i32)]| {
+        let row = |(uuid, ahead): &(&String, i32)| {
+            let epoch = if *uuid == &source { 7 } else { 6 };
+            format!("('{uuid}', 'name', {epoch}, 1, UTC_TIMESTAMP(6) + INTERVAL {ahead} SECOND)")
+        };
+        let rows: Vec<String> = ahead.iter().map(row).collect();
+        let insert = format!("INSERT INTO mysql_ha.heartbeat VALUES {}", rows.join(", "));
+        primary.root_runs(&["DELETE FROM mysql_ha.heartbeat", &insert]).await;
+        replica.catch_up(primary).await;
+        facts_of(replica).await.heartbeat_age.unwrap()
+    };
+    let lags = age(&[(&source, -60), (&former, 3600)]).await;
+    assert!(lags >= Duration::from_secs(60), "{lags:?}");
+    assert_eq!(age(&[(&source, 3600), (&former, -60)]).await, Duration::ZERO, "the source's own clock may run ahead");
+    assert_eq!(age(&[(&former, 3600)]).await, Duration::ZERO, "the new primary has not written yet: not unknown");
+}
+
+/// By one reader that knows the plugins' names from before: what changes is seen, also that a plugin is gone.
+#[tokio::test]
+async fn semi_sync_is_read_as_it_is_now() {
+    let server = primary().await;
+    let mut control = Control::new(server.agent(), settings());
+    // Only then are the names kept.
+    control.execute(&MysqlAction::PersistReadOnly).await.unwrap();
+    let mut reader = facts::Reader::new("mysql_ha");
+    let mut connection = Connection::open(&server.agent(), LONG).await.unwrap();
+    let mut semi_sync = async || match reader.read(&mut connection, "life", LONG).await.unwrap() {
+        Reading::Facts(facts) => facts.semi_sync,
+        Reading::Unsupported(why) => panic!("{why}"),
+    };
+    let seen = semi_sync().await;
+    assert!(!seen.source.unwrap().on && !seen.replica.unwrap().enabled);
+    control.execute(&MysqlAction::AwaitAcknowledgements { count: 2 }).await.unwrap();
+    let source = semi_sync().await.source.unwrap();
+    assert!(source.on && source.strict && source.count == 2, "{source:?}");
+    server.root_runs(&["SET GLOBAL rpl_semi_sync_source_timeout=10000, GLOBAL rpl_semi_sync_replica_enabled=ON"]).await;
+    let seen = semi_sync().await;
+    assert!(!seen.source.unwrap().strict);
+    let replica = seen.replica.unwrap();
+    assert!(replica.enabled && !replica.active, "nothing is received: {replica:?}");
+    control.execute(&MysqlAction::AwaitAcknowledgements { count: 0 }).await.unwrap();
+    assert!(!semi_sync().await.source.unwrap().on);
+    server.root_runs(&["UNINSTALL PLUGIN rpl_semi_sync_source"]).await;
+    let seen = semi_sync().await;
+    assert!(seen.source.is_none() && seen.replica.is_some(), "{seen:?}");
+    // Nothing to switch off is as asked; nothing to switch on is not.
+    control.execute(&MysqlAction::AwaitAcknowledgements { count: 0 }).await.unwrap();
+    let refused = control.execute(&MysqlAction::AwaitAcknowledgements { count: 1 }).await.unwrap_err().to_string();
+    assert!(refused.contains("plugin is not loaded"), "{refused}");
+    // By another connection than the reader's.
+    control.execute(&MysqlAction::LoadSemiSync { lift: false }).await.unwrap();
+    assert!(semi_sync().await.source.is_some_and(|source| !source.on), "it is not seen to be there again");
+}
+
+#[tokio::test]
+async fn settings_that_keep_a_server_out_of_a_cluster_are_read() {
+    let mut server = Server::start().await;
+    let found = async |server: &Server| {
+        fitness::settings(&facts_of(server).await, DurabilityMode::Lossless)
+            .into_iter()
+            .map(|unfit| unfit.why)
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(found(&server).await, Vec::<String>::new());
+    server.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1' FOR CHANNEL 'other'"]).await;
+    assert_eq!(found(&server).await, Vec::<String>::new(), "a single named channel is supported");
+    server.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.2' FOR CHANNEL ''"]).await;
+    let why = found(&server).await.concat();
+    assert!(why.contains("FOR CHANNEL") && why.contains("other"), "{why}");
+    server.root_runs(&["RESET REPLICA ALL"]).await;
+    for (options, parts) in [
+        (&["--skip-log-bin"][..], &["skip_log_bin"][..]),
+        (
+            &["--log-replica-updates=OFF", "--performance-schema=OFF", "--binlog-ignore-db=scratch"],
+            &["log_replica_updates", "performance_schema"],
+        ),
+    ] {
+        server.kill();
+        server.restart_with(options).await;
+        let why = found(&server).await;
+        let named = why.len() == parts.len() && why.iter().zip(parts).all(|(why, part)| why.contains(part));
+        assert!(named, "{options:?}: {why:?}");
+    }
+    assert_eq!(facts_of(&server).await.log_filters, ["Binlog_Ignore_DB: scratch"]);
+    // A member's server may be restarted so all the same: that nobody is seen is not that nobody waits.
+    let sessions = blockers::sessions(&mut Line::new(server.agent()), LONG).await;
+    assert!(matches!(sessions, Err(Fault::Blind { .. })), "{sessions:?}");
+}
+
+async fn facts_of(server: &Server) -> ServerFacts {
+    match reading(server).await {
+        Reading::Facts(facts) => *facts,
+        Reading::Unsupported(why) => panic!("{why}"),
+    }
+}
+
+/// As `SHOW REPLICA STATUS` has them, however they were set.
+#[tokio::test]
+async fn a_delay_and_filters_of_a_replica_are_read() {
+    // Nothing of it depends on a source that answers.
+    let mut replica = Server::start().await;
+    replica.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', SOURCE_PORT=1"]).await;
+    let channel = async |server: &Server| facts_of(server).await.channel.unwrap();
+    let plain = channel(&replica).await;
+    assert!(plain.delay.is_zero() && plain.filters.is_empty(), "{plain:?}");
+    let filter = "CHANGE REPLICATION FILTER REPLICATE_WILD_IGNORE_TABLE=('app.tmp%'), REPLICATE_REWRITE_DB=((a, b))";
+    replica.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600", filter]).await;
+    let set = channel(&replica).await;
+    assert_eq!(set.delay, Duration::from_secs(3600));
+    assert_eq!(set.filters, ["Replicate_Wild_Ignore_Table: app.tmp%", "Replicate_Rewrite_DB: (a,b)"]);
+    replica.kill();
+    replica.restart_with(&["--replicate-do-db=app"]).await;
+    let set = channel(&replica).await;
+    assert_eq!((set.delay, set.filters), (Duration::from_secs(3600), vec!["Replicate_Do_DB: app".to_owned()]));
+}

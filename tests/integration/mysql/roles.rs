@@ -1,0 +1,113 @@
+//! What moves with the role between real servers, and what must not: scheduled events, transactions with tags, the heartbeat.
+
+use mysql_ha_agent::core::gtid::GtidSet;
+use mysql_ha_agent::core::view::Heartbeat;
+use mysql_ha_agent::host::clock;
+use mysql_ha_agent::mysql::connect::Connection;
+use mysql_ha_agent::mysql::control::Done;
+use support::mysqld::{LONG, Server};
+
+use super::control::{executed, follow, open_until, pair, status};
+use super::probe::{LIMIT, primary, prober, tried};
+
+const EVENT: &str = "(SELECT STATUS FROM information_schema.EVENTS WHERE EVENT_NAME='e')";
+
+/// `from` gives the role to `to` and follows it.
+async fn hand_over(from: &Server, to: &Server) {
+    from.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
+    to.catch_up(from).await;
+    open_until(to, clock::now() + LONG).await.unwrap();
+    assert_eq!(follow(from, to).await.unwrap(), Done::Done);
+}
+
+/// Enabled where the role is, disabled everywhere else: also on the way back, where the event was made.
+#[tokio::test]
+async fn an_event_runs_where_the_role_is_and_nowhere_else() {
+    let (first, second) = pair().await;
+    first.root_runs(&["CREATE EVENT app.e ON SCHEDULE EVERY 1 DAY DO INSERT INTO app.x VALUES (1)"]).await;
+    second.catch_up(&first).await;
+    let disabled = format!("{EVENT} IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')");
+    let enabled = format!("{EVENT} = 'ENABLED'");
+    second.until(&disabled).await;
+    for (from, to) in [(&first, &second), (&second, &first)] {
+        hand_over(from, to).await;
+        to.until(&enabled).await;
+        from.until(&disabled).await;
+    }
+
+    // A copy of the primary's data has its events enabled, and made by the primary's server_id: nothing was applied that could have disabled
+    // them. After a switch they run on the new primary alone.
+    second.catch_up(&first).await;
+    let (own, other) = (second.value("@@global.server_id").await, first.value("@@global.server_id").await);
+    let as_copied = [
+        "SET GLOBAL super_read_only=OFF".to_owned(),
+        format!("SET GLOBAL server_id={other}"),
+        "SET sql_log_bin=0".to_owned(),
+        "ALTER EVENT app.e ENABLE".to_owned(),
+        "SET sql_log_bin=1".to_owned(),
+        format!("SET GLOBAL server_id={own}"),
+        "SET GLOBAL super_read_only=ON".to_owned(),
+    ];
+    second.root_runs(&as_copied.each_ref().map(String::as_str)).await;
+    second.until(&enabled).await;
+    hand_over(&first, &second).await;
+    first.until(&disabled).await;
+    second.until(&enabled).await;
+
+    // MySQL does not hand on that an operator has disabled one: a replica disables each as its own doing, and it is enabled with the rest.
+    second.root_runs(&["ALTER EVENT app.e DISABLE"]).await;
+    first.catch_up(&second).await;
+    first.until(&disabled).await;
+}
+
+#[tokio::test]
+async fn transactions_with_tags_are_followed_and_compared_like_all_others() {
+    let (source, replica) = pair().await;
+    let tagged = |id: u32| ["SET gtid_next='AUTOMATIC:moved'".to_owned(), format!("INSERT INTO app.x VALUES ({id})")];
+    let write = async |server: &Server, id: u32| {
+        let mut session = Connection::open(&server.root(), LONG).await.unwrap();
+        for sql in tagged(id) {
+            session.run(&sql, LONG).await.unwrap();
+        }
+    };
+    write(&source, 1).await;
+    replica.catch_up(&source).await;
+    let set = executed(&replica).await;
+    assert!(set.to_string().contains(":moved:1"), "{set}");
+    assert_eq!(set, executed(&source).await);
+    hand_over(&source, &replica).await;
+    write(&replica, 2).await;
+    source.catch_up(&replica).await;
+    assert_eq!(status(&source, "Last_SQL_Errno").await, "0");
+    // One of its own is found by its tag alone.
+    source.root_runs(&["SET GLOBAL super_read_only=OFF"]).await;
+    write(&source, 3).await;
+    let extra: GtidSet = format!("{}:moved:2", source.uuid().await).parse().unwrap();
+    assert_eq!(follow(&source, &replica).await.unwrap(), Done::Diverged { extra });
+}
+
+/// Whatever it waits for: a server that becomes read-only meanwhile gets no transaction by it.
+#[tokio::test]
+async fn the_heartbeat_is_no_transaction_of_a_server_that_has_become_read_only() {
+    let server = primary().await;
+    let mut prober = prober(&server);
+    let written: Option<Heartbeat> = tried(&mut prober, LONG).await.heartbeat;
+    assert!(written.is_some(), "it is written while the server takes writes");
+    let mut lock = Connection::open(&server.root(), LONG).await.unwrap();
+    lock.run("FLUSH TABLES WITH READ LOCK", LONG).await.unwrap();
+    assert!(tried(&mut prober, LIMIT).await.heartbeat.is_none());
+    server
+        .until("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'REPLACE INTO%.heartbeat %')")
+        .await;
+    let before = executed(&server).await;
+    for sql in ["SET GLOBAL super_read_only=ON", "UNLOCK TABLES"] {
+        lock.run(sql, LONG).await.unwrap();
+    }
+    server
+        .until("NOT EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'REPLACE INTO%.heartbeat %')")
+        .await;
+    for _ in 0..3 {
+        assert!(tried(&mut prober, LONG).await.heartbeat.is_none());
+    }
+    assert_eq!(executed(&server).await, before);
+}

@@ -1,0 +1,192 @@
+//! Shutting a replica out by its account, and letting it in again, on real servers.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mysql_ha_agent::core::action::MysqlAction;
+use mysql_ha_agent::mysql::connect::{Connection, Place, Target};
+use mysql_ha_agent::mysql::control::{ControlError, Done};
+use support::mysqld::{LONG, Server};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+
+use super::control::{act, executed, pair, status};
+use super::fence::hanging;
+use super::interleavings::{ACKNOWLEDGES, WAITS, acknowledging_pair};
+
+const CONNECTED: &str = "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE USER LIKE 'repl%')";
+const LOCKED: &str = "(SELECT account_locked FROM mysql.user WHERE User = 'repl' AND Host = '%') = 'Y'";
+
+fn users(users: &[&str]) -> BTreeSet<String> {
+    users.iter().map(|user| (*user).to_owned()).collect()
+}
+
+async fn shut_out(server: &Server, of: &[&str]) -> Result<Done, ControlError> {
+    act(server, MysqlAction::ShutOut { member: "db3".into(), users: users(of) }).await
+}
+
+async fn let_in(server: &Server, member: &str) {
+    act(server, MysqlAction::LetIn { member: member.into() }).await.unwrap();
+}
+
+/// It is done while a commit could not be acknowledged by anybody else, waits for nothing and logs nothing. Let in, the
+/// replica acknowledges what waits with the next commit.
+#[tokio::test]
+async fn interleaving_06_a_connected_replica_acknowledges_nothing_more_and_is_let_in_again() {
+    let (primary, replica) = acknowledging_pair().await;
+    act(&primary, MysqlAction::CreateHeartbeatTable).await.unwrap();
+    let before = executed(&primary).await;
+    for _ in 0..2 {
+        assert_eq!(shut_out(&primary, &["repl"]).await.unwrap(), Done::Done);
+        assert_eq!(primary.value(CONNECTED).await, "0");
+        assert_eq!(primary.value(LOCKED).await, "1");
+    }
+    let found = |members: &[&str]| Done::Locked { members: users(members) };
+    assert_eq!(act(&primary, MysqlAction::FindLocked).await.unwrap(), found(&["db3"]), "whoever comes later can tell");
+    replica.until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0").await;
+    let commit = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (1)", WAITS).await;
+    assert_eq!(primary.value(CONNECTED).await, "0");
+    // Also while a commit waits: nothing of ours does.
+    shut_out(&primary, &["repl"]).await.unwrap();
+    let_in(&primary, "db2").await;
+    assert_eq!(primary.value(LOCKED).await, "1", "it was locked for another member");
+    let_in(&primary, "db3").await;
+    assert_eq!(act(&primary, MysqlAction::FindLocked).await.unwrap(), found(&[]));
+    assert_eq!(executed(&primary).await, before, "nothing of it is in the binary log");
+    replica.until(ACKNOWLEDGES).await;
+    act(&primary, MysqlAction::CommitMarker).await.unwrap();
+    tokio::time::timeout(LONG, commit).await.expect("acknowledged again").unwrap().unwrap();
+}
+
+/// Waits until something lies unread in a connection to `server`: its dump thread, which a commit does not wait for, has sent it to a replica that
+/// stands still.
+async fn is_sent(server: &Server) {
+    let port: u16 = server.address().rsplit_once(':').unwrap().1.parse().unwrap();
+    let (other_end, nothing) = (format!(":{port:04X}"), ":00000000");
+    // "NUMBER: OWN-END OTHER-END STATE TO-SEND:UNREAD …"
+    let lies_there = |line: &str| {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        words[2].ends_with(&other_end) && !words[4].ends_with(nothing)
+    };
+    let sent = async {
+        while !std::fs::read_to_string("/proc/net/tcp").unwrap().lines().any(lies_there) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(LONG, sent).await.expect("nothing is ever sent");
+}
+
+/// The replica's host stands still while it is shut out, and goes on afterwards with all that its connection had in store.
+#[tokio::test]
+async fn interleaving_06_a_replica_that_was_frozen_acknowledges_nothing_when_it_thaws() {
+    let (primary, replica) = acknowledging_pair().await;
+    replica.signal("STOP");
+    let commit = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (1)", WAITS).await;
+    is_sent(&primary).await;
+    shut_out(&primary, &["repl"]).await.unwrap();
+    replica.signal("CONT");
+    // It has received what was under way, and has been refused since.
+    replica.until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0").await;
+    replica.until("EXISTS (SELECT 1 FROM app.x)").await;
+    let late = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (2)", WAITS).await;
+    assert!(!commit.is_finished() && !late.is_finished());
+    assert_eq!(primary.value(CONNECTED).await, "0");
+}
+
+#[tokio::test]
+async fn what_was_locked_by_hand_stays_so() {
+    let server = Server::start().await;
+    server
+        .root_runs(&[
+            "CREATE USER repl@'10.0.0.%' IDENTIFIED BY 'x' ATTRIBUTE '{\"team\": \"a\"}'",
+            "CREATE USER 're''pl'@localhost ACCOUNT LOCK",
+            "ALTER USER repl ACCOUNT LOCK",
+        ])
+        .await;
+    let locked = "(SELECT GROUP_CONCAT(account_locked ORDER BY Host) FROM mysql.user WHERE User = 'repl')";
+    assert_eq!(server.value(locked).await, "Y,N");
+    shut_out(&server, &["repl", "re'pl"]).await.unwrap();
+    assert_eq!(server.value(locked).await, "Y,Y", "for every host");
+    let_in(&server, "db3").await;
+    assert_eq!(server.value(locked).await, "Y,N", "the one that an operator had locked stays locked");
+    let attribute =
+        "(SELECT ATTRIBUTE FROM information_schema.USER_ATTRIBUTES WHERE USER = 'repl' AND HOST = '10.0.0.%')";
+    assert_eq!(server.value(attribute).await, "{\"team\": \"a\"}", "nothing of ours is left, all else is");
+}
+
+#[tokio::test]
+async fn what_cannot_be_made_certain_fails() {
+    let server = Server::start().await;
+    // Who has no account cannot come in, unless an anonymous one lets everybody in.
+    shut_out(&server, &["nobody"]).await.unwrap();
+    server.root_runs(&["CREATE USER ''@'%'"]).await;
+    let missing = shut_out(&server, &["nobody"]).await.unwrap_err().to_string();
+    assert!(missing.contains("no account 'nobody'") && missing.contains("anonymous"), "{missing}");
+    server.root_runs(&["DROP USER ''@'%'"]).await;
+    let own = shut_out(&server, &["agent"]).await.unwrap_err().to_string();
+    assert!(own.contains("mysql.user"), "{own}");
+    server.root_runs(&["REVOKE CREATE USER ON *.* FROM mysql_ha_agent"]).await;
+    assert!(shut_out(&server, &["repl"]).await.is_err());
+    assert_eq!(server.value(LOCKED).await, "0");
+    server.root_runs(&["GRANT CREATE USER ON *.* TO mysql_ha_agent", "SET GLOBAL super_read_only=ON"]).await;
+    assert!(shut_out(&server, &["repl"]).await.is_err(), "a read-only server takes no account statement");
+}
+
+#[tokio::test]
+async fn what_is_under_way_while_an_account_is_locked_is_waited_for() {
+    let server = Server::start().await;
+    // An earlier change, sent by a process of ours that is dead: it is not overtaken.
+    let mut other = Connection::open(&server.root(), LONG).await.unwrap();
+    other.row("SELECT GET_LOCK('mysql_ha_agent.accounts', 0) AS got", LONG).await.unwrap();
+    assert!(shut_out(&server, &["repl"]).await.is_err());
+    assert_eq!(server.value(LOCKED).await, "0");
+    other.row("SELECT RELEASE_LOCK('mysql_ha_agent.accounts') AS released", LONG).await.unwrap();
+    shut_out(&server, &["repl"]).await.unwrap();
+    // The session that holds the lock ends with the action: the next one finds it free.
+    let_in(&server, "db3").await;
+
+    // Whoever is logging in has no name yet, and may be let in: he is ended if need be.
+    let mut entering = TcpStream::connect(server.address()).await.unwrap();
+    let mut greeting = [0; 16];
+    entering.read_exact(&mut greeting).await.unwrap();
+    let nameless =
+        "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE USER = 'unauthenticated user' OR USER IS NULL)";
+    server.until(nameless).await;
+    let began = std::time::Instant::now();
+    shut_out(&server, &["repl"]).await.unwrap();
+    assert!(began.elapsed() >= Duration::from_millis(400), "it was given a moment");
+    assert_eq!(server.value(nameless).await, "0");
+    let place = Place::tcp(&server.address()).unwrap();
+    assert!(Connection::open(&Target::new(place, "repl", "repl-secret"), LONG).await.is_err(), "locked");
+}
+
+#[tokio::test]
+async fn a_replica_connects_by_an_account_that_lets_it_in() {
+    let (primary, replica) = pair().await;
+    // The file names another one than the channel uses: taken where it is let in, and nothing is touched where it is not.
+    let create = ["CREATE USER old IDENTIFIED BY 'repl-secret'", "GRANT REPLICATION SLAVE ON *.* TO old"];
+    primary.root_runs(&create).await;
+    let change = "CHANGE REPLICATION SOURCE TO SOURCE_USER='old'";
+    replica.root_runs(&["STOP REPLICA IO_THREAD", change, "START REPLICA IO_THREAD"]).await;
+    replica.until("(SELECT SERVICE_STATE FROM performance_schema.replication_connection_status) = 'ON'").await;
+    primary.root_runs(&["ALTER USER repl ACCOUNT LOCK"]).await;
+    let server_uuid = primary.uuid().await;
+    let follow = MysqlAction::Follow { address: primary.address(), server_uuid, acknowledge: false };
+    let refused = act(&replica, follow.clone()).await.unwrap_err().to_string();
+    assert!(refused.contains("goes on by the present one"), "{refused}");
+    assert_eq!(status(&replica, "Source_User").await, "old");
+    assert_eq!(status(&replica, "Replica_IO_Running").await, "Yes");
+    primary.root_runs(&["ALTER USER repl ACCOUNT UNLOCK"]).await;
+    act(&replica, follow).await.unwrap();
+    assert_eq!(status(&replica, "Source_User").await, "repl");
+    replica.catch_up(&primary).await;
+
+    // A server that was the primary and has shut us out is read-only now and can let nobody in: what it has is fetched by the agents' own.
+    shut_out(&primary, &["repl"]).await.unwrap();
+    primary.root_runs(&["INSERT INTO app.x VALUES (1)", "SET GLOBAL super_read_only=ON"]).await;
+    let set = executed(&primary).await;
+    let fetch = MysqlAction::Fetch { from: primary.address(), set: set.clone(), limit: LONG };
+    assert_eq!(act(&replica, fetch).await.unwrap(), Done::Done);
+    assert_eq!(status(&replica, "Source_User").await, "agent");
+    replica.until("EXISTS (SELECT 1 FROM app.x)").await;
+}

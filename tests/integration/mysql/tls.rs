@@ -1,0 +1,184 @@
+//! TLS to MySQL: a server that lets nobody in without it, what is said where it fails, and replication with it.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use mysql_ha_agent::core::action::MysqlAction;
+use mysql_ha_agent::mysql::connect::{Connection, Place, Target};
+use mysql_ha_agent::mysql::control::{Control, ControlError, Done};
+use mysql_ha_agent::mysql::fault::Fault;
+use mysql_ha_agent::tls::files::Files;
+use support::certificates::{Authority, Signed, write};
+use support::mysqld::{LONG, Server};
+
+use super::control::{settings, status};
+use super::copy::{OF_ITS_OWN, copy, is_as_it_was};
+
+/// A server that shows `own`, trusts `authority`, and lets nobody in over TCP without TLS.
+async fn secure(authority: &Authority, own: &Signed) -> Server {
+    Server::start_with(|folder| {
+        put(folder, authority, own);
+        let at = |name: &str| folder.join(name).display().to_string();
+        vec![
+            "--require-secure-transport=ON".into(),
+            format!("--ssl-ca={}", at("ca.pem")),
+            format!("--ssl-cert={}", at("server-cert.pem")),
+            format!("--ssl-key={}", at("server-key.pem")),
+        ]
+    })
+    .await
+}
+
+fn put(folder: &Path, authority: &Authority, own: &Signed) {
+    write(folder, "ca.pem", &authority.pem);
+    own.write(folder, "server");
+}
+
+/// The running server shows another certificate from now on.
+async fn change(server: &Server, authority: &Authority, own: &Signed) {
+    put(server.folder(), authority, own);
+    server.root_runs(&["ALTER INSTANCE RELOAD TLS"]).await;
+}
+
+/// The files of an agent that trusts `authority` and shows `own`.
+fn files(folder: &Path, authority: &Authority, own: Option<&Signed>) -> Files {
+    Files::new("mysql.tls", write(folder, "agents-ca.pem", &authority.pem), own.map(|own| own.write(folder, "agent")))
+}
+
+fn over_tcp(server: &Server, user: &str) -> Target {
+    Target::new(Place::tcp(&server.address()).unwrap(), user, "agent-secret")
+}
+
+async fn cipher(target: &Target) -> Result<String, Fault> {
+    let mut connection = Connection::open(target, LONG).await?;
+    Ok(connection.row("SHOW SESSION STATUS LIKE 'Ssl_cipher'", LONG).await?.text_or_empty("Value"))
+}
+
+/// Why it is not let in, which has to contain all of these.
+async fn said(target: Target, expected: &[&str]) {
+    match cipher(&target).await {
+        Err(fault @ Fault::Tls { .. }) => {
+            let text = fault.to_string();
+            assert!(expected.iter().all(|part| text.contains(part)), "expected {expected:?}: {text}");
+        }
+        other => panic!("expected {expected:?}: {other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
+    let folder = tempfile::tempdir().unwrap();
+    let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));
+    let server = secure(&known, &known.sign(&["127.0.0.1"])).await;
+    let good = files(folder.path(), &known, None);
+    let agent = || over_tcp(&server, "agent").with_tls(good.clone());
+    assert!(!cipher(&agent()).await.unwrap().is_empty(), "over TCP with TLS, whose first login sends the password");
+    assert!(cipher(&server.agent().with_tls(good.clone())).await.unwrap().is_empty(), "a socket stays plain");
+
+    said(over_tcp(&server, "agent"), &["lets nobody in without TLS", "mysql.tls.ca_file"]).await;
+    let elsewhere = tempfile::tempdir().unwrap();
+    let deceived = files(elsewhere.path(), &unknown, None);
+    said(over_tcp(&server, "agent").with_tls(deceived), &["127.0.0.1", "not signed by an authority"]).await;
+    let missing = Files::new("mysql.tls", folder.path().join("none"), None);
+    said(over_tcp(&server, "agent").with_tls(missing), &["mysql.tls.ca_file", "cannot be read"]).await;
+
+    // It expires while the server runs, which refuses to load one that has.
+    let end = SystemTime::now() + Duration::from_secs(3);
+    change(&server, &known, &known.sign_until(&["127.0.0.1"], end)).await;
+    while cipher(&agent()).await.is_ok() {
+        assert!(SystemTime::now() < end + LONG, "still accepted");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    said(agent(), &["has expired", "renew it"]).await;
+    change(&server, &known, &known.sign(&["db1.example.org"])).await;
+    said(agent(), &["for another name", "db1.example.org", "subject alternative name"]).await;
+    // The server's certificate comes from another authority now, and so does the file: without any restart.
+    change(&server, &unknown, &unknown.sign(&["127.0.0.1"])).await;
+    said(agent(), &["not signed by an authority"]).await;
+    files(folder.path(), &unknown, None);
+    assert!(!cipher(&agent()).await.unwrap().is_empty());
+
+    // An account that has to show a certificate.
+    server.root_runs(&["CREATE USER holder IDENTIFIED BY 'agent-secret' REQUIRE X509"]).await;
+    let holder = |files| over_tcp(&server, "holder").with_tls(files);
+    assert!(matches!(cipher(&holder(good.clone())).await, Err(Fault::RefusedPassword { .. })));
+    let own = files(folder.path(), &unknown, Some(&unknown.sign(&["db1"])));
+    assert!(!cipher(&holder(own)).await.unwrap().is_empty());
+    let strangers = tempfile::tempdir().unwrap();
+    let own = files(strangers.path(), &unknown, Some(&known.sign(&["db1"])));
+    said(holder(own), &["refuses our certificate", "mysql.tls.cert_file"]).await;
+}
+
+/// A server without TLS is told from one that is gone.
+#[tokio::test]
+async fn a_server_that_has_no_tls_is_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start_with(|_| vec!["--tls-version=".into()]).await;
+    let files = files(folder.path(), &Authority::new("a"), None);
+    said(over_tcp(&server, "agent").with_tls(files), &["it has no TLS", "ssl_cert"]).await;
+}
+
+async fn follow(replica: &Server, primary: &Server, files: Option<Files>) -> Result<Done, ControlError> {
+    let own = files.map_or(replica.agent(), |files| replica.agent().with_tls(files));
+    let action =
+        MysqlAction::Follow { address: primary.address(), server_uuid: primary.uuid().await, acknowledge: false };
+    Control::new(own, settings(true)).execute(&action).await
+}
+
+#[tokio::test]
+async fn a_replica_checks_the_certificate_of_its_source() {
+    let folder = tempfile::tempdir().unwrap();
+    let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));
+    let (one, two) = (known.sign(&["127.0.0.1"]), known.sign(&["127.0.0.1"]));
+    let (primary, replica) = tokio::join!(secure(&known, &one), secure(&known, &two));
+    primary.root_runs(&["ALTER USER repl REQUIRE SSL", "CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
+
+    // Without an authority of ours the primary cannot even be asked.
+    let refused = follow(&replica, &primary, None).await.unwrap_err().to_string();
+    assert!(refused.contains("set mysql.tls.ca_file"), "{refused}");
+
+    let files = files(folder.path(), &known, None);
+    assert_eq!(follow(&replica, &primary, Some(files.clone())).await.unwrap(), Done::Done);
+    replica.catch_up(&primary).await;
+    for (column, value) in [
+        ("Source_SSL_Allowed", "Yes"),
+        ("Source_SSL_Verify_Server_Cert", "Yes"),
+        ("Source_SSL_CA_File", &replica.value("@@global.ssl_ca").await),
+    ] {
+        assert_eq!(status(&replica, column).await, value, "{column}");
+    }
+    // Nothing is set up anew where nothing differs: the IO thread keeps its connection.
+    let thread = "(SELECT MAX(THREAD_ID) FROM performance_schema.threads WHERE NAME = 'thread/sql/replica_io')";
+    let before = replica.value(thread).await;
+    assert_eq!(follow(&replica, &primary, Some(files.clone())).await.unwrap(), Done::Done);
+    assert_eq!(replica.value(thread).await, before);
+
+    // Somebody who shows a certificate of another authority gets neither the replica nor its password.
+    change(&primary, &unknown, &unknown.sign(&["127.0.0.1"])).await;
+    replica.root_runs(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
+    replica.until("(SELECT LAST_ERROR_NUMBER = 2026 FROM performance_schema.replication_connection_status)").await;
+    assert!(status(&replica, "Last_IO_Error").await.contains("certificate verify failed"));
+    change(&primary, &known, &known.sign(&["127.0.0.1"])).await;
+    primary.root_runs(&["INSERT INTO app.x VALUES (1)"]).await;
+    replica.catch_up(&primary).await;
+}
+
+/// All data, accounts and all, come from a server whose certificate the recipient's own mysqld has checked.
+#[tokio::test]
+async fn a_copy_comes_over_tls_and_from_nobody_else() {
+    let folder = tempfile::tempdir().unwrap();
+    let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));
+    let (one, two) = (known.sign(&["127.0.0.1"]), unknown.sign(&["127.0.0.1"]));
+    let (donor, mut server) = tokio::join!(secure(&known, &one), secure(&unknown, &two));
+    donor.root_runs(&["ALTER USER agent REQUIRE X509"]).await;
+    server.root_runs(&OF_ITS_OWN).await;
+    let own = server.agent().with_tls(files(folder.path(), &known, Some(&known.sign(&["db1"]))));
+    let refused = copy(own.clone(), &donor).await;
+    assert!(matches!(refused, Ok(Done::Copies { dropped: false }) | Err(_)), "{refused:?}");
+    let why = server.value("(SELECT ERROR_MESSAGE FROM performance_schema.clone_status)").await;
+    assert!(why.contains("certificate verify failed") || why.contains("SSL"), "{refused:?}: {why}");
+    is_as_it_was(&server).await;
+    change(&server, &known, &known.sign(&["127.0.0.1"])).await;
+    assert_eq!(copy(own, &donor).await.unwrap(), Done::Copies { dropped: true });
+    server.ended().await;
+}

@@ -1,0 +1,55 @@
+//! Two-phase commits in a planned switch: read-only does not stop them.
+
+use std::time::Duration;
+
+use mysql_ha_agent::core::action::MysqlAction;
+use mysql_ha_agent::mysql::connect::Connection;
+use mysql_ha_agent::mysql::control::{ControlError, Done};
+use support::mysqld::{LONG, Server};
+
+use super::control::{act, executed};
+use super::fence::session;
+
+async fn branch(server: &Server, name: &str, row: u8) -> Connection {
+    let [start, end] = ["START", "END"].map(|word| format!("XA {word} '{name}'"));
+    session(&server.app(), &[&start, &format!("INSERT INTO app.x VALUES ({row})"), &end]).await
+}
+
+/// What is committed late stands in the final set, or is not committed.
+#[tokio::test]
+async fn they_end_before_the_final_set_is_read() {
+    let server = Server::start().await;
+    server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
+    let mut in_hand = branch(&server, "a", 1).await;
+    in_hand.run("XA PREPARE 'a'", LONG).await.unwrap();
+    let closing = async { act(&server, MysqlAction::Close { limit: LONG }).await };
+    let ending = async {
+        server.until("@@global.super_read_only").await;
+        in_hand.run("XA COMMIT 'a'", LONG).await.unwrap();
+    };
+    let closed = tokio::join!(closing, ending).0.unwrap();
+    assert_eq!(closed, Done::Closed { executed: executed(&server).await });
+
+    server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
+    let mut open = branch(&server, "b", 2).await;
+    act(&server, MysqlAction::Close { limit: Duration::from_secs(4) }).await.unwrap();
+    open.run("XA PREPARE 'b'", LONG).await.expect_err("its session is ended");
+}
+
+#[tokio::test]
+async fn one_that_nobody_ends_keeps_the_role_where_it_is() {
+    let server = Server::start().await;
+    server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
+    branch(&server, "a", 1).await.run("XA PREPARE 'a'", LONG).await.unwrap();
+    let error = act(&server, MysqlAction::Close { limit: Duration::from_millis(300) }).await.unwrap_err();
+    assert!(error.to_string().contains("two-phase") && error.touched(), "{error}");
+    server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
+    // Once it has stood there for two seconds nothing is touched any more.
+    let error = loop {
+        match act(&server, MysqlAction::LookBeforeClose).await {
+            Ok(_) => tokio::time::sleep(Duration::from_millis(200)).await,
+            Err(error) => break error,
+        }
+    };
+    assert!(matches!(error, ControlError::HeldUp { .. }) && error.to_string().contains("XA RECOVER"), "{error}");
+}

@@ -1,0 +1,71 @@
+//! The timing has to fit into what the ensemble *grants*, whatever the file asks for: the program itself, on a real ZooKeeper.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use support::zookeeper::{PATIENCE, Server};
+use tokio::time::{sleep, timeout};
+
+/// An agent whose file asks for 10 s, which all is made for; no mysqld is there. Its log is `log` beside its file.
+fn agent(folder: &Path, port: u16) -> Child {
+    let path = folder.display();
+    let text = format!(
+        "cluster: c\nname: db1\nzookeeper: {{hosts: ['127.0.0.1:{port}'], session_timeout: 10s}}\nstate_dir: {path}/state\n\
+         run_dir: {path}/run\nfailover: {{durability: async}}\nhttp: {{listen: 'off'}}\nmysql: {{socket: {path}/none.sock, user: agent, \
+         password: x, advertise: '127.0.0.1:3306', replication: {{user: repl, password: x}}}}\n"
+    );
+    std::fs::write(folder.join("agent.yaml"), text).unwrap();
+    let log = std::fs::File::create(folder.join("log")).unwrap();
+    // Dies with the test, however that dies.
+    Command::new("setpriv")
+        .args(["--pdeathsig", "KILL", env!("CARGO_BIN_EXE_mysql-ha-agent"), "run", "--config"])
+        .arg(folder.join("agent.yaml"))
+        .stdout(Stdio::null())
+        .stderr(log)
+        .spawn()
+        .unwrap()
+}
+
+/// Waits until the log has all of `parts`.
+async fn says(folder: &Path, parts: &[&str]) {
+    let log = || std::fs::read_to_string(folder.join("log")).unwrap();
+    let said = async {
+        while !parts.iter().all(|part| log().contains(part)) {
+            sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    assert!(timeout(PATIENCE, said).await.is_ok(), "waited in vain for {parts:?} in:\n{}", log());
+}
+
+fn grants(server: &mut Server, milliseconds: u32) {
+    server.kill();
+    let file = server.folder().join("zoo.cfg");
+    let text = std::fs::read_to_string(&file).unwrap();
+    let kept: String = text.lines().filter(|line| !line.starts_with("maxS")).map(|line| format!("{line}\n")).collect();
+    std::fs::write(&file, format!("{kept}maxSessionTimeout={milliseconds}\n")).unwrap();
+    server.up();
+}
+
+#[tokio::test]
+async fn a_granted_timeout_that_is_too_short_ends_a_start_and_is_named_after_a_reconnection() {
+    const SUM: [&str; 2] = ["= 5.64s > T 2s", "raise zookeeper.session_timeout to 5800ms"];
+    let mut server = Server::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    grants(&mut server, 2000);
+    let mut first = agent(folder.path(), server.port);
+    says(folder.path(), &SUM).await;
+    assert_eq!(first.wait().unwrap().code(), Some(2));
+    let mut check = Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"));
+    let said = check.args(["check", "--config"]).arg(folder.path().join("agent.yaml")).output().unwrap().stdout;
+    let said = String::from_utf8_lossy(&said);
+    assert!(said.contains("FAIL  timing "), "{said}");
+
+    grants(&mut server, 60_000);
+    let mut second = agent(folder.path(), server.port);
+    says(folder.path(), &["granted_ms=10000"]).await;
+    grants(&mut server, 2000);
+    says(folder.path(), &SUM).await;
+    assert_eq!(second.try_wait().unwrap(), None, "an agent that runs goes on");
+    second.kill().unwrap();
+    second.wait().unwrap();
+}

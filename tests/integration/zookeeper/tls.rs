@@ -1,0 +1,155 @@
+//! TLS to ZooKeeper, against a real member with both kinds of port: what works, and what is said where it does not.
+
+use std::path::Path as FilePath;
+use std::time::Duration;
+
+use mysql_ha_agent::core::gtid::GtidSet;
+use mysql_ha_agent::tls::files::Files;
+use mysql_ha_agent::zookeeper::lease_keeper::Renewal;
+use mysql_ha_agent::zookeeper::session::{Link, Options, State};
+use support::certificates::{Authority, Signed, write};
+use support::ports;
+use support::zookeeper::*;
+use tokio::time::timeout;
+use zookeeper_client::{Client, Error};
+
+use super::{OPENED, assert_done, assert_renewed};
+
+/// A member with a secure port that asks for certificates.
+struct Secure {
+    server: Server,
+    port: u16,
+}
+
+impl Secure {
+    /// It shows `own` and trusts `authority`.
+    async fn start(authority: &Authority, own: &Signed) -> Self {
+        let port = ports::free();
+        let server = Server::start_with(|folder| {
+            put(folder, authority, own);
+            format!(
+                "secureClientPort={port}\nsecureClientPortAddress=127.0.0.1\n\
+                 serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory\n\
+                 ssl.keyStore.location={0}/server.pem\nssl.keyStore.type=PEM\n\
+                 ssl.trustStore.location={0}/trusted.pem\nssl.trustStore.type=PEM\nssl.clientAuth=need\n",
+                folder.display()
+            )
+        })
+        .await;
+        Self { server, port }
+    }
+
+    /// The same member with other certificates.
+    fn restart_with(&mut self, authority: &Authority, own: &Signed) {
+        self.server.kill();
+        put(self.server.folder(), authority, own);
+        self.server.up();
+    }
+
+    fn options(&self, files: Option<Files>) -> Options {
+        Options {
+            hosts: vec![format!("127.0.0.1:{}", self.port)],
+            tls: files,
+            auth: Some(auth()),
+            ..self.server.options()
+        }
+    }
+
+    fn plain_port(&self) -> Vec<String> {
+        self.server.options().hosts
+    }
+}
+
+fn put(folder: &FilePath, authority: &Authority, own: &Signed) {
+    write(folder, "server.pem", &own.together());
+    write(folder, "trusted.pem", &authority.pem);
+}
+
+/// The files of an agent that trusts `authority` and shows `own`.
+fn files(folder: &FilePath, authority: &Authority, own: Option<&Signed>) -> Files {
+    Files::new("zookeeper.tls", write(folder, "ca.pem", &authority.pem), own.map(|own| own.write(folder, "agent")))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_is_used() {
+    let folder = tempfile::tempdir().unwrap();
+    let (first, second) = (Authority::new("first"), Authority::new("second"));
+    let mut secure = Secure::start(&first, &first.sign(&["127.0.0.1"])).await;
+    let files = files(folder.path(), &first, Some(&first.sign(&["db1"])));
+    let mut agent = Agent::new(secure.options(Some(files)), "db1").await;
+    agent.writer.prepare().await.unwrap();
+    agent.own.claim(&agent.record(), false, &mut agent.view).await.unwrap();
+    assert_done(&agent.keeper.commit(&adopt("db1")).await);
+    assert_renewed(&agent.keeper.renew(&agent.record(), &GtidSet::new(), OPENED).await);
+
+    // Who shows neither certificate nor password reads what is published and nothing else.
+    let stranger = Client::connector().connect(&secure.plain_port()[0]).await.unwrap();
+    stranger.get_data("/mysql-ha/orders/topology").await.unwrap();
+    for closed in ["lease", "master", "agents/db1"] {
+        let refused = stranger.get_data(&format!("/mysql-ha/orders/{closed}")).await;
+        assert!(matches!(refused, Err(Error::NoAuth)), "{closed}: {refused:?}");
+    }
+    drop(stranger);
+
+    // The member comes back with certificates of another authority; the agent's files were renewed meanwhile.
+    let before = super::session(&agent.now()).unwrap();
+    write(folder.path(), "ca.pem", &second.pem);
+    second.sign(&["db1"]).write(folder.path(), "agent");
+    secure.restart_with(&second, &second.sign(&["127.0.0.1"]));
+    let again = async {
+        loop {
+            let renewal = agent.keeper.renew(&agent.record(), &GtidSet::new(), OPENED).await;
+            if matches!(renewal, Renewal::Renewed { .. }) {
+                return;
+            }
+            let _ = timeout(Duration::from_millis(100), agent.view.changed()).await;
+        }
+    };
+    timeout(PATIENCE, again).await.expect("renewed over a new connection");
+    // The view may hear of the connection after the lease has been renewed over it.
+    let seen = agent.until(|view| super::session(view).is_some()).await;
+    assert_eq!(super::session(&seen), Some(before), "the same session, resumed over TLS");
+}
+
+/// What is said of a connection that does not come about.
+async fn said(options: Options, expected: &[&str]) {
+    let link = Link::open(options, clock);
+    let mut changes = link.changes();
+    let fits = |state: &State| match state {
+        State::Up(_) => panic!("connected, and it was to fail: {expected:?}"),
+        State::Down { why, .. } => expected.iter().all(|part| why.contains(part)),
+    };
+    let found = timeout(PATIENCE, changes.wait_for(fits)).await.is_ok();
+    assert!(found, "expected {expected:?}, last said: {:?}", link.why_down());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_fault_is_named_with_its_mend() {
+    let folder = tempfile::tempdir().unwrap();
+    let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));
+    let agents = known.sign(&["db1"]);
+    let mut secure = Secure::start(&known, &known.sign(&["127.0.0.1"])).await;
+    let good = files(folder.path(), &known, Some(&agents));
+    let link = Link::open(secure.options(Some(good.clone())), clock);
+    link.connected(PATIENCE).await.expect("with the right files it connects");
+    drop(link);
+
+    said(secure.options(None), &["TLS is spoken there", "zookeeper.tls.ca_file", "clientPort"]).await;
+    let plain = Options { hosts: secure.plain_port(), ..secure.options(Some(good.clone())) };
+    said(plain, &["plain port", "secureClientPort"]).await;
+    said(secure.options(Some(files(folder.path(), &known, None))), &["without a certificate of ours", "cert_file"])
+        .await;
+
+    let elsewhere = tempfile::tempdir().unwrap();
+    let stranger = files(elsewhere.path(), &known, Some(&unknown.sign(&["db1"])));
+    said(secure.options(Some(stranger)), &["refuses our certificate", "authority that it trusts"]).await;
+    let deceived = files(elsewhere.path(), &unknown, Some(&agents));
+    said(secure.options(Some(deceived)), &["127.0.0.1", "not signed by an authority in zookeeper.tls.ca_file"]).await;
+    let missing = Files::new("zookeeper.tls", folder.path().join("none"), None);
+    said(secure.options(Some(missing)), &["zookeeper.tls.ca_file", "cannot be read", "name a file"]).await;
+
+    secure.restart_with(&known, &known.sign_expired(&["127.0.0.1"]));
+    said(secure.options(Some(good.clone())), &["has expired", "renew it"]).await;
+    secure.restart_with(&known, &known.sign(&["zk1.example.org"]));
+    said(secure.options(Some(good)), &["for another name", "zk1.example.org", "subject alternative name"]).await;
+}

@@ -1,0 +1,60 @@
+//! Maps each documented block of commands to the test that runs it, so that none goes untested.
+
+use std::fs;
+
+use support::doc_blocks::{block_in, blocks};
+
+/// The file below `tests` and the test there; or why there is none.
+type RunBy = Result<(&'static str, &'static str), &'static str>;
+
+const BARE: RunBy =
+    Ok(("live/readme", "bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it"));
+const RUNNING: RunBy = Ok(("live/readme", "a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it"));
+const PACKAGES: RunBy = Ok(("packaging/main", "installed_upgraded_under_writes_and_removed"));
+
+/// Each documented block of commands: the language, and the words by which the test asks for the block.
+const PRINTED: &[(&str, &[&str], RunBy)] = &[
+    ("sh", &["tests/demo"], Err("tests/run runs tests/demo, and this")),
+    ("sh", &["packaging/build"], PACKAGES),
+    ("sh", &["server-id.cnf"], PACKAGES),
+    ("sh", &["agent.yaml <<END"], BARE),
+    ("sh", &["> accounts.sql"], BARE),
+    ("sh", &["sql_log_bin=0"], BARE),
+    ("sh", &["mysql-ha-agent bootstrap"], BARE),
+    ("sh", &["mysql < accounts.sql"], RUNNING),
+    ("sh", &["mysql-ha-agent check", "systemctl enable --now", "mysql-ha-agent status"], RUNNING),
+    ("sh", &["mysql-ha-$what.conf"], PACKAGES),
+    ("sh", &["check --nagios"], RUNNING),
+    ("sh", &["promote --dry-run"], RUNNING),
+    ("sh", &["mysql-ha-agent pause"], RUNNING),
+    ("sh", &["--allow-newer"], BARE),
+    ("sh", &["# On db4:"], BARE),
+    ("sh", &["mysql-ha-agent leave"], BARE),
+    ("sh", &["mysql-ha-agent remove db3"], BARE),
+    ("sh", &["--allow-data-loss"], RUNNING),
+    ("sh", &["prestart --dry-run"], BARE),
+    ("sh", &["mysql-ha-agent route"], PACKAGES),
+    (
+        "sql",
+        &["GTID_NEXT"],
+        Ok(("live/replicas", "a_replica_that_was_written_to_before_the_agents_came_is_named")),
+    ),
+    ("sql", &["RELAY_LOG_FILE"], RUNNING),
+    ("sql", &["rpl_semi_sync_source_enabled"], Ok(("live/outages", "writes_by_hand_without_zookeeper"))),
+];
+
+#[test]
+fn every_printed_command_is_run_or_has_a_reason() {
+    for language in ["sh", "sql"] {
+        let rows = PRINTED.iter().filter(|(of, ..)| *of == language);
+        let known: Vec<String> = rows.map(|(_, parts, _)| block_in(language, parts)).collect();
+        let unknown: Vec<String> = blocks(language).into_iter().filter(|block| !known.contains(block)).collect();
+        assert!(unknown.is_empty(), "documented blocks without a row here: {unknown:#?}");
+    }
+    for (_, parts, run_by) in PRINTED {
+        let Ok((file, test)) = run_by else { continue };
+        let text = fs::read_to_string(format!("{}/tests/{file}.rs", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let asks = parts.iter().all(|part| text.contains(&format!("{part:?}")));
+        assert!(text.contains(&format!("fn {test}() {{")) && asks, "{test} in {file}.rs does not run {parts:?}");
+    }
+}

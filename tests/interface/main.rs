@@ -1,0 +1,11 @@
+//! Tests of the command line, the HTTP API, the documentation and the module layers. None starts MySQL or ZooKeeper.
+
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod cli;
+mod conditions;
+mod docs;
+mod http;
+mod layers;
+mod probe;
+mod settings;

@@ -1,0 +1,161 @@
+//! a2: the agent cannot talk to a MySQL that lives. Nothing of this changes a role.
+
+use std::time::Duration;
+
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
+use support::scene::{LIMIT, Scene, epoch, lossless, nothing_happened, renewed, says};
+use support::{Cluster, Kind, run, wait_for};
+
+/// Ends every connection of the agent on this server, by one of root's.
+pub(super) async fn kill_agents_connections(root: &mut Conn) {
+    let theirs = "SELECT ID FROM performance_schema.processlist WHERE USER = 'agent'";
+    let all: Vec<u64> = root.query(theirs).await.expect("root may look");
+    for id in all {
+        // One that has ended meanwhile is none.
+        let _ = root.query_drop(format!("KILL {id}")).await;
+    }
+}
+
+/// What its agent publishes against the server of `host`.
+async fn against(cluster: &Cluster, host: &str) -> Result<String, String> {
+    let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("its agent is missing")?;
+    Ok(agent["server"]["unfit"].to_string())
+}
+
+/// Waits until the agent of `host` publishes this among what speaks against its server. A verb that is run again and again until it says so
+/// would keep a core busy all the while.
+pub(super) async fn publishes_against(cluster: &Cluster, host: &str, why: &str) {
+    wait_for(&format!("the agent of {host} publishes: {why}"), LIMIT, async || {
+        let against = against(cluster, host).await?;
+        if against.contains(why) { Ok(()) } else { Err(against) }
+    })
+    .await;
+}
+
+/// Its connections are killed again and again: they are simply opened again.
+#[test]
+fn a2_connections_killed_again_and_again() {
+    run("a2_connections_killed", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let before = epoch(&scene.cluster).await;
+        let mut roots = Vec::new();
+        for host in &scene.cluster.hosts {
+            roots.push(host.hold("DO 1").await);
+        }
+        for _ in 0..25 {
+            for root in &mut roots {
+                kill_agents_connections(root).await;
+            }
+            // The fault's rhythm: several times between two heartbeats.
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        renewed(&scene.cluster, 5).await;
+        nothing_happened(scene, before).await;
+    });
+}
+
+/// Its password is changed: reported when its open connections are killed, and while they last. With the right password all is well again.
+#[test]
+fn a2_password_rotated() {
+    run("a2_password_rotated", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let before = epoch(&scene.cluster).await;
+        let db1 = scene.cluster.host("db1");
+        let (another, right) =
+            ("ALTER USER agent IDENTIFIED BY 'another'", "ALTER USER agent IDENTIFIED BY 'agent-secret'");
+        let mut root = db1.hold("DO 1").await;
+        db1.execute(&[another]).await;
+        kill_agents_connections(&mut root).await;
+        says(&scene.cluster, "db1", "unhealthy").await;
+        // 6 s: twice as long as a server may not answer before it is given up.
+        renewed(&scene.cluster, 20).await;
+        db1.execute(&[right]).await;
+        says(&scene.cluster, "db1", "primary").await;
+        // A try of the account may have fallen into that time; what it found stands until the next.
+        wait_for("nothing is said against its account any more", LIMIT, async || {
+            let against = against(&scene.cluster, "db1").await?;
+            if against.contains("lets its agent in no more") { Err(against) } else { Ok(()) }
+        })
+        .await;
+        // Now its connections last. The agent tries its account once in half a minute, part of which has gone by.
+        db1.execute(&[another]).await;
+        publishes_against(&scene.cluster, "db1", "lets its agent in no more").await;
+        wait_for("status tells of it", LIMIT, async || {
+            let status = scene.cluster.verb("db1", &["status"]).await;
+            let told =
+                status.stdout.lines().any(|line| line.contains("db1") && line.contains("lets its agent in no more"));
+            if told { Ok(()) } else { Err(status.stdout) }
+        })
+        .await;
+        kill_agents_connections(&mut root).await;
+        says(&scene.cluster, "db1", "unhealthy").await;
+        db1.execute(&[right]).await;
+        says(&scene.cluster, "db1", "primary").await;
+        nothing_happened(scene, before).await;
+    });
+}
+
+/// The replication account's password is changed: a replica that connects again is not let in, says what to do, and follows again
+/// once its agent's file has the new one.
+#[test]
+fn a2_replication_password_rotated() {
+    run("a2_replication_password", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let before = epoch(&scene.cluster).await;
+        scene.cluster.host("db1").execute(&["ALTER USER repl IDENTIFIED BY 'another'"]).await;
+        let db3 = scene.cluster.host("db3");
+        let has_it = "SELECT COUNT(*) FROM performance_schema.replication_connection_status WHERE SERVICE_STATE = 'ON'";
+        db3.execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
+        // Its agent may look between the two statements, and tells of a stopped thread first.
+        wait_for("db3 says why it is not let in", LIMIT, async || {
+            let agent = scene.cluster.tree.get("agents/db3").await?.ok_or("its agent is missing")?;
+            let detail = agent["detail"].to_string();
+            let told = detail.contains("Access denied") && detail.contains("mysql.replication");
+            if told && agent["reason"] == "replication_broken" { Ok(()) } else { Err(agent.to_string()) }
+        })
+        .await;
+        db3.kill(Kind::Agent);
+        db3.configure("mysql.replication.password", "another");
+        db3.start(Kind::Agent);
+        says(&scene.cluster, "db3", "following").await;
+        // Its agent says so as soon as the thread has been started, and that has yet to log in.
+        wait_for("it receives again", LIMIT, async || match db3.try_query::<(u32,)>(has_it).await?.first() {
+            Some((1,)) => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        nothing_happened(scene, before).await;
+    });
+}
+
+/// All connections of the primary are taken, the agent's own are killed, and it is not let in again: reported.
+#[test]
+fn m1_all_connections_taken() {
+    run("m1_connections_taken", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let before = epoch(&scene.cluster).await;
+        let db1 = scene.cluster.host("db1");
+        db1.execute(&["SET GLOBAL max_connections = 20"]).await;
+        let mut taken: Vec<Conn> = Vec::new();
+        let mut root = db1.hold("DO 1").await;
+        let fill = async |taken: &mut Vec<Conn>| {
+            while let Ok(conn) = db1.connect(true).await {
+                taken.push(conn);
+            }
+        };
+        wait_for("the agent is not let in", LIMIT, async || {
+            fill(&mut taken).await;
+            kill_agents_connections(&mut root).await;
+            fill(&mut taken).await;
+            let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("its agent is missing")?;
+            if agent["reason"] == "unhealthy" { Ok(()) } else { Err(agent.to_string()) }
+        })
+        .await;
+        // 6 s: twice as long as a server may not answer before it is given up.
+        renewed(&scene.cluster, 20).await;
+        drop(taken);
+        says(&scene.cluster, "db1", "primary").await;
+        nothing_happened(scene, before).await;
+    });
+}

@@ -1,0 +1,128 @@
+//! Role changes and repairs preserve the replication setup, or name what they leave behind.
+
+use std::time::Instant;
+
+use support::scene::{LIMIT, Scene, at_rest, lossless, says};
+use support::{Cluster, Kind, next_heartbeat, run, wait_for};
+
+use super::rejoin::KeptRunning;
+
+const OPTIONS: &str = "SELECT CONCAT_WS(' ', CHANNEL_NAME, SSL_ALLOWED, TLS_VERSION, COMPRESSION_ALGORITHM, \
+     ZSTD_COMPRESSION_LEVEL, REQUIRE_ROW_FORMAT, PRIVILEGE_CHECKS_USER) \
+     FROM performance_schema.replication_connection_configuration \
+     JOIN performance_schema.replication_applier_configuration USING (CHANNEL_NAME)";
+
+async fn create_named_channel(cluster: &Cluster, host: &str, zstd_level: u8) {
+    let port: u16 = cluster.host("db1").value("SELECT @@port").await;
+    let change = format!(
+        "CHANGE REPLICATION SOURCE TO SOURCE_HOST='{}', SOURCE_PORT={port}, SOURCE_USER='repl', \
+         SOURCE_PASSWORD='repl-secret', SOURCE_AUTO_POSITION=1, SOURCE_SSL=1, SOURCE_TLS_VERSION='TLSv1.2', \
+         SOURCE_COMPRESSION_ALGORITHMS='zstd', SOURCE_ZSTD_COMPRESSION_LEVEL={zstd_level}, REQUIRE_ROW_FORMAT=1, \
+         PRIVILEGE_CHECKS_USER='root'@'localhost' FOR CHANNEL 'main'",
+        cluster.host("db1").address
+    );
+    cluster.host(host).execute(&["STOP REPLICA", "RESET REPLICA ALL", &change, "START REPLICA"]).await;
+    cluster.wait_for_replica(host, "db1").await;
+}
+
+async fn options(cluster: &Cluster, host: &str) -> Vec<String> {
+    cluster.host(host).query(OPTIONS).await
+}
+
+#[test]
+fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
+    run("channel_options", async |stage| {
+        let cluster = Cluster::start(&stage, lossless().standalone().set("db3", "failover.priority", 0)).await;
+        create_named_channel(&cluster, "db2", 2).await;
+        create_named_channel(&cluster, "db3", 5).await;
+        let (of_db2, of_db3) = (options(&cluster, "db2").await, options(&cluster, "db3").await);
+        let scene = Scene::of(cluster).await;
+        let cluster = &scene.cluster;
+
+        let paused = scene.writer.pause_between_writes().await;
+        next_heartbeat(cluster.host("db1")).await;
+        cluster.host("db1").kill(Kind::Mysqld);
+        drop(paused);
+        assert_eq!(scene.failed_over_from("db1").await, "db2");
+        wait_for("db2 has deleted its channel", LIMIT, async || match options(cluster, "db2").await.pop() {
+            None => Ok(()),
+            Some(channel) => Err(channel),
+        })
+        .await;
+        cluster.start_mysqld("db1").await;
+        scene.returns("db1", "db2").await;
+        assert_eq!(options(cluster, "db3").await, of_db3);
+        assert_eq!(options(cluster, "db1").await, of_db3, "the first primary inherits from a replica");
+
+        // db2 gets its own options back from the state file.
+        cluster.host("db2").kill(Kind::Agent);
+        cluster.host("db2").start(Kind::Agent);
+        support::scene::renewed(cluster, 5).await;
+        at_rest(cluster, "db2").await;
+        cluster.verb("db1", &["promote", "db1"]).await.expect_code(0);
+        scene.returns("db2", "db1").await;
+        assert_eq!(options(cluster, "db2").await, of_db2);
+
+        let _service = KeptRunning::start(cluster.host("db2"));
+        cluster.verb("db2", &["rejoin", "--clone"]).await.expect_code(0);
+        at_rest(cluster, "db1").await;
+        assert_eq!(options(cluster, "db2").await, of_db2);
+        assert_eq!(options(cluster, "db3").await, of_db3);
+        scene.end().await;
+    });
+}
+
+#[test]
+fn a_replica_recovers_from_lost_relay_logs() {
+    run("lost_relay_logs", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone().set("db3", "rejoin.policy", "manual")).await;
+        let cluster = &scene.cluster;
+        // In the second round the channel already has the agent's settings, so no change of source hides the damage.
+        for name in ["db2", "db3", "db2", "db3"] {
+            let host = cluster.host(name);
+            host.kill(Kind::Mysqld);
+            host.run(&["sh", "-c", &format!("rm '{}'/relay.*", host.data_directory().display())]);
+            cluster.start_mysqld(name).await;
+            let started = Instant::now();
+            if name == "db3" {
+                says(cluster, name, "waiting_for_rejoin").await;
+                cluster.verb(name, &["rejoin"]).await.expect_code(0);
+            }
+            cluster.wait_for_replica(name, "db1").await;
+            println!("{name} replicates again after {:?}", started.elapsed());
+            at_rest(cluster, "db1").await;
+        }
+        scene.end().await;
+    });
+}
+
+#[test]
+fn check_and_promote_name_what_a_promotion_leaves_behind() {
+    run("promotion_effects", async |stage| {
+        let cluster = &Cluster::start(&stage, lossless().standalone()).await;
+        let (db1, db2) = (cluster.host("db1"), cluster.host("db2"));
+        create_named_channel(cluster, "db2", 2).await;
+        let expected = options(cluster, "db2").await.remove(0);
+        db1.start(Kind::Agent);
+        db2.start(Kind::Agent);
+        cluster.wait_for_topology("db2 acknowledges", LIMIT, |it| it["durability"]["sync"][0] == "db2").await;
+        db1.execute(&["CREATE EVENT app.nightly ON SCHEDULE EVERY 1 DAY DO SET @a = 1"]).await;
+        support::scene::renewed(cluster, 10).await;
+        db1.execute(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.2' FOR CHANNEL 'sales'"]).await;
+        db2.execute(&["SET GLOBAL event_scheduler = OFF, GLOBAL time_zone = '+03:00'"]).await;
+
+        let unmanaged = format!("unmanaged replica repl@{}", cluster.host("db3").address);
+        for command in [&["check"][..], &["promote", "db2", "--dry-run"], &["promote", "db2"]] {
+            let output = cluster.verb("db2", command).await;
+            for part in [unmanaged.as_str(), "event_scheduler is off on db2", "channel 'sales'", "time_zone"] {
+                assert!(output.stdout.contains(part), "{command:?} does not name {part}: {output:?}");
+            }
+        }
+        says(cluster, "db1", "following").await;
+        assert!(options(cluster, "db1").await.contains(&expected));
+        let sales = "SELECT CONCAT(HOST, ' ', SERVICE_STATE) FROM performance_schema.replication_applier_status \
+             JOIN performance_schema.replication_connection_configuration USING (CHANNEL_NAME) \
+             WHERE CHANNEL_NAME = 'sales'";
+        assert_eq!(db1.value::<String>(sales).await, "127.0.0.2 OFF");
+    });
+}

@@ -1,0 +1,213 @@
+//! Servers and hosts that die or freeze.
+
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless};
+use support::{Cluster, Kind, next_heartbeat, run, wait_for};
+
+/// What an operator once wrote for the primary: it takes writes, and its commits wait for an acknowledgement without end. A replica's would, too.
+const OF_A_PRIMARY: &str = "[mysqld]\nread_only=OFF\nsuper_read_only=OFF\nrpl_semi_sync_source_enabled=ON\n\
+                            rpl_semi_sync_source_timeout=4294967295\nrpl_semi_sync_source_wait_no_replica=ON\n";
+
+/// The events that run on a host.
+async fn running_events(cluster: &Cluster, host: &str) -> Result<Vec<String>, String> {
+    let sql = "SELECT EVENT_NAME FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'";
+    Ok(cluster.host(host).try_query::<(String,)>(sql).await?.into_iter().map(|(name,)| name).collect())
+}
+
+/// m1: mysqld of the primary is killed. Its restart comes up read-only and follows, whatever its own file says. The primary's event runs on
+/// the new one, and there alone; the one that was disabled nowhere.
+#[test]
+fn m1_mysqld_killed_and_back_as_a_replica() {
+    run("m1_mysqld_killed", async |stage| {
+        let (mut options, own_file) = (lossless().standalone(), stage.folder().join("my.cnf"));
+        std::fs::write(&own_file, "").expect("it can be written");
+        options.environment.push(("MYSQLD_OPTION_FILE".into(), own_file.display().to_string()));
+        let scene = Scene::start(&stage, options).await;
+        // Disabled from the start: an event runs as soon as it is made, and mysqld (9.7) notes when it did over an ALTER EVENT … DISABLE that
+        // comes in between, so that it is enabled again (190 of 4,000, on a busy machine).
+        let [nightly, purge] = [("nightly", "ENABLE"), ("purge", "DISABLE")].map(|(name, state)| {
+            format!("CREATE EVENT app.{name} ON SCHEDULE EVERY 1 DAY {state} DO DELETE FROM app.t WHERE id = 0")
+        });
+        scene.cluster.host("db1").execute(&[&nightly, &purge]).await;
+        for replica in ["db2", "db3"] {
+            wait_for("it has arrived that one is disabled", LIMIT, async || {
+                let noted = "SELECT name FROM mysql_ha.heartbeat WHERE server_uuid LIKE 'event-%'";
+                match scene.cluster.host(replica).try_query::<(String,)>(noted).await?.len() {
+                    1 => Ok(()),
+                    count => Err(format!("{count} notes")),
+                }
+            })
+            .await;
+        }
+        // With a tag, as some number their batches: it is received, voted with and counted like any other.
+        let tagged = ["SET gtid_next='AUTOMATIC:nightly'", "INSERT INTO app.t (id) VALUES (1000000000)"];
+        let has_tags = !scene.cluster.host("db1").is_mysql_8_0().await;
+        if has_tags {
+            scene.cluster.host("db1").execute(&tagged).await;
+        }
+        // Between two commits, of the client and of the agent: one in flight may come back as a transaction of the old
+        // primary's own, and then it rightly stays out.
+        next_heartbeat(scene.cluster.host("db1")).await;
+        let paused = scene.writer.pause_between_writes().await;
+        let said = |host: &str| scene.cluster.host(host).log_tail(Kind::Agent, usize::MAX);
+        let before = [said("db2"), said("db3")];
+        scene.cluster.host("db1").kill(Kind::Mysqld);
+        drop(paused);
+        let primary = scene.failed_over_from("db1").await;
+        let before = if primary == "db2" { &before[0] } else { &before[1] };
+        tells_its_story(&scene.cluster, &primary, before).await;
+        // Beside all else, and a second later where ZooKeeper stood still at that moment.
+        let history = wait_for("history is written", LIMIT, async || {
+            scene.cluster.tree.get("history/2").await?.ok_or_else(|| "not yet".to_owned())
+        })
+        .await;
+        assert_eq!((&history["cause"], &history["from"]), (&"mysql_down".into(), &"db1".into()), "{history}");
+        assert_eq!(
+            history["executed"].to_string().contains(":nightly:1"),
+            has_tags,
+            "the tagged transaction: {history}"
+        );
+        std::fs::write(&own_file, OF_A_PRIMARY).expect("it can be written");
+        scene.cluster.start_mysqld("db1").await;
+        assert!(!scene.cluster.host("db1").is_writable().await.expect("db1 answers"), "a restart came up writable");
+        at_rest(&scene.cluster, &primary).await;
+        wait_for("db1 waits for no acknowledgement of what it applies", LIMIT, async || {
+            let on = "SELECT @@global.rpl_semi_sync_source_enabled";
+            match scene.cluster.host("db1").try_query::<(bool,)>(on).await?.first() {
+                Some((false,)) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+        wait_for("the event runs on the new primary alone", LIMIT, async || {
+            for host in ["db1", "db2", "db3"] {
+                let (runs, expected) =
+                    (running_events(&scene.cluster, host).await?, &["nightly"][..usize::from(host == primary)]);
+                if runs != expected {
+                    return Err(format!("on {host}: {runs:?}"));
+                }
+            }
+            Ok(())
+        })
+        .await;
+        scene.end().await;
+    });
+}
+
+/// At `info` the new primary's log says in about ten lines what it decided and why, from the loss until it was named.
+async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
+    let story = wait_for("the new primary's log says so", LIMIT, async || {
+        let log = cluster.host(primary).log_tail(Kind::Agent, usize::MAX);
+        let story: Vec<String> = log.lines().skip(before.lines().count()).map(str::to_owned).collect();
+        match story.iter().position(|line| line.contains("is the primary of epoch 2,")) {
+            Some(last) => Ok(story[..=last].to_vec()),
+            None => Err(log),
+        }
+    })
+    .await;
+    println!("{} lines:\n{}", story.len(), story.join("\n"));
+    // By the decision table seven, rows R7, R8, R10, R14 and P7 to P9; and with all that may have to be waited for twelve: R9, R12, R13, and
+    // R10 and R14 for a second reason.
+    // A ZooKeeper that stands still for a moment on a busy machine has a story of its own, which ends with the new connection. And where it takes
+    // long to name the primary, the scheduled events are enabled before that.
+    let parts = story.split(|line| line.contains("event=\"connected\""));
+    let beside = |line: &&String| ["slowly", "event=\"scheduled_events\""].iter().any(|part| line.contains(part));
+    let told = parts.map(|part| part.iter().filter(|line| !beside(line)).count()).max().unwrap_or(0);
+    assert!(told <= 12, "too long to be read in the night: {told} lines\n{}", story.join("\n"));
+    let quickly_done = |line: &&String| {
+        let done = line.contains("event=\"done\"") || line.contains("event=\"written\"");
+        done && !line.contains("slowly")
+    };
+    assert_eq!(story.iter().find(quickly_done), None, "the decision before it has told that");
+    for part in ["decided", "racing", "opening"] {
+        assert!(story.iter().any(|line| line.contains(part)), "{part} is missing: {}", story.join("\n"));
+    }
+}
+
+/// m1: mysqld of the primary is frozen. It is killed before another takes writes.
+#[test]
+fn m1_mysqld_frozen() {
+    run("m1_mysqld_frozen", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        scene.cluster.host("db1").pause(Kind::Mysqld);
+        scene.failed_over_from("db1").await;
+        wait_for("the frozen mysqld is ended", LIMIT, async || {
+            match scene.cluster.host("db1").is_running(Kind::Mysqld) {
+                false => Ok(()),
+                true => Err("it still exists".to_owned()),
+            }
+        })
+        .await;
+        scene.end().await;
+    });
+}
+
+/// a4, m2: the host of the primary loses its power, its ZooKeeper member included.
+#[test]
+fn a4_m2_host_killed() {
+    run("a4_m2_host_killed", async |stage| {
+        let scene = Scene::start(&stage, lossless()).await;
+        let before = epoch(&scene.cluster).await;
+        scene.cluster.kill_host("db1");
+        scene.failed_over_from("db1").await;
+        assert_eq!(epoch(&scene.cluster).await, before + 1);
+        scene.end().await;
+    });
+}
+
+/// The primary dies, and `behind` votes first, which lacks what was acknowledged last: `ahead` has it, and its agent stands still.
+pub(super) async fn votes_first_with_less(scene: &Scene, primary: &str, behind: &str, ahead: &str) {
+    let cluster = &scene.cluster;
+    let paused = scene.writer.pause_between_writes().await;
+    cluster.host(behind).pause(Kind::Agent);
+    cluster.host(behind).execute(&["STOP REPLICA IO_THREAD"]).await;
+    drop(paused);
+    scene.writer.wait_for_acknowledged(5).await;
+    let paused = scene.writer.pause_between_writes().await;
+    cluster.host(ahead).pause(Kind::Agent);
+    cluster.host(primary).kill(Kind::Mysqld);
+    drop(paused);
+    cluster.host(behind).resume(Kind::Agent);
+    votes(cluster, behind).await;
+}
+
+/// Waits until the agent of `host` has voted.
+pub(super) async fn votes(cluster: &Cluster, host: &str) {
+    wait_for(&format!("{host} votes"), LIMIT, async || {
+        let locks = cluster.tree.children("election").await?;
+        if locks.values().any(|lock| lock["name"] == host) { Ok(()) } else { Err(format!("{locks:?}")) }
+    })
+    .await;
+}
+
+/// A lower lock that has received less fetches the rest from an ineligible voter before it promotes.
+#[test]
+fn a_lower_lock_that_has_received_less_fetches_the_rest() {
+    run("lower_lock_fetches", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone().set("db3", "failover.priority", 0)).await;
+        votes_first_with_less(&scene, "db1", "db2", "db3").await;
+        scene.cluster.host("db3").resume(Kind::Agent);
+        assert_eq!(scene.failed_over_from("db1").await, "db2");
+        scene.end().await;
+    });
+}
+
+/// The leader's applier has one long transaction before it: after `failover.catch_up_timeout` another takes over that has less to do.
+#[test]
+fn a_leader_that_does_not_catch_up_in_time_gives_way() {
+    run("catch_up_timeout", async |stage| {
+        let options =
+            lossless().standalone().set("*", "failover.catch_up_timeout", "1s").set("db2", "failover.priority", 200);
+        let scene = Scene::start(&stage, options).await;
+        let cluster = &scene.cluster;
+        // As a statement, which takes long on db2 alone: six times what it is given.
+        let slow = "INSERT INTO app.late SELECT IF(@@server_id = 2, SLEEP(6), 0)";
+        let make = "CREATE TABLE app.late (n INT)";
+        cluster.host("db1").execute(&[make, "SET SESSION binlog_format = STATEMENT", slow]).await;
+        let paused = scene.writer.pause_between_writes().await;
+        cluster.host("db1").kill(Kind::Mysqld);
+        drop(paused);
+        assert_eq!(scene.failed_over_from("db1").await, "db3");
+        scene.returns("db1", "db3").await;
+        scene.end().await;
+    });
+}

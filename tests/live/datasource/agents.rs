@@ -1,0 +1,60 @@
+//! Applications on a cluster under its agents, whatever happens to it.
+
+use std::time::Duration;
+
+use support::applications::Applications;
+use support::manual_topology::LIMIT;
+use support::scene::{Scene, cannot, lossless};
+use support::{Cluster, ClusterOptions, Kind, Stage, wait_for};
+
+use super::packaged::Example;
+use super::reads;
+
+/// mysqld of the primary is killed, the next one gives its role away, the host of the third is lost.
+pub(crate) async fn no_error_reaches_who_waits(stage: Stage) {
+    let scene = Scene::start(&stage, ClusterOptions { hosts: 4, ..lossless() }).await;
+    let cluster: &Cluster = &scene.cluster;
+    reads::readers_are_spread_over_who_does_not_lag(cluster).await;
+    reads::each_key_leads_to_its_server(cluster).await;
+    let example = Example::start(cluster).await;
+    example.goes_on(cluster.host("db1")).await;
+    let applications = Applications::start(cluster, Duration::ZERO).await;
+    applications.go_on().await;
+    cluster.host("db1").kill(Kind::Mysqld);
+    // Who is lost stays away: it may hold what the applications have written once more since.
+    let second = scene.failed_over_from("db1").await;
+    applications.go_on().await;
+    example.goes_on(cluster.host(&second)).await;
+    cluster.verb(&second, &["promote"]).await.expect_code(0);
+    let third = scene.failed_over_from(&second).await;
+    nothing_stays_behind(cluster, &second, &third).await;
+    applications.go_on().await;
+    example.goes_on(cluster.host(&third)).await;
+    if !cannot(&stage) {
+        cluster.kill_host(&third);
+        scene.failed_over_from(&third).await;
+        applications.go_on().await;
+    }
+    drop(example);
+    let written = applications.stop().await;
+    let (cluster, _) = scene.end().await;
+    let host = cluster.writable_host().await;
+    println!("servers that were being closed answered the application with the router {} times", written[1].refused());
+    for progress in written {
+        assert_eq!(host.value::<u64>(&progress.count()).await, progress.so_far());
+    }
+}
+
+/// After a planned switch the old primary has no write that the new one lacks: none was made there after the new one had its last.
+async fn nothing_stays_behind(cluster: &Cluster, old: &str, new: &str) {
+    let executed: String = cluster.host(old).value("SELECT @@global.gtid_executed").await;
+    let extra = format!("SELECT GTID_SUBTRACT('{executed}', @@global.gtid_executed)");
+    // The old one follows already: it may have what the new one is just committing.
+    wait_for(&format!("{new} has all that {old} has"), LIMIT, async || {
+        match cluster.host(new).try_query::<(String,)>(&extra).await?.first() {
+            Some((extra,)) if extra.is_empty() => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}

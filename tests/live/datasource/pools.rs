@@ -1,0 +1,97 @@
+//! Pools follow the states of their servers.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use mysql_async::prelude::Queryable;
+use mysql_ha_agent::datasource::{ConnectionPool, DataSource, PoolOptions, ZkStateDataSource};
+use support::manual_topology::{Hand, LIMIT, app};
+use support::wait_for;
+
+/// Waits until the applications have so many connections to db1 and db2.
+async fn open(hand: &Hand, what: &str, expected: [u64; 2]) {
+    const COUNT: &str = "SELECT COUNT(*) FROM performance_schema.processlist WHERE user = 'app'";
+    wait_for(&format!("{what}: {expected:?} connections"), LIMIT, async || {
+        let mut now = [0; 2];
+        for (count, host) in now.iter_mut().zip(&hand.cluster.hosts) {
+            *count = host.try_query::<(u64,)>(COUNT).await?.first().map_or(0, |row| row.0);
+        }
+        if now == expected { Ok(()) } else { Err(format!("{now:?}")) }
+    })
+    .await;
+}
+
+/// "Active lost": idle connections are closed at once, those in use when they are returned. "Master switched": the pool is filled.
+/// For a group, and for db1 alone.
+pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(hand: &Hand) {
+    let options = PoolOptions::default().max(5).min(3);
+    for (grouped, after_switch) in [(true, 3), (false, 0)] {
+        let pool = if grouped {
+            ConnectionPool::new(hand.primary().await, options)
+        } else {
+            let alone = ZkStateDataSource::new(&hand.watcher().await, "db1", app());
+            ConnectionPool::new(alone.waiting_up_to(LIMIT), options)
+        };
+        open(hand, "filled", [3, 0]).await;
+        let mut used = pool.get_connection().await.expect("db1 is there");
+        assert_eq!(used.server(), Some("db1"));
+        hand.publish(["NA", "READ_WRITE"]).await;
+        open(hand, "db1 is lost", [1, after_switch]).await;
+        assert!(!used.is_good());
+        let answer: Option<u8> = used.query_first("SELECT 1").await.expect("what is in use stays open");
+        assert_eq!(answer, Some(1));
+        drop(used);
+        open(hand, "returned", [0, after_switch]).await;
+        hand.publish(["READ_WRITE", "READ"]).await;
+        open(hand, "db1 is back", [3, 0]).await;
+        drop(pool);
+        open(hand, "the pool is gone", [0, 0]).await;
+    }
+}
+
+/// Told to, a pool ends what is in use as well: a statement fails in the moment in which its server is lost. That and the caller's limit hold for a
+/// connection with another account, too.
+pub(crate) async fn what_is_in_use_ends_with_its_server_where_that_is_wanted(hand: &Hand) {
+    let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().ending_when_lost());
+    let mut used = pool.get_connection().await.expect("db1 is there");
+    let mut own = pool.get_connection_as("app", "app-secret").await.expect("db1 is there");
+    let mut sleeping = [used.query_drop("DO SLEEP(1000)"), own.query_drop("DO SLEEP(1000)")];
+    assert!(sleeping.iter_mut().all(|statement| statement.now_or_never().is_none()));
+    hand.publish(["NA", "READ"]).await;
+    for statement in sleeping {
+        let ended = tokio::time::timeout(LIMIT, statement).await.expect("it sleeps on");
+        let error = ended.expect_err("db1 is lost").to_string();
+        assert!(error.contains("db1 was lost during the statement"), "{error}");
+    }
+    let impatient = pool.waiting_up_to(Duration::from_millis(50));
+    let said = impatient.get_connection_as("app", "app-secret").await.expect_err("nobody takes writes").to_string();
+    assert!(said.contains("a connection of the pool: none within"), "it was the group's limit: {said}");
+    drop((used, own));
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// Whoever takes a connection finds nothing of who had it before: no transaction, no variable, no answer.
+pub(crate) async fn a_connection_comes_back_as_new(hand: &Hand) {
+    let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().max(1));
+    let mut first = pool.get_connection().await.expect("db1 is there");
+    let busy = pool.waiting_up_to(Duration::from_millis(50)).get_connection().await;
+    let said = busy.expect_err("it is in use").to_string();
+    assert!(said.contains("1 connections of 1") && said.contains("db1 READ_WRITE"), "{said}");
+    let id = first.id();
+    first.query_drop("SET @left = 1").await.expect("db1 answers");
+    first.query_drop("BEGIN").await.expect("db1 answers");
+    first.query_drop("INSERT INTO t (id) VALUES (100)").await.expect("db1 answers");
+    drop(first);
+    let mut second = pool.get_connection().await.expect("it was returned");
+    let left: Option<(Option<u8>, u64)> =
+        second.query_first("SELECT @left, (SELECT COUNT(*) FROM t WHERE id = 100)").await.expect("db1 answers");
+    assert_eq!((second.id(), left), (id, Some((None, 0))));
+
+    let cancelled = tokio::time::timeout(Duration::from_millis(50), second.query_drop("SELECT SLEEP(100)")).await;
+    assert!(cancelled.is_err(), "it sleeps");
+    drop(second);
+    let mut third = pool.get_connection().await.expect("another one is opened");
+    let answer: Option<u8> = third.query_first("SELECT 7").await.expect("db1 answers");
+    assert_eq!(answer, Some(7));
+    assert_ne!(third.id(), id);
+}

@@ -1,0 +1,124 @@
+//! Reads on a cluster under its agents: db1 is the primary, db2, db3 and db4 replicate.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use mysql_async::Conn;
+use mysql_ha_agent::datasource::{
+    DataSource, DsSelector, GroupDataSource, NamedDataSource, PoolOptions, ReadingDsSelector, RoutingDataSource,
+    StateDataSource, ZkWatcher,
+};
+use serde_json::json;
+use support::manual_topology::{LIMIT, app, options};
+use support::{Cluster, Router, free, wait_for};
+
+use super::router::{name, shows};
+
+/// A selector of an application's own: the replica that is furthest behind, where one can look at what was just changed.
+struct Furthest;
+
+impl DsSelector for Furthest {
+    fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
+        let replicas = among.iter().copied().filter(|server| server.is_readable() && !server.is_writable());
+        replicas.max_by_key(|server| server.lag())
+    }
+}
+
+/// Router and library spread readers over the replicas, and leave one out that lags although `topology` says that it can be read from.
+pub(crate) async fn readers_are_spread_over_who_does_not_lag(cluster: &Cluster) {
+    let port = free();
+    let router = cluster.start_router(json!({"max_lag": "5s", "reads": format!("127.0.0.1:{port}")}));
+    let watcher = ZkWatcher::start(options(cluster).with_lag());
+    let near = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default().within(Duration::from_secs(5)));
+    let furthest = GroupDataSource::new(&watcher, app(), Furthest);
+    let all = ["db2", "db3", "db4"];
+    reads_go_to(&router, &near, &all).await;
+    assert_eq!(three_from(&near).await, all);
+    the_fewest_connections_are_next(&router, port).await;
+
+    // Its applier waits for the table that the scene's client writes to.
+    let lock = cluster.host("db4").hold("LOCK TABLES app.t READ").await;
+    reads_go_to(&router, &near, &all[..2]).await;
+    let chosen = three_from(&near).await;
+    assert!(!chosen.contains(&"db4".to_owned()), "{chosen:?}");
+    assert_eq!(three_from(&furthest).await, ["db4"; 3]);
+    drop(lock);
+    reads_go_to(&router, &near, &all).await;
+    who_waits_is_led_to_who_has_caught_up(cluster, &near, &all).await;
+}
+
+/// All replicas lag too much. `topology` does not change when one has caught up, and who waits is led there all the same.
+async fn who_waits_is_led_to_who_has_caught_up(cluster: &Cluster, near: &GroupDataSource, replicas: &[&str]) {
+    let mut locks = Vec::new();
+    for replica in replicas {
+        locks.push(cluster.host(replica).hold("LOCK TABLES app.t READ").await);
+    }
+    wait_for("all replicas lag", LIMIT, async || match replicas.iter().find(|replica| near.still_gives(replica)) {
+        Some(replica) => Err(format!("{replica} does not")),
+        None => Ok(()),
+    })
+    .await;
+    let patient = near.waiting_up_to(LIMIT);
+    let mut waiting = patient.get_connection();
+    // Polled once, so that it does wait.
+    assert!((&mut waiting).now_or_never().is_none());
+    drop(locks);
+    waiting.await.expect("the replicas have caught up");
+}
+
+/// Waits until these are whom router and library would lead a reader to.
+async fn reads_go_to(router: &Router, near: &GroupDataSource, expected: &[&str]) {
+    let servers = json!({"db1": "READ_WRITE", "db2": "READ", "db3": "READ", "db4": "READ"});
+    let status = json!({"servers": servers, "ports": {"reads": {"leads_to": expected}}});
+    shows(router, &format!("the router leads readers to {expected:?}"), &status).await;
+    wait_for(&format!("the library leads readers to {expected:?}"), LIMIT, async || {
+        let servers = near.servers().into_iter().map(|server| server.name().to_owned());
+        let now: Vec<String> = servers.filter(|server| near.still_gives(server)).collect();
+        if now == expected { Ok(()) } else { Err(format!("{now:?}")) }
+    })
+    .await;
+}
+
+/// The servers of the next three connections, sorted.
+async fn three_from(source: &GroupDataSource) -> Vec<String> {
+    let mut servers = Vec::new();
+    for _ in 0..3 {
+        let connection = source.get_connection().await.expect("there are replicas");
+        servers.push(connection.server().expect("it is of this cluster").to_owned());
+    }
+    servers.sort();
+    servers
+}
+
+/// Six readers that stay are two for each replica; who takes the places of those that go, goes there as well.
+async fn the_fewest_connections_are_next(router: &Router, port: u16) {
+    let mut readers = Vec::new();
+    for _ in 0..6 {
+        readers.push(reader(port).await);
+    }
+    let mut servers: Vec<&str> = readers.iter().map(|(server, _)| server.as_str()).collect();
+    servers.sort_unstable();
+    assert_eq!(servers, ["db2", "db2", "db3", "db3", "db4", "db4"]);
+    readers.retain(|(server, _)| server != "db3");
+    shows(router, "two readers are gone", &json!({"ports": {"reads": {"open": {"db3": 0}}}})).await;
+    for _ in 0..2 {
+        readers.push(reader(port).await);
+        assert_eq!(readers.last().map(|(server, _)| server.as_str()), Some("db3"));
+    }
+}
+
+/// An application that reads through the router, and its server.
+async fn reader(port: u16) -> (String, Conn) {
+    let router = app().ip_or_hostname("127.0.0.1").tcp_port(port).prefer_socket(false);
+    let mut conn = Conn::new(router).await.expect("there are replicas");
+    (name(&mut conn).await.expect("it answers"), conn)
+}
+
+/// Members by their names, whatever their role, and replicas by their numbers.
+pub(crate) async fn each_key_leads_to_its_server(cluster: &Cluster) {
+    let shop = RoutingDataSource::of_cluster(&ZkWatcher::start(options(cluster)), app(), PoolOptions::default());
+    for (key, server) in [("master", "db1"), ("db1", "db1"), ("db4", "db4"), ("slave1", "db2"), ("slave2", "db3")] {
+        let connection = shop.scope(key, shop.get_connection()).await.expect("the key is known");
+        assert_eq!(connection.expect("its server is there").server(), Some(server), "{key}");
+    }
+}

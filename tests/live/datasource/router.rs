@@ -1,0 +1,379 @@
+//! The router, as applications meet it: one address, and a client that knows nothing of the cluster.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Error, SslOpts};
+use serde_json::{Value, json};
+use support::manual_topology::{Hand, LIMIT, app, ensemble};
+use support::{Host, Kind, MYSQL_PORT, Router, free, repository, resident_kb, wait_for};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+
+use super::states::{Requests, freeze, sessions};
+
+/// Waits until writes are led to this server, which takes the router some moments after its start or a change.
+pub(crate) async fn leads_to(router: &Router, server: &str) -> Conn {
+    wait_for(&format!("the router leads to {server}"), LIMIT, async || {
+        let mut conn = router.writes().await.map_err(|error| error.to_string())?;
+        match name(&mut conn).await {
+            Ok(now) if now == server => Ok(conn),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await
+}
+
+pub(crate) async fn name(conn: &mut Conn) -> mysql_async::Result<String> {
+    let id: Option<u8> = conn.query_first("SELECT @@server_id").await?;
+    Ok(format!("db{}", id.unwrap_or_default()))
+}
+
+/// Waits until `/status` shows all of this.
+pub(crate) async fn shows(router: &Router, what: &str, expected: &Value) {
+    wait_for(what, LIMIT, async || match router.ask("/status").await?.json() {
+        status if includes(&status, expected) => Ok(()),
+        status => Err(status.to_string()),
+    })
+    .await;
+}
+
+/// Waits until a statement of this session is in this state.
+async fn is_under_way(host: &Host, session: u32, state: &str) {
+    let find = format!("SELECT ID FROM performance_schema.processlist WHERE ID = {session} AND STATE = '{state}'");
+    wait_for(&format!("the statement is under way: {state}"), LIMIT, async || {
+        match host.try_query::<(u64,)>(&find).await?.len() {
+            0 => Err("not yet".to_owned()),
+            _ => Ok(()),
+        }
+    })
+    .await;
+}
+
+/// Bytes in large pieces too, both ways; reads go to the replica, and to the primary as the last resort: where the replica has no room, or is lost.
+pub(crate) async fn it_leads_to_the_right_server(hand: &Hand) {
+    let router = hand.cluster.start_router(json!({}));
+    let mut writing = leads_to(&router, "db1").await;
+    let text = "x".repeat(3_000_000);
+    let length: Option<u64> = writing.exec_first("SELECT LENGTH(?)", (&text,)).await.expect("it is passed on");
+    assert_eq!(length, Some(3_000_000));
+    let back: Option<String> = writing.query_first("SELECT REPEAT('x', 3000000)").await.expect("it is passed on");
+    assert!(back.as_ref() == Some(&text), "another text came back");
+    // Meant for an agent on the same host.
+    let hung_up = Command::new("kill").args(["-HUP", &router.pid().to_string()]).status().expect("kill runs");
+    assert!(hung_up.success());
+    writing.ping().await.expect("the router goes on");
+
+    let mut reading = router.reads().await.expect("db2 is there");
+    assert_eq!(name(&mut reading).await.expect("db2 answers"), "db2");
+    // The reader has the only place and root the one that is kept for administrators: whoever comes now is told so instead of greeted.
+    let mut root = hand.cluster.host("db2").hold("SET GLOBAL max_connections = 1").await;
+    let mut other = router.reads().await.expect("db1 is there");
+    assert_eq!(name(&mut other).await.expect("db1 answers"), "db1");
+    root.query_drop("SET GLOBAL max_connections = DEFAULT").await.expect("db2 answers");
+    hand.publish(["READ_WRITE", "NA"]).await;
+    assert!(ends(&mut reading).await);
+    let mut reading = router.reads().await.expect("db1 is there");
+    assert_eq!(name(&mut reading).await.expect("db1 answers"), "db1");
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// While there is no other to read from they stay, and so does who was led there as the last resort. Who writes stays in any case.
+pub(crate) async fn readers_leave_a_server_that_has_become_the_primary(hand: &Hand) {
+    let router = hand.cluster.start_router(json!({}));
+    drop(leads_to(&router, "db1").await);
+    let mut reading = router.reads().await.expect("db2 is there");
+    assert_eq!(name(&mut reading).await.expect("db2 answers"), "db2");
+    let epoch = hand.publish(["NA", "READ_WRITE"]).await;
+    let mut writing = leads_to(&router, "db2").await;
+    reading.ping().await.expect("there is no other");
+    let mut last_resort = router.reads().await.expect("db2 is there");
+    assert_eq!(name(&mut last_resort).await.expect("db2 answers"), "db2");
+    // In another epoch db2 would be lost and promoted anew, and all its connections with it.
+    hand.publish_under(epoch, ["READ", "READ_WRITE"]).await;
+    assert!(ends(&mut reading).await && ends(&mut last_resort).await);
+    let mut reading = router.reads().await.expect("db1 is there");
+    assert_eq!(name(&mut reading).await.expect("db1 answers"), "db1");
+    writing.ping().await.expect("db2 takes writes as ever");
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// Whether an idle connection is ended; panics where it stays.
+async fn ends(conn: &mut Conn) -> bool {
+    wait_for("the connection is ended", LIMIT, async || match conn.ping().await {
+        Ok(()) => Err("it answers".to_owned()),
+        Err(_) => Ok(true),
+    })
+    .await
+}
+
+/// db1 is frozen: it accepts connections and says nothing. Whoever waits for its greeting is led to the next primary. Whoever has given up meanwhile is
+/// led nowhere: a server shuts out a host with many connections that never log in.
+pub(crate) async fn it_leads_on_who_is_greeted_and_still_there(hand: &Hand) {
+    // Nobody is refused in the course of this test.
+    let router = hand.cluster.start_router(json!({"wait": "5m"}));
+    drop(leads_to(&router, "db1").await);
+    let db1 = hand.cluster.host("db1");
+    freeze(db1).await;
+    let mut waiting = router.writes().boxed();
+    assert!((&mut waiting).now_or_never().is_none());
+    let impatient = TcpStream::connect(("127.0.0.1", router.port)).await.expect("the router listens");
+    shows(&router, "both are held", &json!({"ports": {"writes": {"held": 2}}})).await;
+    drop(impatient);
+    shows(&router, "one has given up", &json!({"ports": {"writes": {"held": 1}}})).await;
+    hand.publish(["NA", "READ_WRITE"]).await;
+    let mut led = waiting.await.expect("db2 takes writes");
+    assert_eq!(name(&mut led).await.expect("db2 answers"), "db2");
+    db1.resume(Kind::Mysqld);
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// A planned switch: idle connections end, the answer to a statement under way arrives, and then that one ends, too. A loss: all end at
+/// once. Who comes while there is no primary is held until there is one.
+pub(crate) async fn it_closes_what_is_lost_and_holds_who_comes(hand: &Hand) {
+    let router = hand.cluster.start_router(json!({"drain": "1m"}));
+    let mut idle = leads_to(&router, "db1").await;
+    let mut busy = leads_to(&router, "db1").await;
+    let db1 = hand.cluster.host("db1");
+    let lock = db1.hold("DO GET_LOCK('answer', 0)").await;
+    let session = busy.id();
+    let mut answer = busy.query_first::<(u8, u8), _>("SELECT GET_LOCK('answer', 60), @@server_id").boxed();
+    assert!((&mut answer).now_or_never().is_none());
+    is_under_way(db1, session, "User lock").await;
+    hand.publish(["READ", "READ_WRITE"]).await;
+    assert!(ends(&mut idle).await);
+    let mut lost = leads_to(&router, "db2").await;
+    drop(lock);
+    assert_eq!(answer.await.expect("it was under way"), Some((1, 1)));
+    assert!(busy.ping().await.is_err(), "db1 hears of another statement");
+
+    let mut sleeping = lost.query_drop("DO SLEEP(1000)").boxed();
+    assert!((&mut sleeping).now_or_never().is_none());
+    hand.publish(["READ", "NA"]).await;
+    sleeping.await.expect_err("db2 is lost");
+    // The router knows now that nobody takes writes.
+    let mut held = router.writes().boxed();
+    let moment = tokio::time::timeout(Duration::from_millis(200), &mut held).await;
+    assert!(moment.is_err(), "it was not held: {moment:?}");
+    hand.publish(["READ_WRITE", "READ"]).await;
+    let mut held = held.await.expect("db1 takes writes");
+    assert_eq!(name(&mut held).await.expect("db1 answers"), "db1");
+}
+
+/// The answer does not come within `route.drain`: the connection ends all the same. Who waits for a table does not notice by itself that
+/// nobody listens any more, as who sleeps does.
+pub(crate) async fn it_waits_for_answers_only_as_long_as_it_may(hand: &Hand) {
+    let router = hand.cluster.start_router(json!({"drain": "100ms"}));
+    let mut busy = leads_to(&router, "db1").await;
+    let db1 = hand.cluster.host("db1");
+    let lock = db1.hold("LOCK TABLES app.t WRITE").await;
+    let session = busy.id();
+    let mut answer = busy.query_drop("SELECT COUNT(*) FROM t").boxed();
+    assert!((&mut answer).now_or_never().is_none());
+    is_under_way(db1, session, "Waiting for table metadata lock").await;
+    hand.publish(["READ", "READ_WRITE"]).await;
+    let ended = tokio::time::timeout(LIMIT, answer).await.expect("the router waits on");
+    ended.expect_err("the table is locked");
+    drop(lock);
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// TLS is a matter between application and server.
+pub(crate) async fn it_lets_tls_pass(hand: &Hand) {
+    let router = hand.cluster.start_router(json!({}));
+    drop(leads_to(&router, "db1").await);
+    // As a careless application: mysqld has made its certificate itself.
+    let careless = SslOpts::default().with_danger_accept_invalid_certs(true);
+    let options = app().ip_or_hostname("127.0.0.1").tcp_port(router.port).prefer_socket(false).ssl_opts(careless);
+    let mut conn = Conn::new(options).await.expect("db1 speaks TLS");
+    let status = conn.query_first::<(String, String), _>("SHOW SESSION STATUS LIKE 'Ssl_cipher'").await;
+    let (_, cipher) = status.expect("db1 answers").expect("there is such a status");
+    assert!(!cipher.is_empty(), "it is not encrypted");
+}
+
+/// 5,000 idle connections may take 150 MB: a hundred of them a fiftieth of that.
+pub(crate) async fn it_holds_idle_connections_in_little_memory(hand: &Hand) {
+    const MORE_KB: u64 = 3_000;
+    let router = hand.cluster.start_router(json!({}));
+    // With the first one comes what the router needs once.
+    let mut idle = vec![leads_to(&router, "db1").await];
+    let before = resident_kb(router.pid());
+    for _ in 0..100 {
+        idle.push(router.writes().await.expect("db1 takes writes"));
+    }
+    let now = resident_kb(router.pid());
+    assert!(now <= before + MORE_KB, "{now} kB resident with {} connections, {before} kB with one", idle.len());
+}
+
+/// In place of a greeting the client gets an error that it shows.
+pub(crate) async fn it_says_why_nobody_can_be_led_on(hand: &Hand) {
+    let router = hand.cluster.start_router(json!({"wait": "100ms", "max_connections": 1}));
+    let said = |refused: mysql_async::Result<Conn>| match refused {
+        Err(Error::Server(error)) => (error.code, error.message),
+        other => panic!("{other:?}"),
+    };
+    let mut only = leads_to(&router, "db1").await;
+    let (code, text) = said(router.reads().await);
+    assert!(code == 1040 && text.contains("route.max_connections is 1"), "{code} {text}");
+    hand.publish(["NA", "READ"]).await;
+    assert!(ends(&mut only).await);
+    let (code, text) = wait_for("its place is free", LIMIT, async || match said(router.writes().await) {
+        (1040, text) => Err(text),
+        other => Ok(other),
+    })
+    .await;
+    assert!(code == 2003 && text.contains("a server of cluster live that takes writes: none within"), "{code} {text}");
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// `/status` for people, `/metrics` for Prometheus: what leads where, who is held, who was refused.
+pub(crate) async fn it_tells_what_it_does(hand: &Hand) {
+    let router = hand.cluster.start_router(json!({"max_connections": 2}));
+    let mut writing = leads_to(&router, "db1").await;
+    let reading = router.reads().await.expect("db2 is there");
+    router.reads().await.expect_err("both places are taken");
+    let open = json!({
+        "cluster": "live", "topology_age_seconds": 0.0, "servers": {"db1": "READ_WRITE", "db2": "READ"}, "ports": {
+            "writes": {"leads_to": ["db1"], "open": {"db1": 1}, "held": 0, "refused": {"max_connections": 0}},
+            "reads": {"leads_to": ["db2"], "open": {"db2": 1}, "led": 1, "refused": {"max_connections": 1, "no_server": 0}},
+        },
+    });
+    shows(&router, "two connections are open", &open).await;
+    hand.publish(["NA", "READ"]).await;
+    assert!(ends(&mut writing).await);
+    let mut held = router.writes().boxed();
+    assert!((&mut held).now_or_never().is_none());
+    let third = json!({"ports": {"writes": {"leads_to": [], "open": {"db1": 0}, "held": 1}}});
+    shows(&router, "a third is held", &third).await;
+
+    let page = router.ask("/metrics").await.expect("it answers").body;
+    for sample in [
+        "router_leads_to{port=\"writes\",server=\"db1\"} 0",
+        "router_connections{port=\"reads\",server=\"db2\"} 1",
+        "router_held{port=\"writes\"} 1",
+        "router_refused_total{port=\"reads\",reason=\"max_connections\"} 1",
+        "router_topology_age_seconds 0",
+    ] {
+        assert!(page.contains(&format!("\nmysql_ha_{sample}\n")), "{sample}: {page}");
+    }
+    approved_by_promtool(&page);
+    alerts_ask_for_what_is_there(&page);
+    drop(reading);
+    hand.publish(["READ_WRITE", "READ"]).await;
+    held.await.expect("db1 takes writes");
+}
+
+/// A real HAProxy between router and server takes each connection's first bytes for what they are, and logs the application's own address.
+pub(crate) async fn it_tells_servers_who_connects(hand: &Hand) {
+    let db1 = hand.cluster.host("db1").address;
+    let at = format!("127.0.0.1:{}", free());
+    let mut file = tempfile::NamedTempFile::new().expect("a file can be made");
+    let text = format!(
+        "global\n log stderr format raw local0\ndefaults\n mode tcp\n log global\n log-format \"from %ci:%cp\"\n timeout connect 5s\n \
+         timeout client 1m\n timeout server 1m\nlisten receiver\n bind {at} accept-proxy\n server db1 {db1}:{MYSQL_PORT}\n"
+    );
+    file.write_all(text.as_bytes()).expect("it can be written");
+    let haproxy = repository().join("target/servers/bin/haproxy");
+    let receiver = hand.cluster.start_program("receiver", &haproxy, &["-db", "-f", &file.path().display().to_string()]);
+    let mut topology = hand.cluster.tree.get("topology").await.expect("it can be read").expect("it is there");
+    topology["members"]["db1"]["address"] = json!(at);
+    hand.cluster.tree.put("topology", &topology.to_string()).await;
+
+    let router = hand.cluster.start_router(json!({"proxy_protocol": true}));
+    drop(leads_to(&router, "db1").await);
+    let mut application = TcpStream::connect(("127.0.0.1", router.port)).await.expect("the router listens");
+    application.read_u8().await.expect("db1 greets");
+    let own = application.local_addr().expect("it has one");
+    drop(application);
+    wait_for("HAProxy has logged the connection", LIMIT, async || match receiver.log() {
+        log if log.contains(&format!("from {own}")) => Ok(()),
+        log => Err(log),
+    })
+    .await;
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// Whether everything in `part` stands in `whole`.
+fn includes(whole: &Value, part: &Value) -> bool {
+    match part {
+        Value::Object(part) => part.iter().all(|(key, value)| includes(&whole[key], value)),
+        part => whole == part,
+    }
+}
+
+fn approved_by_promtool(page: &str) {
+    let mut promtool = Command::new(repository().join("target/servers/bin/promtool"))
+        .args(["check", "metrics"])
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .expect("tests/servers has brought it");
+    promtool.stdin.take().expect("it is piped").write_all(page.as_bytes()).expect("it reads");
+    let output = promtool.wait_with_output().expect("it ends");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.trim().is_empty(), "{said}\n{page}");
+}
+
+/// A packaged alert that asks the router for another metric would never fire.
+fn alerts_ask_for_what_is_there(page: &str) {
+    let rules = std::fs::read_to_string(repository().join("packaging/prometheus-rules.yml")).expect("it can be read");
+    for asked in rules.split("mysql_ha_router_").skip(1) {
+        let name = asked.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap_or_default();
+        assert!(page.contains(&format!("\n# TYPE mysql_ha_router_{name} ")), "router_{name}: {page}");
+    }
+}
+
+/// What the sessions that have come since `before` have asked for last.
+async fn asked(hand: &Hand, before: &BTreeMap<String, Requests>) -> Result<Vec<String>, String> {
+    let mut now = sessions(hand).await?;
+    now.retain(|id, _| !before.contains_key(id));
+    Ok(now.into_values().map(|requests| requests.number).collect())
+}
+
+/// The one session that has come since `before` reads of a primary at another address, to which nobody is to go: in a `topology` of before, as a
+/// ZooKeeper member that lags behind has it, and in one by which that primary is about to be switched.
+async fn two_that_lead_nowhere_are_read(hand: &Hand, before: &BTreeMap<String, Requests>) {
+    let topology = hand.cluster.tree.get("topology").await.expect("it can be read").expect("it is there");
+    for (key, value) in [("epoch", json!(1)), ("closing", json!(true))] {
+        let earlier = wait_for("the session is seen", LIMIT, async || asked(hand, before).await).await;
+        let mut other = topology.clone();
+        other[key] = value;
+        other["members"]["db2"]["address"] = json!("nowhere:3306");
+        hand.cluster.tree.put("topology", &other.to_string()).await;
+        wait_for(&format!("it is read, with another `{key}`"), LIMIT, async || match asked(hand, before).await? {
+            now if now != earlier => Ok(()),
+            same => Err(format!("{same:?}")),
+        })
+        .await;
+    }
+}
+
+/// The packaged example of an application in Python, which follows `topology` by a watch. An old one is no news to it, and it does not go to a
+/// primary that is about to be switched.
+pub(crate) async fn another_language_follows(hand: &Hand) {
+    let before = wait_for("the ensemble tells of its sessions", LIMIT, async || sessions(hand).await).await;
+    let example = repository().join("examples/follow.py").display().to_string();
+    let python = repository().join("target/servers/python/bin/python");
+    let words = [example, ensemble(&hand.cluster), hand.cluster.options.node()];
+    let application = hand.cluster.start_program("follow", &python, &words.each_ref().map(String::as_str));
+    let mut expected = String::new();
+    for (states, name) in
+        [(["READ_WRITE", "READ"], "db1"), (["READ", "READ_WRITE"], "db2"), (["READ_WRITE", "READ"], "db1")]
+    {
+        hand.publish(states).await;
+        expected += &format!("writes go to {}:{MYSQL_PORT}\n", hand.cluster.host(name).address);
+        wait_for(&format!("it knows that {name} takes writes"), LIMIT, async || match application.log() {
+            log if log == expected => Ok(()),
+            log => Err(log),
+        })
+        .await;
+        // Where it were believed, a line of its own would stand ahead of the next.
+        if name == "db2" {
+            two_that_lead_nowhere_are_read(hand, &before).await;
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Scopes, and transactions that outlast a role change.
+
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use mysql_async::prelude::Queryable;
+use mysql_ha_agent::datasource::{
+    ConnectionPool, DataSource, Error, PoolOptions, RoutingDataSource, Transaction, Work, run,
+};
+use support::manual_topology::{Hand, LIMIT, app};
+use support::wait_for;
+
+/// The classic fault: a job fails inside a reading scope, and the next write on its worker meets a read-only server.
+pub(crate) async fn a_write_after_a_scope_that_failed_reaches_the_primary(hand: &Hand) {
+    let shop = RoutingDataSource::of_cluster(&hand.watcher().await, app(), PoolOptions::default());
+    let work = async {
+        let connection = shop.get_connection().await.expect("db2 is there");
+        assert_eq!(connection.server(), Some("db1"), "on purpose");
+    };
+    // In the very task, and so on the very thread, that writes afterwards.
+    let failure = AssertUnwindSafe(shop.scope("slave1", work)).catch_unwind().await.expect_err("it panics");
+    let said = failure.downcast_ref::<String>().expect("a text");
+    assert!(said.contains("\"db2\""), "it was to stand in its scope: {said}");
+    let mut connection = shop.get_connection().await.expect("db1 is there");
+    connection.query_drop("INSERT INTO t (id) VALUES (200)").await.expect("this is the primary");
+}
+
+/// What shows that it writes is not sent; the rest is refused by the server, also by the primary as the last resort.
+pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &Hand) {
+    let watcher = hand.watcher().await;
+    let shop = RoutingDataSource::of_cluster(&watcher, app(), PoolOptions::default());
+    for (states, server) in [(["READ_WRITE", "READ"], "db2"), (["READ_WRITE", "NA"], "db1")] {
+        hand.publish(states).await;
+        hand.followed(&watcher).await;
+        let reads = async {
+            let mut connection = shop.get_connection().await.expect("there is one to read from");
+            assert_eq!(connection.server(), Some(server));
+            let sum: Option<u64> = connection.exec_first("SELECT ? + 1", (1,)).await.expect("it reads");
+            assert_eq!(sum, Some(2));
+            let shown = connection.query_drop("INSERT INTO t (id) VALUES (201)").await.expect_err("it writes");
+            assert!(shown.to_string().contains("reading scope `slave`: INSERT was not sent"), "{shown}");
+            let hidden = connection.exec_drop("INSERT INTO t (id) VALUES (?)", (202,)).await.expect_err("it writes");
+            assert!(hidden.to_string().contains("reading scope `slave`: the server says"), "{hidden}");
+            let inside = run(&shop, Work::idempotent(), |mut transaction| async move {
+                transaction.exec_drop("INSERT INTO t (id) VALUES (?)", (203,)).await
+            });
+            assert!(inside.await.is_err(), "a transaction of a reading scope reads");
+        };
+        shop.scope("slave", reads).await.expect("the key is known");
+    }
+    hand.publish(["READ_WRITE", "READ"]).await;
+    hand.followed(&watcher).await;
+    let inside = &shop;
+    let bound = run(&shop, Work::once(), |mut transaction| async move {
+        let refused = inside.scope("slave1", async {}).await;
+        assert!(matches!(refused, Err(Error::Bound { .. })), "{refused:?}");
+        let deeper = inside.scope("master", inside.scope("slave1", async {})).await;
+        assert!(matches!(deeper, Ok(Err(Error::Bound { .. }))), "{deeper:?}");
+        transaction.query_drop("INSERT INTO t (id) VALUES (204)").await
+    });
+    bound.await.expect("the transaction goes on");
+}
+
+/// What a pool opens for somebody who reads is given to somebody who writes later.
+pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(hand: &Hand) {
+    let shop = RoutingDataSource::of_cluster(&hand.watcher().await, app(), PoolOptions::default());
+    let pool = ConnectionPool::new(shop.clone(), PoolOptions::default().max(1));
+    drop(shop.scope("slave1", pool.get_connection()).await.expect("the key is known").expect("there is a server"));
+    let mut connection = pool.get_connection().await.expect("db1 is there");
+    assert_eq!(connection.server(), Some("db1"));
+    connection.query_drop("INSERT INTO t (id) VALUES (205)").await.expect("this is the primary");
+}
+
+/// Its key was in use: who names it now is told so, and does not wait for a server that will not come.
+pub(crate) async fn a_member_that_was_removed_is_refused(hand: &Hand) {
+    let watcher = hand.watcher().await;
+    let shop = RoutingDataSource::of_cluster(&watcher, app(), PoolOptions::default());
+    drop(shop.scope("db2", shop.get_connection()).await.expect("the key is known").expect("db2 is there"));
+    let last = serde_json::to_value(watcher.last_topology()).expect("it can be kept");
+    let mut topology = last["topology"].clone();
+    topology["members"].as_object_mut().expect("it has members").remove("db2");
+    hand.cluster.tree.put("topology", &topology.to_string()).await;
+    wait_for("the key is refused", LIMIT, async || match shop.scope("db2", async {}).await {
+        Err(Error::UnknownKey { .. }) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// A fence ends sessions before `topology` tells of it, and the statement's error is only that it was interrupted.
+pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &Hand) {
+    let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
+    let (tell, mut heard) = tokio::sync::mpsc::unbounded_channel();
+    let working = tokio::spawn(async move {
+        let work = |mut transaction: Transaction| {
+            let first = tell.send(transaction.id()).is_ok();
+            async move {
+                if first {
+                    transaction.query_drop("DO SLEEP(100)").await?;
+                }
+                transaction.query_drop("INSERT INTO t (id) VALUES (206)").await
+            }
+        };
+        run(&pool, Work::idempotent(), work).await
+    });
+    let id = heard.recv().await.expect("it is begun");
+    heard.close();
+    let db1 = hand.cluster.host("db1");
+    wait_for("it sleeps", LIMIT, async || {
+        let sleeping =
+            format!("SELECT ID FROM performance_schema.processlist WHERE ID = {id} AND INFO LIKE 'DO SLEEP%'");
+        match db1.try_query::<(u64,)>(&sleeping).await?.len() {
+            0 => Err("not yet".to_owned()),
+            _ => Ok(()),
+        }
+    })
+    .await;
+    db1.execute(&[&format!("KILL {id}")]).await;
+    working.await.expect("it does not panic").expect("it is done the second time");
+}
+
+/// db1 is about to be switched and takes writes still: what has begun there is finished, also what is never begun again.
+pub(crate) async fn work_under_way_is_finished_before_a_switch(hand: &Hand) {
+    let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
+    let working = run(&pool, Work::once(), |mut transaction| async move {
+        hand.lead_away().await;
+        wait_for("nothing new begins on db1", LIMIT, async || match transaction.is_good() {
+            true => Err(format!("{transaction:?}")),
+            false => Ok(()),
+        })
+        .await;
+        transaction.query_drop("INSERT INTO t (id) VALUES (207)").await
+    });
+    working.await.expect("db1 takes writes still");
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// db1 is lost in the midst of it, and no other server takes writes: one is waited for only within the work's own limit, however patient the pool is.
+pub(crate) async fn work_is_not_begun_again_after_its_limit(hand: &Hand) {
+    let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().waiting_up_to(10 * LIMIT));
+    let working = run(&pool, Work::idempotent().within(Duration::from_secs(5)), |mut transaction| async move {
+        hand.publish(["NA", "READ"]).await;
+        transaction.query_drop("DO SLEEP(1000)").await
+    });
+    let ended = tokio::time::timeout(LIMIT, working).await.expect("it waits for as long as the pool does");
+    let error = ended.expect_err("db1 is lost").to_string();
+    assert!(error.contains("db1 was lost during the statement"), "{error}");
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// db1 refuses writes while `topology` still names it: idempotent work is begun again until it is done on db2, other work is begun once.
+pub(crate) async fn a_transaction_outlasts_a_switch_if_it_may_be_repeated(hand: &Hand) {
+    let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
+    let [db1, db2] = &hand.cluster.hosts[..] else { panic!("there are two") };
+    db1.execute(&["SET GLOBAL super_read_only = ON"]).await;
+    let insert = "INSERT INTO t (id) VALUES (300)";
+    let mut attempts = 0;
+    let work = |mut transaction: Transaction| {
+        attempts += 1;
+        async move { transaction.query_drop(insert).await }
+    };
+    let once = run(&pool, Work::once(), work).await;
+    assert!(matches!(&once, Err(Error::Mysql { at, .. }) if at == "db1"), "{once:?}");
+    assert_eq!(attempts, 1);
+
+    let (tell, mut begun) = tokio::sync::mpsc::unbounded_channel();
+    // In a task of its own, as applications have it.
+    let working = tokio::spawn(async move {
+        let work = |mut transaction: Transaction| {
+            let told = tell.send(transaction.server().map(str::to_owned));
+            async move {
+                told.expect("the test listens");
+                transaction.query_drop(insert).await
+            }
+        };
+        run(&pool, Work::idempotent().within(Duration::from_secs(50)), work).await
+    });
+    let mut servers = vec![begun.recv().await.expect("it is begun")];
+    db2.execute(&["STOP REPLICA", "SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF"]).await;
+    hand.publish(["READ", "READ_WRITE"]).await;
+    working.await.expect("it does not panic").expect("it is done on db2");
+    while let Some(server) = begun.recv().await {
+        servers.push(server);
+    }
+    let known: Vec<&str> = servers.iter().flatten().map(String::as_str).collect();
+    assert_eq!((known.first(), known.last()), (Some(&"db1"), Some(&"db2")), "{known:?}");
+    assert_eq!(db2.value::<u64>("SELECT COUNT(*) FROM app.t WHERE id = 300").await, 1);
+}

@@ -1,0 +1,364 @@
+//! States, listeners and waiting.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use mysql_async::prelude::Queryable;
+use mysql_ha_agent::datasource::{
+    ActiveDsSelector, ConnectionPool, DataSource, DsChangeEvent, DsState, Error, GroupDataSource, NamedDataSource,
+    PoolOptions, ReadingDsSelector, RoutingDataSource, StateDataSource, ZkStateDataSource, ZkWatcher,
+};
+use serde_json::json;
+use support::manual_topology::{Hand, LIMIT, app, options};
+use support::{Host, Kind, Router, wait_for};
+
+use super::router::{leads_to, name, shows};
+
+/// The sequences "active lost" and "master switched": the watcher sees the new `topology`, the group finds the server by name, its
+/// state changes, its listeners hear of it. The same for a server without a group, and beside a listener that blocks and one
+/// that panics.
+pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &Hand) {
+    let watcher = hand.watcher().await;
+    let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
+    let alone = ZkStateDataSource::new(&watcher, "db1", app());
+    let in_group = group.server("db1").expect("topology has it");
+    let (release, blocked) = mpsc::channel::<()>();
+    let blocked = Mutex::new(blocked);
+    alone.add_listener(Arc::new(move |_| {
+        let _ = blocked.lock().expect("one at a time").recv();
+    }));
+    alone.add_listener(Arc::new(|_| panic!("on purpose")));
+    let (tell, heard) = mpsc::channel();
+    let sources: [(&str, &dyn DataSource); 3] = [("alone", &alone), ("in the group", &in_group), ("group", &group)];
+    for (who, source) in sources {
+        let tell = Mutex::new(tell.clone());
+        source.add_listener(Arc::new(move |change: DsChangeEvent| {
+            let said = format!("{who}: {} {}>{} in {}", change.name, change.old, change.new, change.epoch);
+            tell.lock().expect("one at a time").send(said).expect("the test listens");
+        }));
+    }
+    let lost = hand.publish(["NA", "READ"]).await;
+    // Else both may be read as one.
+    hand.followed(&watcher).await;
+    let switched = hand.publish(["READ", "READ_WRITE"]).await;
+    let mut expected = vec![
+        format!("group: db1 NA>READ in {switched}"),
+        format!("group: db1 READ_WRITE>NA in {lost}"),
+        format!("group: db2 READ>READ_WRITE in {switched}"),
+    ];
+    for who in ["alone", "in the group"] {
+        expected.push(format!("{who}: db1 NA>READ in {switched}"));
+        expected.push(format!("{who}: db1 READ_WRITE>NA in {lost}"));
+    }
+    let mut all: Vec<String> =
+        expected.iter().map(|_| heard.recv_timeout(LIMIT).expect("each change is heard of")).collect();
+    let at = |what: &str| all.iter().position(|said| said.starts_with(what));
+    assert!(at("group: db1 READ_WRITE>NA") < at("group: db2"), "the new primary before the loss of the old: {all:?}");
+    all.sort();
+    expected.sort();
+    assert_eq!(all, expected);
+    assert_eq!((alone.state(), alone.is_readable(), alone.is_writable()), (DsState::Read, true, false));
+    drop(release);
+}
+
+/// A caller that waits is given the next primary in the moment in which it is named, not at the end of a pause.
+pub(crate) async fn a_waiter_is_woken_by_the_change(hand: &Hand) {
+    let group = hand.primary().await;
+    hand.publish(["NA", "READ"]).await;
+    wait_for("nobody takes writes", LIMIT, async || match group.server("db2").is_some_and(|db2| db2.is_writable()) {
+        true => Err("db2 does".to_owned()),
+        false => Ok(()),
+    })
+    .await;
+    let impatient = group.waiting_up_to(Duration::from_millis(50)).get_connection().await;
+    let said = impatient.expect_err("nobody takes writes").to_string();
+    for part in ["a server of cluster live that takes writes: none within ", " s (epoch", "db1 NA, db2 READ"] {
+        assert!(said.contains(part), "no '{part}': {said}");
+    }
+
+    // Without the change this one waits for its 30 s; it is polled once before the change, so that it does wait.
+    let mut waiting = group.get_connection();
+    assert!((&mut waiting).now_or_never().is_none());
+    let begun = Instant::now();
+    hand.publish(["READ_WRITE", "READ"]).await;
+    let mut connection = waiting.await.expect("db1 takes writes");
+    assert!(begun.elapsed() < Duration::from_secs(20), "the change did not wake it: {:?}", begun.elapsed());
+    assert_eq!(connection.server(), Some("db1"));
+    connection.query_drop("INSERT INTO t (id) VALUES (1)").await.expect("db1 takes writes");
+    let refused = group.get_connection_as("nobody", "x").await.expect_err("there is no such account");
+    assert!(matches!(&refused, Error::Mysql { at, .. } if at == "db1"), "not to be tried again: {refused}");
+}
+
+/// Freezes mysqld, and waits until it stands still.
+pub(crate) async fn freeze(host: &Host) {
+    host.pause(Kind::Mysqld);
+    let status = format!("/proc/{}/stat", host.pid(Kind::Mysqld).expect("it runs"));
+    wait_for(&format!("{} stands still", host.name), LIMIT, async || match std::fs::read_to_string(&status) {
+        Ok(text) if text.contains(") T ") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+}
+
+/// db1 is frozen: a connection to it is being made, and a statement on another one waits. Both end when `topology` names db2.
+pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(hand: &Hand) {
+    let group = hand.primary().await;
+    let mut ending = group.get_connection().await.expect("db1 takes writes").ending_when_lost();
+    let db1 = hand.cluster.host("db1");
+    freeze(db1).await;
+    let mut statement = ending.query_drop("DO 1");
+    let mut connecting = group.get_connection();
+    assert!((&mut statement).now_or_never().is_none() && (&mut connecting).now_or_never().is_none(), "db1 is frozen");
+    hand.publish(["NA", "READ_WRITE"]).await;
+    let error = statement.await.expect_err("db1 is frozen").to_string();
+    assert!(error.contains("db1 was lost during the statement"), "{error}");
+    assert_eq!(connecting.await.expect("db2 is there").server(), Some("db2"));
+    db1.resume(Kind::Mysqld);
+    hand.publish(["READ_WRITE", "READ"]).await;
+}
+
+/// `topology` still says `READ` of a server that cannot be connected to: the primary is the last resort all the same, also for what a pool keeps,
+/// until the replica is back. One that has refused a password can be connected to. And whoever asks for one server right after the start is not told
+/// that there is none.
+pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Hand) {
+    let watcher = ZkWatcher::start(options(&hand.cluster));
+    let early = ZkStateDataSource::new(&watcher, "db2", app()).get_connection().await;
+    assert_eq!(early.expect("it is waited for topology").server(), Some("db2"));
+    let readers = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default().or_primary());
+    let refused = readers.get_connection_as("app", "wrong").await.expect_err("it has another password");
+    assert!(matches!(&refused, Error::Mysql { at, .. } if at == "db2"), "{refused}");
+    let connection = readers.get_connection().await;
+    assert_eq!(connection.expect("db2 is there").server(), Some("db2"), "another's password keeps readers away");
+    who_gives_up_early_does_not_send_the_next_one_there(hand, &watcher).await;
+    hand.cluster.host("db2").kill(Kind::Mysqld);
+    for _ in 0..3 {
+        let connection = readers.waiting_up_to(Duration::from_secs(5)).get_connection().await;
+        assert_eq!(connection.expect("db1 is there").server(), Some("db1"));
+    }
+    assert!(readers.still_gives("db1"), "a pool would keep no connection, and each read log in anew");
+    // A pool's caller hears of it long before the search behind the pool gives up.
+    let replicas = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default());
+    let pool = ConnectionPool::new(replicas, PoolOptions::default().waiting_up_to(Duration::from_millis(200)));
+    wait_for("the pool says why there is no connection", LIMIT, async || match pool.get_connection().await {
+        Err(error) if error.to_string().contains("; db2: Input/output error") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    hand.cluster.start_mysqld("db2").await;
+    hand.publish(["READ_WRITE", "NA"]).await;
+    // Else both may be read as one.
+    hand.followed(&watcher).await;
+    hand.publish(["READ_WRITE", "READ"]).await;
+    wait_for("readers leave db1, since db2 is back", LIMIT, async || match readers.still_gives("db1") {
+        true => Err("a pool would keep connections to db1".to_owned()),
+        false => Ok(()),
+    })
+    .await;
+}
+
+/// db2 accepts and says nothing, as behind a firewall that drops packets. Each of these callers gives up before its attempt does.
+async fn who_gives_up_early_does_not_send_the_next_one_there(hand: &Hand, watcher: &ZkWatcher) {
+    let db2 = hand.cluster.host("db2");
+    freeze(db2).await;
+    let readers = GroupDataSource::new(watcher, app(), ReadingDsSelector::default().or_primary());
+    let pool = ConnectionPool::new(readers, PoolOptions::default().waiting_up_to(Duration::from_secs(1)));
+    wait_for("a reader is led to db1", LIMIT, async || match pool.get_connection().await {
+        Ok(connection) if connection.server() == Some("db1") => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+    db2.resume(Kind::Mysqld);
+}
+
+/// An epoch of before, as from a member that lags behind: the one in use stays, until the old one proves to be all there is.
+pub(crate) async fn an_old_topology_is_not_believed(hand: &Hand) {
+    let watcher = hand.watcher().await;
+    let db1 = ZkStateDataSource::new(&watcher, "db1", app());
+    let (tell, heard) = mpsc::channel();
+    let tell = Mutex::new(tell);
+    db1.add_listener(Arc::new(move |change: DsChangeEvent| {
+        if change.epoch == 1 {
+            tell.lock().expect("one at a time").send(Instant::now()).expect("the test listens");
+        }
+    }));
+    let epoch = hand.publish(["READ_WRITE", "READ"]).await;
+    hand.followed(&watcher).await;
+    let begun = Instant::now();
+    hand.publish_under(1, ["NA", "READ"]).await;
+    let at = heard.recv_timeout(LIMIT).expect("in the end it is the truth");
+    assert!(at - begun >= Duration::from_secs(3), "believed after {:?}", at - begun);
+    assert!(hand.publish(["READ_WRITE", "READ"]).await > epoch);
+}
+
+/// One of a format that this program does not know: the last one stays in use, its age tells so, and so does the error of whoever waits. Who starts
+/// then begins with what was kept.
+pub(crate) async fn a_topology_that_cannot_be_read_is_no_news(hand: &Hand) {
+    let watcher = hand.watcher().await;
+    hand.publish(["NA", "READ"]).await;
+    hand.followed(&watcher).await;
+    hand.cluster.tree.put("topology", r#"{"format": 99}"#).await;
+    wait_for("its age is told", LIMIT, async || match watcher.age() {
+        Duration::ZERO => Err(format!("{watcher:?}")),
+        _ => Ok(()),
+    })
+    .await;
+    let primary = GroupDataSource::new(&watcher, app(), ActiveDsSelector).waiting_up_to(Duration::ZERO);
+    let said = primary.get_connection().await.expect_err("nobody takes writes").to_string();
+    assert!(said.contains("db2 READ; ") && said.contains("format 99 is newer"), "{said}");
+    let last = watcher.last_topology().expect("it is in use");
+    let late = ZkWatcher::start(options(&hand.cluster).beginning_with(last, Duration::ZERO));
+    hand.followed(&late).await;
+    hand.publish(["READ_WRITE", "READ"]).await;
+    hand.followed(&late).await;
+}
+
+/// What a member of the ensemble tells of a session.
+#[derive(Debug)]
+pub(crate) struct Requests {
+    /// The kind of the last one.
+    last: String,
+    /// The number of the last one that was no ping.
+    pub(crate) number: String,
+    /// How many have come over its connection, pings too.
+    received: u64,
+    /// When that was made.
+    connected: String,
+}
+
+/// The sessions of all members of the ensemble, by their ids.
+pub(crate) async fn sessions(hand: &Hand) -> Result<BTreeMap<String, Requests>, String> {
+    let mut all = BTreeMap::new();
+    for host in &hand.cluster.hosts {
+        let answer = hand.cluster.four_letters(&host.name, "cons").await?;
+        for line in answer.lines() {
+            let field = |name: &str| line.split(',').find_map(|field| field.strip_prefix(name)).map(str::to_owned);
+            if let (Some(id), Some(last), Some(number)) = (field("sid="), field("lop="), field("lcxid=")) {
+                let received = field("recved=").and_then(|count| count.parse().ok()).ok_or(line)?;
+                all.insert(id, Requests { last, number, received, connected: field("est=").ok_or(line)? });
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// The one session that has come since `before`, where only pings have followed its last request.
+async fn idle_session(hand: &Hand, before: &BTreeMap<String, Requests>) -> Result<Requests, String> {
+    let mut new = sessions(hand).await?;
+    new.retain(|id, _| !before.contains_key(id));
+    match new.pop_first() {
+        Some((_, requests)) if new.is_empty() && requests.last == "PING" => Ok(requests),
+        other => Err(format!("{other:?} {new:?}")),
+    }
+}
+
+/// Changes are told by a watch: while there are none, the one session that has come since `before` sends pings and nothing else.
+async fn nothing_is_asked(hand: &Hand, before: &BTreeMap<String, Requests>) {
+    loop {
+        let first = wait_for("the session is idle", LIMIT, async || idle_session(hand, before).await).await;
+        let later = wait_for("five more packets have come", LIMIT, async || match idle_session(hand, before).await? {
+            now if now.connected != first.connected || now.received >= first.received + 5 => Ok(now),
+            now => Err(format!("{now:?} after {first:?}")),
+        })
+        .await;
+        // A member that stands still for a second is left for another, and over each new connection everything is read.
+        if later.connected == first.connected {
+            assert_eq!(later.number, first.number, "ZooKeeper is asked although nothing has changed");
+            return;
+        }
+    }
+}
+
+/// db1 refuses a write, in a statement and in a login, while `topology` names it: ZooKeeper is asked again, and what it says counts. Without such a
+/// reason it is not asked.
+pub(crate) async fn a_refused_write_is_a_reason_to_look_again(hand: &Hand) {
+    const WRITE: &str = "DELETE FROM t WHERE id = 0";
+    let before = wait_for("the ensemble tells of its sessions", LIMIT, async || sessions(hand).await).await;
+    let watcher = hand.watcher().await;
+    nothing_is_asked(hand, &before).await;
+    let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
+    let mut connection = group.get_connection().await.expect("db1 takes writes");
+    let at_login = GroupDataSource::new(&watcher, app().init(vec![WRITE]), ActiveDsSelector);
+    let at_login = at_login.waiting_up_to(Duration::ZERO);
+    let db1 = hand.cluster.host("db1");
+    db1.execute(&["SET GLOBAL super_read_only = ON"]).await;
+    for in_a_statement in [true, false] {
+        let asked = wait_for("the session is idle", LIMIT, async || idle_session(hand, &before).await).await;
+        let refused = match in_a_statement {
+            true => connection.query_drop(WRITE).await.expect_err("db1 is read-only").to_string(),
+            false => at_login.get_connection().await.expect_err("db1 is read-only").to_string(),
+        };
+        assert!(refused.contains("1290"), "{refused}");
+        wait_for("ZooKeeper is asked again", LIMIT, async || match idle_session(hand, &before).await? {
+            now if now.number != asked.number => Ok(()),
+            same => Err(format!("{same:?}")),
+        })
+        .await;
+        assert!(group.server("db1").is_some_and(|db1| db1.is_writable()), "the server was believed, not `topology`");
+    }
+    db1.execute(&["SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF"]).await;
+}
+
+/// db1 is about to be switched. It is no replica yet: who came to read there now would be sent off in a moment.
+async fn readers_stay_with_the_replica(watcher: &ZkWatcher, router: &Router) {
+    let status = json!({"ports": {"writes": {"leads_to": []}, "reads": {"leads_to": ["db2"]}}});
+    shows(router, "the router leads nobody to db1", &status).await;
+    let shop = RoutingDataSource::of_cluster(watcher, app(), PoolOptions::default());
+    for key in ["slave", "slave1"] {
+        let reading = shop.scope(key, shop.get_connection()).await.expect("the key is known");
+        assert_eq!(reading.expect("db2 is there").server(), Some("db2"), "{key}");
+    }
+}
+
+/// The whole ensemble is gone, just before a planned switch that does not come then: connections are given by the last `topology`, whose age can be
+/// read, and a router that starts then leads by what the one before it has kept.
+pub(crate) async fn without_zookeeper_the_last_topology_stays(hand: &Hand) {
+    let watcher = hand.watcher().await;
+    let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
+    let router = hand.cluster.start_router(json!({}));
+    drop(leads_to(&router, "db1").await);
+    let kept = router.state.join("topology.json");
+    wait_for("the router has kept it", LIMIT, async || kept.exists().then_some(()).ok_or("not yet".into())).await;
+    assert_eq!(watcher.age(), Duration::ZERO);
+    hand.lead_away().await;
+    wait_for("nobody takes writes", LIMIT, async || match group.server("db1").is_some_and(|db1| db1.is_writable()) {
+        true => Err("db1 does".to_owned()),
+        false => Ok(()),
+    })
+    .await;
+    readers_stay_with_the_replica(&watcher, &router).await;
+    let kept = serde_json::to_value(watcher.last_topology()).expect("it can be kept");
+    assert!(kept["topology"]["closing"].is_null(), "who starts with it would wait for a switch of before: {kept}");
+    hand.cluster.hosts.iter().for_each(|host| host.kill(Kind::Zookeeper));
+    wait_for("the loss is seen", LIMIT, async || match watcher.age() {
+        Duration::ZERO => Err(format!("{watcher:?}")),
+        _ => Ok(()),
+    })
+    .await;
+    let mut connection = group.get_connection().await.expect("db1 takes writes as ever");
+    connection.query_drop("INSERT INTO t (id) VALUES (2)").await.expect("db1 takes writes as ever");
+    router.writes().await.expect("the router leads there as ever");
+    let same_folder = json!({"state_dir": router.state});
+    drop(router);
+    let router = hand.cluster.start_router(same_folder.clone());
+    drop(leads_to(&router, "db1").await);
+    let status = router.ask("/status").await.expect("it answers").json();
+    assert!(status["topology_age_seconds"].as_f64() > Some(0.0), "{status}");
+    hand.cluster.hosts.iter().for_each(|host| host.start(Kind::Zookeeper));
+    wait_for("it is followed again", LIMIT, async || match watcher.age() {
+        Duration::ZERO => Ok(()),
+        age => Err(format!("{age:?}")),
+    })
+    .await;
+    assert_eq!(group.name(), "live");
+
+    // What was kept names db1, and ZooKeeper answers: nobody is led there, not even at first.
+    drop(router);
+    hand.publish(["READ", "READ_WRITE"]).await;
+    let router = hand.cluster.start_router(same_folder);
+    let first = async || router.writes().await.map_err(|error| error.to_string());
+    let mut first = wait_for("the router listens", LIMIT, first).await;
+    assert_eq!(name(&mut first).await.expect("db2 answers"), "db2");
+    hand.publish(["READ_WRITE", "READ"]).await;
+}

@@ -1,0 +1,229 @@
+//! The sync set, degrading and restoring. The agents alone switch semi-sync here.
+
+use std::time::Duration;
+
+use mysql_async::prelude::Queryable;
+use serde_json::Value;
+use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, renewed, two_leases_pass};
+use support::{Cluster, ClusterOptions, Kind, Way, WriterOptions, next_heartbeat, run, wait_for};
+
+fn quick() -> ClusterOptions {
+    lossless().standalone().set("*", "degrade.check_period", "300ms").set("*", "degrade.allow_times", 5)
+}
+
+fn degraded(topology: &Value) -> bool {
+    topology["durability"]["degraded"] == true
+}
+
+async fn commits_wait(scene: &Scene) {
+    wait_for("commits wait", LIMIT, async || {
+        let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
+        if agent["reason"] == "blocked" { Ok(()) } else { Err(agent["detail"].to_string()) }
+    })
+    .await;
+}
+
+async fn writes_go_on(scene: &Scene) {
+    scene.writer.wait_for_acknowledged(50).await;
+}
+
+/// The servers of both replicas start again, side by side.
+async fn replicas_start(cluster: &Cluster) {
+    tokio::join!(cluster.start_mysqld("db2"), cluster.start_mysqld("db3"));
+}
+
+/// No replica acknowledges: recorded as degraded, writes go on, and all is restored by itself.
+#[test]
+fn degrades_while_nobody_acknowledges_and_is_restored() {
+    run("degrade", async |stage| {
+        let scene = Scene::start(&stage, quick()).await;
+        for replica in ["db2", "db3"] {
+            scene.cluster.host(replica).kill(Kind::Mysqld);
+        }
+        scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
+        writes_go_on(&scene).await;
+        let status = scene.cluster.verb("db2", &["status"]).await;
+        assert_eq!(status.code, 1, "{}", status.stdout);
+        assert!(status.stdout.contains("degraded"), "{}", status.stdout);
+        replicas_start(&scene.cluster).await;
+        at_rest(&scene.cluster, "db1").await;
+        scene.end().await;
+    });
+}
+
+/// The primary is lost while degraded: what it has acknowledged since may be nowhere else. Nobody takes over, and `status` says why, until
+/// it is back.
+#[test]
+fn who_is_lost_while_degraded_is_waited_for() {
+    run("degraded_lost", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let scene = Scene::start(&stage, quick()).await;
+        for replica in ["db2", "db3"] {
+            scene.cluster.cut_mysql("db1", replica, &Way::BOTH);
+        }
+        scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
+        writes_go_on(&scene).await;
+        let before = epoch(&scene.cluster).await;
+        scene.cluster.host("db1").kill(Kind::Mysqld);
+        wait_for("status says whom it waits for", LIMIT, async || {
+            let status = scene.cluster.verb("db2", &["status"]).await;
+            let told = status.code == 1
+                && status.stdout.contains("acknowledged writes may be on the last primary, db1, alone");
+            if told { Ok(()) } else { Err(status.stdout) }
+        })
+        .await;
+        two_leases_pass().await;
+        assert_eq!(epoch(&scene.cluster).await, before, "somebody took over");
+        scene.cluster.heal("db1");
+        scene.cluster.start_mysqld("db1").await;
+        // It may be any of them now: whoever leads fetches from db1 what it lacks.
+        let opened = |topology: &Value| topology["primary"].is_string();
+        let topology = scene.cluster.wait_for_topology("somebody takes writes", LIMIT, opened).await;
+        at_rest(&scene.cluster, topology["primary"].as_str().expect("a name")).await;
+        scene.end().await;
+    });
+}
+
+/// Waits until db3 has all that waits on db1, the client's write and a heartbeat: db1 itself does not show them yet.
+async fn db3_has_all_that_waits(cluster: &Cluster) {
+    const NEWEST: &str = "SELECT (SELECT MAX(id) FROM app.t), (SELECT MAX(sequence) FROM mysql_ha.heartbeat)";
+    wait_for("db3 has all that waits on db1", LIMIT, async || {
+        let committed = cluster.host("db1").try_query::<(u64, u64)>(NEWEST).await?;
+        let received = cluster.host("db3").try_query::<(u64, u64)>(NEWEST).await?;
+        match (committed.first(), received.first()) {
+            (Some(committed), Some(received)) if received.0 > committed.0 && received.1 > committed.1 => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}
+
+/// `degrade.allow_times: 0`: blocks. A replica that acknowledges again ends it, though it has received all that waits before: that it never
+/// acknowledges by itself, so the primary's agent commits one more.
+#[test]
+fn interleaving_16_blocks_without_degrading_and_goes_on_when_a_replica_is_back() {
+    run("block", async |stage| {
+        let cluster = Cluster::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
+        // It never gives its one write up: the next would be acknowledged, and with it all before.
+        let patient = WriterOptions { rate: Some(100), timeout: Duration::from_secs(600), ..WriterOptions::default() };
+        let scene = Scene::with(cluster, patient).await;
+        let db3 = scene.cluster.host("db3");
+        db3.kill(Kind::Agent);
+        db3.execute(&[
+            "SET GLOBAL rpl_semi_sync_replica_enabled = OFF",
+            "STOP REPLICA IO_THREAD",
+            "START REPLICA IO_THREAD",
+        ])
+        .await;
+        scene.cluster.wait_for_replica("db3", "db1").await;
+        scene.cluster.host("db2").kill(Kind::Mysqld);
+        commits_wait(&scene).await;
+        db3_has_all_that_waits(&scene.cluster).await;
+        // Else db1 might never learn that db3 did not acknowledge for a while.
+        let gone = |topology: &Value| topology["members"]["db3"]["state"] == "NA";
+        scene.cluster.wait_for_topology("db1 has seen that the agent of db3 is gone", LIMIT, gone).await;
+        db3.start(Kind::Agent);
+        writes_go_on(&scene).await;
+        let topology = scene.cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
+        assert!(!degraded(&topology), "{topology}");
+        scene.cluster.start_mysqld("db2").await;
+        at_rest(&scene.cluster, "db1").await;
+        scene.end().await;
+    });
+}
+
+/// An account statement waits for its acknowledgement like a commit, with the server's lock on accounts in its hand: nobody can log
+/// in. The agent, whose role is active in its open sessions, takes that for what it is: commits that wait. They are let go by
+/// degrading; mysqld, epoch and every write stay.
+#[test]
+fn interleaving_16_an_account_statement_without_acknowledgement_is_no_silent_server() {
+    run("accounts_wait", async |stage| {
+        let scene = Scene::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
+        let before = epoch(&scene.cluster).await;
+        let db1 = scene.cluster.host("db1");
+        let mysqld = db1.pid(Kind::Mysqld);
+        let mut root = db1.hold("DO 1").await;
+        for replica in ["db2", "db3"] {
+            scene.cluster.host(replica).kill(Kind::Mysqld);
+        }
+        let statement = tokio::spawn(async move { root.query_drop("CREATE USER late").await });
+        wait_for("the agent names what waits", LIMIT, async || {
+            let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
+            let said = agent["detail"].as_str().unwrap_or_default();
+            if said.contains("lets nobody log in") { Ok(()) } else { Err(said.to_owned()) }
+        })
+        .await;
+        assert!(db1.connect(true).await.is_err(), "the server lets somebody in: this test shows nothing");
+        // For 6 s: a server that does not answer would have been given up twice.
+        renewed(&scene.cluster, 20).await;
+        assert!(!statement.is_finished());
+        db1.reload_with("degrade.allow_times", 5);
+        scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
+        statement.await.expect("it does not panic").expect("the statement comes to its end");
+        writes_go_on(&scene).await;
+        assert_eq!(
+            (db1.pid(Kind::Mysqld), epoch(&scene.cluster).await),
+            (mysqld, before),
+            "nothing was restarted or moved"
+        );
+        replicas_start(&scene.cluster).await;
+        at_rest(&scene.cluster, "db1").await;
+        scene.end().await;
+    });
+}
+
+/// Commits that wait for ever (`degrade.allow_times: 0`) are let go by a SIGHUP that allows degrading, and a file that cannot work
+/// changes nothing.
+#[test]
+fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
+    run("reload", async |stage| {
+        let scene = Scene::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
+        for replica in ["db2", "db3"] {
+            scene.cluster.host(replica).kill(Kind::Mysqld);
+        }
+        commits_wait(&scene).await;
+        let primary = scene.cluster.host("db1");
+        let says = |text: &'static str| {
+            wait_for("the log says it", LIMIT, async move || {
+                let log = std::fs::read_to_string(primary.log(Kind::Agent)).map_err(|error| error.to_string())?;
+                if log.contains(text) { Ok(()) } else { Err(format!("not yet: {text}")) }
+            })
+        };
+        primary.reload_with("heartbeat.retries", 4);
+        says("these keys take effect at the next start").await;
+        primary.reload_with("degrade.allow_times", "often");
+        says("the configuration stays as it was").await;
+        assert!(!degraded(&scene.cluster.wait_for_topology("there is one", LIMIT, |_| true).await));
+        primary.reload_with("degrade.allow_times", 5);
+        scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
+        writes_go_on(&scene).await;
+        replicas_start(&scene.cluster).await;
+        at_rest(&scene.cluster, "db1").await;
+        scene.end().await;
+    });
+}
+
+/// A replica whose server is down leaves the sync set, so that the other alone is a quorum; it joins again by itself.
+#[test]
+fn a_replica_that_is_down_leaves_the_sync_set_and_the_other_alone_can_take_over() {
+    run("sync_set", async |stage| {
+        let scene = Scene::start(&stage, quick()).await;
+        scene.cluster.host("db3").kill(Kind::Mysqld);
+        let alone = |topology: &Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
+        scene.cluster.wait_for_topology("db3 has left the sync set", LIMIT, alone).await;
+        writes_go_on(&scene).await;
+        next_heartbeat(scene.cluster.host("db1")).await;
+        let paused = scene.writer.pause_between_writes().await;
+        scene.cluster.host("db1").kill(Kind::Mysqld);
+        drop(paused);
+        let primary = scene.cluster.wait_for_topology("db2 takes over", LIMIT, |it| it["primary"] == "db2").await;
+        assert_eq!(primary["durability"]["sync"], serde_json::json!([]), "nobody else may acknowledge: {primary}");
+        for host in ["db1", "db3"] {
+            scene.cluster.start_mysqld(host).await;
+        }
+        at_rest(&scene.cluster, "db2").await;
+        scene.end().await;
+    });
+}

@@ -1,0 +1,119 @@
+//! Members of the ensemble: one that moves, and one that holds other data than the others (ZOOKEEPER-4712 and its like; five hosts under chaos met one).
+
+use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, nothing_happened, renewed};
+use support::{ALONE_PORT, Cluster, Kind, ZOOKEEPER_PORT, run, wait_for};
+
+/// A follower loses all ephemeral nodes, and catches up with everything that came later: killed, it runs by itself until the sessions
+/// that it knows have expired there, while the ensemble commits more than that.
+async fn diverges(cluster: &Cluster) -> String {
+    let leader = cluster.zookeeper_leader().await;
+    let member = cluster.hosts.iter().find(|host| host.name != leader.name).expect("three hosts");
+    let name = &member.name;
+    member.kill(Kind::Zookeeper);
+    member.start_zookeeper_alone();
+    wait_for("by itself it expires all sessions", LIMIT, async || match cluster.ephemerals(name, ALONE_PORT).await? {
+        none if none.is_empty() => Ok(()),
+        some => Err(format!("{some:?}")),
+    })
+    .await;
+    member.kill(Kind::Zookeeper);
+    renewed(cluster, 30).await;
+    member.start(Kind::Zookeeper);
+    wait_for("it serves without the node master", LIMIT, async || {
+        let is_master = |node: &String| node.ends_with("/master");
+        let there = cluster.ephemerals(&leader.name, ZOOKEEPER_PORT).await?.iter().any(is_master);
+        let here = cluster.ephemerals(name, ZOOKEEPER_PORT).await?.iter().any(is_master);
+        if there && !here { Ok(()) } else { Err(format!("the leader has it: {there}, {name} has it: {here}")) }
+    })
+    .await;
+    name.clone()
+}
+
+/// The agent loses the other members, until it has read from `member` and does not believe it; then it has them again.
+async fn reads_from(cluster: &Cluster, agent: &str, member: &str) {
+    for other in cluster.hosts.iter().filter(|host| host.name != member) {
+        cluster.silence_member(agent, &other.name);
+    }
+    let log = cluster.host(agent).log(Kind::Agent);
+    wait_for(&format!("{agent} has read from {member} and does not believe it"), LIMIT, async || {
+        let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
+        let noticed = text.contains("says something else than the ensemble's leader");
+        if noticed { Ok(()) } else { Err(format!("it uses {:?}", cluster.members_used_by(agent).await)) }
+    })
+    .await;
+    cluster.heal(agent);
+}
+
+/// Neither the primary, who finds its own node gone, nor a replica that finds no primary acts on it: each uses another member, in
+/// the same session. `check` names the member; emptied as it says, it is one like the others.
+#[test]
+fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
+    run("other_data", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let scene = Scene::start(&stage, lossless()).await;
+        let before = epoch(&scene.cluster).await;
+        let member = diverges(&scene.cluster).await;
+        for agent in ["db1", "db2"] {
+            reads_from(&scene.cluster, agent, &member).await;
+            renewed(&scene.cluster, 3).await;
+        }
+        let rule = async || {
+            let check = scene.cluster.verb("db3", &["check"]).await.stdout;
+            check.lines().find(|line| line.contains("zookeeper-agrees")).unwrap_or_default().to_owned()
+        };
+        let address = format!("{}:{ZOOKEEPER_PORT} says: master none", scene.cluster.host(&member).address);
+        let parts = ["FAIL", address.as_str(), "the others: master db1"];
+        // One of the two others may be late with its answer: of what is left none is in the majority.
+        wait_for("check names the member", LIMIT, async || match rule().await {
+            said if parts.iter().all(|part| said.contains(part)) => Ok(()),
+            said => Err(said),
+        })
+        .await;
+
+        scene.cluster.host(&member).empty_zookeeper();
+        wait_for("all members say the same", LIMIT, async || match rule().await {
+            said if said.starts_with("pass") => Ok(()),
+            said => Err(said),
+        })
+        .await;
+        at_rest(&scene.cluster, "db1").await;
+        nothing_happened(scene, before).await;
+    });
+}
+
+/// As the documentation has it. Here a member moves to other ports of its host, with nothing of the old one's data.
+#[test]
+fn a_zookeeper_member_moves_and_nothing_happens() {
+    run("zookeeper_moves", async |stage| {
+        let scene = Scene::start(&stage, lossless()).await;
+        let cluster = &scene.cluster;
+        let before = epoch(cluster).await;
+        cluster.verb("db1", &["pause", "--for", "1h"]).await.expect_code(0);
+        let db3 = cluster.host("db3");
+        db3.stop(Kind::Zookeeper).await;
+        let (old, new) = (format!("{}:12888:13888", db3.address), format!("{}:12889:13889", db3.address));
+        for host in &cluster.hosts {
+            let file = host.folder.join("zoo.cfg");
+            let text = std::fs::read_to_string(&file).expect("it was written").replace(&old, &new);
+            let text = if host.name == "db3" { text.replace("/zookeeper\n", "/moved\n") } else { text };
+            std::fs::write(file, text).expect("it can be written");
+        }
+        std::fs::create_dir(db3.folder.join("moved")).expect("a folder can be made");
+        std::fs::write(db3.folder.join("moved/myid"), "3").expect("it can be written");
+        db3.start(Kind::Zookeeper);
+        cluster.wait_for_ensemble().await;
+        let leader = cluster.zookeeper_leader().await;
+        let follower =
+            cluster.hosts.iter().find(|host| host.name != leader.name && host.name != "db3").expect("one of two");
+        for member in [follower, &leader] {
+            member.stop(Kind::Zookeeper).await;
+            member.start(Kind::Zookeeper);
+            cluster.wait_for_ensemble().await;
+        }
+        cluster.verb("db1", &["resume"]).await.expect_code(0);
+        at_rest(cluster, "db1").await;
+        nothing_happened(scene, before).await;
+    });
+}

@@ -1,0 +1,201 @@
+//! Hooks on whole clusters: a virtual IP that moves with the primary, what hooks are told, and a `pre_promote` that says no.
+
+use serde_json::json;
+use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless};
+use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, next_heartbeat, repository, run, wait_for};
+
+/// Nobody's of the test's hosts.
+const VIRTUAL: &str = "10.77.0.100";
+
+/// `packaging/hooks/virtual-ip` for every event that it knows. mysqld listens on all addresses of its host.
+fn with_virtual_ip() -> ClusterOptions {
+    let hook = json!([repository().join("packaging/hooks/virtual-ip"), format!("{VIRTUAL}/24"), "eth0"]);
+    let tools = repository().join("target/servers/bin");
+    let path = format!("{}:{}", tools.display(), std::env::var("PATH").expect("a PATH"));
+    let options = ["post_promote", "post_demote", "fenced"]
+        .iter()
+        .fold(lossless().standalone(), |options, event| options.set("*", &format!("hooks.{event}"), hook.clone()));
+    ClusterOptions {
+        environment: vec![("PATH".into(), path)],
+        mysqld: vec!["--bind-address=0.0.0.0".into()],
+        ..options
+    }
+}
+
+/// Which hosts have the address.
+fn holders(cluster: &Cluster) -> Vec<String> {
+    let has = |words: String| words.contains(VIRTUAL);
+    let hosts =
+        cluster.hosts.iter().filter(|host| has(host.run(&["ip", "-oneline", "address", "show", "dev", "eth0"])));
+    hosts.map(|host| host.name.clone()).collect()
+}
+
+/// Waits until `host` alone has the address, and a client that had talked to another host before has learnt so *without asking*: nobody but the
+/// hook's announcement can have told it.
+async fn moves_to(cluster: &Cluster, host: &str) {
+    let card = cluster.host(host).run(&["ip", "-oneline", "link", "show", "dev", "eth0"]);
+    let mac = card.split_whitespace().skip_while(|word| *word != "link/ether").nth(1).expect("a card has an address");
+    wait_for(&format!("{VIRTUAL} leads to {host}"), LIMIT, async || {
+        let (holders, known) = (holders(cluster), neighbour());
+        match holders == [host] && known.contains(mac) {
+            true => Ok(()),
+            false => Err(format!("{holders:?} have it; the client knows {known:?}, wanted {mac}")),
+        }
+    })
+    .await;
+}
+
+/// What the client's host believes; it lives in the hub, as this thread does.
+fn neighbour() -> String {
+    let output = std::process::Command::new("ip").args(["neighbour", "show", VIRTUAL]).output().expect("ip runs");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// A client that connects to the address reaches the server of `host`.
+async fn reaches(cluster: &Cluster, host: &str) {
+    let uuid: String = cluster.host(host).value("SELECT @@server_uuid").await;
+    let options = mysql_async::OptsBuilder::default().ip_or_hostname(VIRTUAL).tcp_port(MYSQL_PORT);
+    let options = options.user(Some("app")).pass(Some("app-secret")).prefer_socket(false);
+    let found: Result<Option<String>, _> = async {
+        let mut connection = mysql_async::Conn::new(options).await?;
+        mysql_async::prelude::Queryable::query_first(&mut connection, "SELECT @@server_uuid").await
+    }
+    .await;
+    assert_eq!(found.expect("the server answers"), Some(uuid), "{VIRTUAL} leads to another server than {host}'s");
+}
+
+#[test]
+fn a_virtual_ip_moves_with_the_primary() {
+    run("virtual_ip", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let scene = Scene::start(&stage, with_virtual_ip()).await;
+        let cluster = &scene.cluster;
+        for host in &cluster.hosts {
+            host.start(Kind::Guard);
+        }
+        wait_for("db1 has the address", LIMIT, async || match holders(cluster) {
+            holders if holders == ["db1"] => Ok(()),
+            holders => Err(format!("{holders:?}")),
+        })
+        .await;
+        reaches(cluster, "db1").await;
+        cluster.verb("db3", &["promote", "db2"]).await.expect_code(0);
+        moves_to(cluster, "db2").await;
+        reaches(cluster, "db2").await;
+        at_rest(cluster, "db2").await;
+
+        // Its agent is gone for good: the guard fences, and its hook takes the address away there.
+        next_heartbeat(cluster.host("db2")).await;
+        cluster.host("db2").kill(Kind::Agent);
+        let next = scene.failed_over_from("db2").await;
+        moves_to(cluster, &next).await;
+        reaches(cluster, &next).await;
+        scene.end().await;
+    });
+}
+
+/// Writes a line for each event into a file of the host, and prints one; `pre_promote` does what the file `verdict` says.
+const TELLS: &str = r#"echo "hears of $MYSQL_HA_EVENT"
+echo "$MYSQL_HA_EVENT epoch=$MYSQL_HA_EPOCH reason=$MYSQL_HA_REASON old=$MYSQL_HA_OLD_PRIMARY new=$MYSQL_HA_NEW_PRIMARY" >> "$0/events"
+if [ "$MYSQL_HA_EVENT" = pre_promote ]; then exit "$(cat "$0/verdict")"; fi"#;
+
+fn events(cluster: &Cluster, host: &str) -> Vec<String> {
+    let text = std::fs::read_to_string(cluster.host(host).folder.join("events")).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
+}
+
+async fn is_told(cluster: &Cluster, host: &str, line: &str) {
+    wait_for(&format!("a hook on {host} is told '{line}'"), LIMIT, async || {
+        let events = events(cluster, host);
+        if events.iter().any(|event| event == line) { Ok(()) } else { Err(events.join("\n")) }
+    })
+    .await;
+}
+
+const RELOADED: &str = r#"event="reloaded""#;
+
+/// Waits until one line of the agent's log has all of this.
+async fn has_logged(cluster: &Cluster, host: &str, parts: &[&str]) {
+    wait_for(&format!("the agent of {host} logs {parts:?}"), LIMIT, async || {
+        let log = cluster.host(host).log_tail(Kind::Agent, usize::MAX);
+        let found = log.lines().any(|line| parts.iter().all(|part| line.contains(part)));
+        if found { Ok(()) } else { Err("not yet".to_owned()) }
+    })
+    .await;
+}
+
+/// A refusal keeps a planned switch from touching anything, and in a race the next candidate goes on.
+#[test]
+fn a_hook_refuses_and_the_others_are_told() {
+    run("hooks", async |stage| {
+        let events_of_all = ["pre_promote", "post_promote", "post_demote", "fenced", "failover_failed"];
+        let mut options = lossless().standalone();
+        for host in ["db1", "db2", "db3"] {
+            for event in events_of_all {
+                let folder = stage.folder().join(&options.name).join(host);
+                options = options.set(host, &format!("hooks.{event}"), json!(["sh", "-c", TELLS, folder]));
+            }
+        }
+        let cluster = Cluster::start(&stage, options).await;
+        for (host, verdict) in [("db1", "0"), ("db2", "1"), ("db3", "0")] {
+            std::fs::write(cluster.host(host).folder.join("verdict"), verdict).expect("a verdict can be written");
+        }
+        let scene = Scene::of(cluster).await;
+        let cluster = &scene.cluster;
+        is_told(cluster, "db1", "post_promote epoch=1 reason=adopted old= new=db1").await;
+        has_logged(cluster, "db1", &[r#"event="hook_output""#, "hears of post_promote"]).await;
+
+        let refused = cluster.verb("db1", &["promote", "db2"]).await.expect_code(5);
+        assert!(refused.stderr.contains("hooks.pre_promote of db2 refuses: exit status: 1"), "{}", refused.stderr);
+        assert_eq!(epoch(cluster).await, 1);
+        assert_eq!(events(cluster, "db2"), ["pre_promote epoch=2 reason=switchover old=db1 new=db2"]);
+
+        // Another command without a restart.
+        cluster.host("db2").reload_with("hooks.pre_promote", json!(["sh", "-c", "exit 3"]));
+        has_logged(cluster, "db2", &[RELOADED]).await;
+        let refused = cluster.verb("db1", &["promote", "db2"]).await.expect_code(5);
+        assert!(refused.stderr.contains("hooks.pre_promote of db2 refuses: exit status: 3"), "{}", refused.stderr);
+
+        next_heartbeat(cluster.host("db1")).await;
+        let paused = scene.writer.pause_between_writes().await;
+        cluster.host("db1").kill(Kind::Mysqld);
+        drop(paused);
+        assert_eq!(scene.failed_over_from("db1").await, "db3");
+        is_told(cluster, "db1", "post_demote epoch=1 reason=mysql_down old=db1 new=").await;
+        is_told(cluster, "db3", "pre_promote epoch=2 reason=mysql_down old=db1 new=db3").await;
+        is_told(cluster, "db3", "post_promote epoch=2 reason=mysql_down old=db1 new=db3").await;
+        scene.returns("db1", "db3").await;
+
+        // Nobody else may: that is said, and once db3 is back all is as it was.
+        std::fs::write(cluster.host("db1").folder.join("verdict"), "1").expect("a verdict can be written");
+        let paused = scene.writer.pause_between_writes().await;
+        cluster.host("db3").kill(Kind::Mysqld);
+        drop(paused);
+        wait_for("status says who refuses", LIMIT, async || {
+            let status = cluster.verb("db2", &["status"]).await;
+            let told = status.code == 1 && status.stdout.contains("hooks.pre_promote refuses");
+            if told { Ok(()) } else { Err(status.stdout) }
+        })
+        .await;
+        cluster.start_mysqld("db3").await;
+        at_rest(cluster, "db3").await;
+        assert!(cluster.tree.children("election").await.expect("ZooKeeper answers").is_empty(), "a lock is left");
+
+        // One that cannot be run holds nothing up, and is told to those who do not read that host's log.
+        std::fs::write(cluster.host("db1").folder.join("verdict"), "0").expect("a verdict can be written");
+        cluster.host("db3").reload_with("hooks.post_demote", json!(["/no/such/hook"]));
+        has_logged(cluster, "db3", &[RELOADED]).await;
+        cluster.verb("db1", &["promote", "db1"]).await.expect_code(0);
+        wait_for("an incident tells of it", LIMIT, async || {
+            let incidents = cluster.tree.children("incidents").await?;
+            let told = |it: &serde_json::Value| {
+                it["kind"] == "hook_failed" && it["detail"].as_str().is_some_and(|text| text.contains("No such file"))
+            };
+            if incidents.values().any(told) { Ok(()) } else { Err(format!("{incidents:?}")) }
+        })
+        .await;
+        scene.end().await;
+    });
+}

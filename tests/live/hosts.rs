@@ -1,0 +1,177 @@
+//! Hosts come and go by an operator's verbs.
+
+use serde_json::json;
+use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, says};
+use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
+
+use super::rejoin::KeptRunning;
+
+/// Nothing replicates yet: `bootstrap` makes one server the primary, and only where nobody else could be meant. The others join as they
+/// replicate from it.
+#[test]
+fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
+    run("bootstrap", async |stage| {
+        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+        for host in ["db2", "db3"] {
+            cluster.host(host).execute(&["STOP REPLICA", "RESET REPLICA ALL"]).await;
+        }
+        let without_agent = cluster.verb("db1", &["bootstrap"]).await.expect_code(5);
+        assert!(without_agent.stderr.contains("agent does not run"), "{without_agent:?}");
+        cluster.start_agents();
+        says(&cluster, "db1", "nothing_follows").await;
+        // `bootstrap` asks all agents that are there what they have seen of their servers.
+        for host in ["db2", "db3"] {
+            says(&cluster, host, "waiting_for_adoption").await;
+        }
+        let elsewhere = cluster.verb("db2", &["bootstrap"]).await.expect_code(5);
+        assert!(elsewhere.stderr.contains("the server of db1 takes writes"), "{elsewhere:?}");
+        assert_eq!(cluster.tree.get("topology").await, Ok(None), "a refused verb has touched something");
+        let done = cluster.verb("db1", &["bootstrap"]).await.expect_code(0);
+        assert!(done.stdout.contains("db1 is the primary"), "{done:?}");
+        assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
+        let again = cluster.verb("db1", &["bootstrap"]).await.expect_code(5);
+        assert!(again.stderr.contains("is there already"), "{again:?}");
+        for host in ["db2", "db3"] {
+            cluster.follow(host, "db1").await;
+        }
+        at_rest(&cluster, "db1").await;
+    });
+}
+
+/// The node `topology` is gone. While the primary lives it is made anew from what the agents see. Where all have come back read-only
+/// (a power cut), `bootstrap` says who is the primary: also a server whose data was replaced, and not while it lacks what others have.
+#[test]
+fn a_lost_topology_is_made_anew() {
+    run("lost_topology", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let cluster = &scene.cluster;
+        let db1 = cluster.host("db1");
+        let before = epoch(cluster).await;
+        cluster.tree.delete("topology").await;
+        at_rest(cluster, "db1").await;
+        assert!(epoch(cluster).await > before, "an epoch comes twice");
+        scene.writer.wait_for_acknowledged(50).await;
+
+        next_heartbeat(db1).await;
+        let paused = scene.writer.pause_between_writes().await;
+        let (_, failed, unknown) = scene.writer.so_far().counts();
+        assert_eq!((failed, unknown), (0, 0), "clients noticed");
+        for host in &cluster.hosts {
+            host.kill(Kind::Agent);
+            host.kill(Kind::Mysqld);
+        }
+        cluster.tree.delete("topology").await;
+        for host in &cluster.hosts {
+            cluster.start_mysqld(&host.name).await;
+            host.start(Kind::Agent);
+        }
+        for host in &cluster.hosts {
+            says(cluster, &host.name, "no_writable_server").await;
+        }
+        let had: String = db1.value("SELECT @@global.gtid_executed").await;
+        db1.reset_binary_logs().await;
+        wait_for("its agent has seen that its data were replaced", LIMIT, async || {
+            let agent = cluster.tree.get("agents/db1").await?.ok_or("it has no agent")?;
+            let life = agent["server"]["incarnation"].as_str().unwrap_or_default();
+            if life.ends_with("+1") { Ok(()) } else { Err(agent.to_string()) }
+        })
+        .await;
+        let emptied = cluster.verb("db1", &["bootstrap"]).await.expect_code(5);
+        assert!(emptied.stderr.contains("that this one does not have"), "{emptied:?}");
+        db1.execute(&[&format!("SET GLOBAL gtid_purged = '{had}'")]).await;
+        cluster.verb("db1", &["bootstrap"]).await.expect_code(0);
+        drop(paused);
+        for host in ["db2", "db3"] {
+            cluster.verb(host, &["rejoin"]).await.expect_code(0);
+        }
+        at_rest(cluster, "db1").await;
+        scene.end().await;
+    });
+}
+
+/// Hosts that are gone for good are removed where nobody could count on them: in `lossless` after their accounts were dropped as well. Neither
+/// could be asked about the other, so both go at once.
+#[test]
+fn dead_hosts_are_removed_where_nobody_counts_on_them() {
+    run("remove", async |stage| {
+        let options = ClusterOptions { hosts: 4, own_accounts: true, ..lossless().standalone() };
+        // In the end db2 takes writes with nobody there to acknowledge them, and degrades: after 5 s, and not after 20.
+        let scene = Scene::start(&stage, options.set("db2", "degrade.check_period", "500ms")).await;
+        let cluster = &scene.cluster;
+        let recorded = json!({"db2": ["repl_db2"], "db3": ["repl_db3"], "db4": ["repl_db4"]});
+        cluster.wait_for_topology("accounts are known", LIMIT, |it| it["durability"]["accounts"] == recorded).await;
+        at_rest(cluster, "db1").await;
+        for (name, why) in [("db3", "'leave' on that host"), ("db1", "agent of db1 runs"), ("db9", "no member")] {
+            let refused = cluster.verb("db2", &["remove", name]).await.expect_code(5);
+            assert!(refused.stderr.contains(why), "{refused:?}");
+        }
+        for gone in ["db3", "db4"] {
+            cluster.host(gone).kill_all();
+        }
+        cluster.wait_for_topology("both are shut out", LIMIT, |it| it["durability"]["sync"] == json!(["db2"])).await;
+        let alone = cluster.verb("db2", &["remove", "db3"]).await.expect_code(5);
+        assert!(alone.stderr.contains("was shut out") || alone.stderr.contains("remove both at once"), "{alone:?}");
+        let refused = cluster.verb("db2", &["remove", "db3", "db4"]).await.expect_code(5);
+        assert!(refused.stderr.contains("was shut out"), "{refused:?}");
+        let before = epoch(cluster).await;
+        cluster.host("db1").execute(&["DROP USER 'repl_db3', 'repl_db4'"]).await;
+        wait_for("db2 has executed it", LIMIT, async || {
+            let removed = cluster.verb("db2", &["remove", "db3", "db4"]).await;
+            // Where ZooKeeper's answer was lost (exit code 6) the next try finds that it was done.
+            let done = removed.code == 0 || removed.stderr.contains("db3 is no member");
+            if done { Ok(()) } else { Err(format!("{removed:?}")) }
+        })
+        .await;
+        let gone = |it: &serde_json::Value| it["members"]["db3"].is_null() && it["members"]["db4"].is_null();
+        cluster.wait_for_topology("both are gone", LIMIT, gone).await;
+        scene.writer.wait_for_acknowledged(50).await;
+        assert_eq!(epoch(cluster).await, before);
+        // Whoever is promoted does not wait for its vote.
+        cluster.host("db1").kill(Kind::Mysqld);
+        assert_eq!(scene.failed_over_from("db1").await, "db2");
+        scene.end().await;
+    });
+}
+
+/// Before its host goes down the primary hands over; a replica has nothing to hand over.
+#[test]
+fn handover_switches_only_where_the_primary_is() {
+    run("handover", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let cluster = &scene.cluster;
+        let before = epoch(cluster).await;
+        let nothing = cluster.verb("db2", &["handover"]).await.expect_code(0);
+        assert!(nothing.stdout.contains("db2 is not the primary"), "{nothing:?}");
+        assert_eq!(epoch(cluster).await, before);
+        cluster.verb("db1", &["handover"]).await.expect_code(0);
+        let topology = cluster.wait_for_topology("another is the primary", LIMIT, |it| it["primary"].is_string()).await;
+        let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
+        assert_ne!(primary, "db1");
+        at_rest(cluster, &primary).await;
+        assert_eq!(epoch(cluster).await, before + 1);
+        scene.end().await;
+    });
+}
+
+/// A dead host's place is taken by a new machine of the same name: it counts for nothing until it has a copy, and then it is one like all others.
+#[test]
+fn a_dead_host_is_replaced_under_its_name() {
+    run("replaced", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let scene = Scene::start(&stage, ClusterOptions { own_accounts: true, ..lossless().standalone() }).await;
+        let cluster = &scene.cluster;
+        let db3 = cluster.host("db3");
+        cluster.replace_host("db3").await;
+        db3.start(Kind::Agent);
+        says(cluster, "db3", "not_member").await;
+        let kept = KeptRunning::start(db3);
+        cluster.verb("db3", &["rejoin", "--clone"]).await.expect_code(0);
+        drop(kept);
+        at_rest(cluster, "db1").await;
+        cluster.verb("db3", &["promote", "db3"]).await.expect_code(0);
+        at_rest(cluster, "db3").await;
+        scene.end().await;
+    });
+}

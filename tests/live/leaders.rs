@@ -1,0 +1,154 @@
+//! The leader of a race dies, at each of its steps: what it leaves is a state from which the next one goes on.
+
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::path::Path;
+use std::time::Duration;
+
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless};
+use support::{Cluster, Kind, run};
+
+use super::crashes::votes_first_with_less;
+use super::guard::{all_is_well, guarded};
+
+/// How the primary is lost, so that whoever leads meets the step.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Loss {
+    /// Its mysqld dies.
+    Mysqld,
+    /// The same, and the others have received what they have not applied.
+    Unapplied,
+    /// Its agent, too: nobody gives the lease up.
+    AgentToo,
+    /// Guard and agent alone: its server lives and takes writes until another closes it.
+    Unwatched,
+}
+
+/// What its log says right after the step, at `debug`.
+const STEPS: [(&str, &str, Loss); 9] = [
+    ("its IO thread is stopped", "event=\"done\" action=StopIo", Loss::Mysqld),
+    ("it has voted", "event=\"written\" purpose=Vote", Loss::Mysqld),
+    ("it applies what it has received", "row=\"R12\"", Loss::Unapplied),
+    ("it claims", "row=\"R14\"", Loss::Mysqld),
+    ("it has claimed", "event=\"written\" purpose=Claim", Loss::Mysqld),
+    ("it closes the old server over the network", "row=\"P4\"", Loss::AgentToo),
+    ("it closes an old server that takes writes", "row=\"R15\"", Loss::Unwatched),
+    ("it has made its server writable", "event=\"done\" action=Open", Loss::Mysqld),
+    ("it is named", "event=\"written\" purpose=Publish", Loss::Mysqld),
+];
+/// At this step the dead agent stays down until another has won. Earlier nobody could without it: of the two votes that are needed one
+/// is its own.
+const STAYS_DOWN: &str = "it is named";
+/// Between the end of a service and its next start by systemd.
+const RESTART: Duration = Duration::from_millis(500);
+
+/// What a log has got since it was `from` bytes long. No more than that is read: it is asked for all the while, of logs that grow long.
+fn logged_since(log: &Path, from: u64) -> String {
+    let mut new = Vec::new();
+    let read = File::open(log).and_then(|mut file| {
+        file.seek(SeekFrom::Start(from))?;
+        file.read_to_end(&mut new)
+    });
+    read.expect("an agent logs");
+    String::from_utf8_lossy(&new).into_owned()
+}
+
+/// Kills the first agent of `among` whose log says `what` from now on; its name.
+async fn kill_at(cluster: &Cluster, among: &[&str], what: &str) -> String {
+    let length = |name: &str| std::fs::metadata(cluster.host(name).log(Kind::Agent)).map_or(0, |file| file.len());
+    let from: Vec<u64> = among.iter().map(|name| length(name)).collect();
+    let deadline = tokio::time::Instant::now() + LIMIT;
+    loop {
+        for (name, from) in among.iter().zip(&from) {
+            if logged_since(&cluster.host(name).log(Kind::Agent), *from).contains(what) {
+                cluster.host(name).kill(Kind::Agent);
+                return (*name).to_owned();
+            }
+        }
+        assert!(tokio::time::Instant::now() < deadline, "none of {among:?} says {what}");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+async fn lose(scene: &Scene, primary: &str, others: &[&str], how: Loss) {
+    let primary = scene.cluster.host(primary);
+    if how == Loss::Unapplied {
+        for other in others {
+            scene.cluster.host(other).execute(&["STOP REPLICA SQL_THREAD"]).await;
+        }
+        scene.writer.wait_for_acknowledged(50).await;
+    }
+    if how == Loss::Unwatched {
+        primary.kill(Kind::Guard);
+        primary.kill(Kind::Agent);
+        let taken = || scene.writer.so_far().acknowledged_by(&primary.name);
+        let before = taken();
+        scene.writer.wait_for_acknowledged(50).await;
+        assert!(taken() > before, "{} takes no writes: there is nothing to close", primary.name);
+        return;
+    }
+    if how == Loss::AgentToo {
+        primary.kill(Kind::Agent);
+    }
+    primary.kill(Kind::Mysqld);
+}
+
+/// One of `others` takes writes, and all is at rest; its name. `dead` is started again as its service does it, or, where it is none of them,
+/// once another has won.
+async fn goes_on(scene: &Scene, others: &[&str], before: u64, dead: &str, step: &str) -> String {
+    let cluster = &scene.cluster;
+    eprintln!("{dead} dies where {step}");
+    if others.contains(&dead) {
+        tokio::time::sleep(RESTART).await;
+        cluster.host(dead).start(Kind::Agent);
+    }
+    let what = format!("the next takes writes after {dead} died where {step}");
+    let taken = |topology: &serde_json::Value| {
+        let next = topology["primary"].as_str();
+        next.is_some_and(|next| others.contains(&next)) && topology["epoch"].as_u64() > Some(before)
+    };
+    let topology = cluster.wait_for_topology(&what, LIMIT, taken).await;
+    let next = topology["primary"].as_str().expect("a name").to_owned();
+    // First the dead one: what the old primary had in flight is taken back only once it is known that all others follow the new one.
+    for back in [dead, "db1", "db2", "db3"].into_iter().filter(|name| *name != next) {
+        for kind in [Kind::Guard, Kind::Agent] {
+            cluster.host(back).start_if_ended(kind);
+        }
+        cluster.comes_back(back, &next, LIMIT).await;
+    }
+    scene.writer.wait_for_acknowledged(20).await;
+    at_rest(cluster, &next).await;
+    next
+}
+
+#[test]
+fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
+    run("leader_dies", async |stage| {
+        // Ten times an old primary comes back: it is trusted at its first answer, not a second later.
+        let options = lossless().standalone().set("*", "log.level", "debug").set("*", "heartbeat.recover_after", 1);
+        let scene = guarded(&stage, options).await;
+        let cluster = &scene.cluster;
+        let others =
+            |primary: &str| ["db1", "db2", "db3"].into_iter().filter(|name| *name != primary).collect::<Vec<_>>();
+        let mut primary = "db1".to_owned();
+        for (step, what, how) in STEPS {
+            let (before, mut others) = (epoch(cluster).await, others(&primary));
+            let (dead, ()) = tokio::join!(kill_at(cluster, &others, what), lose(&scene, &primary, &others, how));
+            if step == STAYS_DOWN {
+                others.retain(|name| *name != dead);
+            }
+            primary = goes_on(&scene, &others, before, &dead, step).await;
+        }
+        let (before, others) = (epoch(cluster).await, others(&primary));
+        votes_first_with_less(&scene, &primary, others[0], others[1]).await;
+        let yields = kill_at(cluster, &others[..1], "row=\"R11\"");
+        let (dead, ()) = tokio::join!(yields, async { cluster.host(others[1]).resume(Kind::Agent) });
+        goes_on(&scene, &others, before, &dead, "it yields to a voter with more").await;
+        // Nothing wrong, and nothing to be mended.
+        let clean = |status: &str| {
+            !status.lines().any(|line| line.starts_with(['!', '~'])) && status.contains("failover ready")
+        };
+        all_is_well(cluster, "db2", "status", clean).await;
+        scene.end().await;
+    });
+}

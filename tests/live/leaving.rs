@@ -1,0 +1,99 @@
+//! Servers that leave the product's care.
+
+use support::scene::{LIMIT, Scene, at_rest, lossless};
+use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
+
+use super::guard::all_is_well;
+
+const PERSISTED: &str = "SELECT COUNT(*) FROM performance_schema.persisted_variables";
+const ACKNOWLEDGES: &str = "SELECT @@global.rpl_semi_sync_replica_enabled";
+
+/// A replica of two leaves under load: it acknowledges nothing any more, and the other alone is enough for a promotion in
+/// which nothing is lost.
+#[test]
+fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
+    run("leave_replica", async |stage| {
+        // The primary's agent is away for as long as a verb takes: twice a second's standstill, and a lease of 3 s would be over.
+        let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
+        let scene = Scene::start(&stage, options).await;
+        let cluster = &scene.cluster;
+        cluster.verb("db3", &["leave"]).await.expect_code(5); // its agent runs
+        cluster.host("db1").stop(Kind::Agent).await;
+        cluster.verb("db1", &["leave"]).await.expect_code(5); // the primary
+        cluster.host("db1").start(Kind::Agent);
+        at_rest(cluster, "db1").await;
+
+        // db2 is not there to acknowledge: undone, and db3 goes on acknowledging. The agent of db2 stands still first: if it told of that, db2
+        // might be asked to leave the sync set while the record of db3's agent still stands, and then db3 could not leave.
+        cluster.host("db3").stop(Kind::Agent).await;
+        cluster.host("db2").pause(Kind::Agent);
+        cluster.host("db2").execute(&["STOP REPLICA IO_THREAD"]).await;
+        let undone = cluster.verb("db3", &["leave"]).await.expect_code(1);
+        assert!(undone.stderr.contains("undone"), "{}", undone.stderr);
+        scene.writer.wait_for_acknowledged(20).await;
+        cluster.host("db2").resume(Kind::Agent);
+        wait_for("db2 receives again", LIMIT, async || {
+            let sql = "SELECT SERVICE_STATE FROM performance_schema.replication_connection_status";
+            match cluster.host("db2").try_query::<(String,)>(sql).await?.first() {
+                Some((state,)) if state == "ON" => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+
+        let db3 = cluster.host("db3");
+        // What a `leave` that was interrupted leaves behind: the next one has it receive again.
+        db3.execute(&["STOP REPLICA IO_THREAD"]).await;
+        cluster.verb("db3", &["leave"]).await.expect_code(0);
+        cluster.wait_for_replica("db3", "db1").await;
+        let topology = cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
+        assert!(topology["members"]["db3"].is_null(), "{topology}");
+        assert_eq!(topology["durability"]["sync"], serde_json::json!(["db2"]), "{topology}");
+        assert_eq!(db3.value::<u64>(PERSISTED).await, 0);
+        assert!(!db3.value::<bool>(ACKNOWLEDGES).await);
+        // No member, and acknowledging all the same: nobody counts on that, and leaving again ends it.
+        let anew = ["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"];
+        db3.execute(&anew).await;
+        let again = cluster.verb("db3", &["leave"]).await.expect_code(0);
+        assert!(again.stdout.contains("no member") && !db3.value::<bool>(ACKNOWLEDGES).await, "{again:?}");
+        cluster.wait_for_replica("db3", "db1").await;
+        all_is_well(cluster, "db2", "status", |_| true).await;
+
+        next_heartbeat(cluster.host("db1")).await;
+        let paused = scene.writer.pause_between_writes().await;
+        cluster.host("db1").kill(Kind::Mysqld);
+        drop(paused);
+        // db2 is the only member left that could acknowledge: writes wait until the old primary is back.
+        cluster.wait_for_topology("db2 is named", LIMIT, |topology| topology["primary"] == "db2").await;
+        cluster.start_mysqld("db1").await;
+        scene.end().await;
+    });
+}
+
+/// The last server leaves, and nothing is left of the cluster.
+#[test]
+fn the_last_server_leaves_nothing_behind() {
+    run("leave_last", async |stage| {
+        let options = ClusterOptions { hosts: 2, semi_sync: false, ..ClusterOptions::default().standalone() };
+        let cluster = Cluster::start(&stage, options).await;
+        cluster.start_agents();
+        at_rest(&cluster, "db1").await;
+        for host in ["db2", "db1"] {
+            cluster.host(host).stop(Kind::Agent).await;
+            cluster.verb(host, &["leave"]).await.expect_code(0);
+            assert_eq!(cluster.host(host).value::<u64>(PERSISTED).await, 0, "{host}");
+        }
+        for node in ["topology", "lease", "history", "control"] {
+            assert!(cluster.tree.get(node).await.is_ok_and(|found| found.is_none()), "{node} is left");
+        }
+        assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
+        let schemas: u64 = cluster
+            .host("db1")
+            .value("SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = 'mysql_ha'")
+            .await;
+        assert_eq!(schemas, 0);
+        let left =
+            std::fs::read_dir(cluster.host("db1").config().with_file_name("state")).expect("it is there").count();
+        assert_eq!(left, 0, "state_dir is not empty");
+    });
+}

@@ -1,0 +1,159 @@
+//! `async`: what a promotion costs is bounded by `failover.max_lag`, and reported. And there is one writer all the same.
+
+use std::time::Instant;
+
+use serde_json::Value;
+use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, renewed};
+use support::{ClusterOptions, Follow, Kind, Span, Writer, WriterOptions, run, wait_for};
+
+use super::frozen::THAWED;
+use super::guard::closes;
+use super::operator::status_says;
+
+fn asynchronous() -> ClusterOptions {
+    ClusterOptions { semi_sync: false, ..ClusterOptions::default() }.standalone()
+}
+
+/// Both replicas stand still while clients write on.
+async fn fall_behind(scene: &Scene) {
+    for host in ["db2", "db3"] {
+        scene.cluster.host(host).execute(&["STOP REPLICA"]).await;
+    }
+    scene.writer.wait_for_acknowledged(100).await;
+    renewed(&scene.cluster, 3).await;
+}
+
+/// No replica has what the primary wrote last: the best is promoted all the same, and what is lost is named as a GTID set, in
+/// `history`, as an incident, in `status`, and once the old primary is back by its agent.
+#[test]
+fn what_a_promotion_loses_is_named() {
+    run("async_lost", async |stage| {
+        let scene = Scene::start(&stage, asynchronous()).await;
+        let cluster = &scene.cluster;
+        fall_behind(&scene).await;
+        let lease = cluster.tree.get("lease").await.expect("ZooKeeper answers").expect("there is a lease");
+        let watermark = lease["watermark"].as_str().expect("a set").to_owned();
+        cluster.host("db1").kill(Kind::Mysqld);
+        let primary = scene.failed_over_from("db1").await;
+        let server = cluster.host(&primary);
+        let epoch = epoch(cluster).await;
+        let history = wait_for("the role change is written down", LIMIT, async || {
+            cluster.tree.get(&format!("history/{epoch}")).await?.ok_or_else(|| "not yet".to_owned())
+        })
+        .await;
+        let lost = history["lost"].as_str().expect("something is lost").to_owned();
+        let none_here = format!("SELECT GTID_SUBTRACT('{lost}', @@global.gtid_executed) = GTID_SUBTRACT('{lost}', '')");
+        assert!(server.value::<bool>(&none_here).await, "{primary} has some of {lost}");
+        let known = format!("SELECT GTID_SUBSET(GTID_SUBTRACT('{watermark}', @@global.gtid_executed), '{lost}')");
+        assert!(server.value::<bool>(&known).await, "of {watermark} more is missing than {lost}");
+        // Written by itself, after the history.
+        wait_for("an incident names it", LIMIT, async || {
+            let incidents = cluster.tree.children("incidents").await?;
+            let mut of_loss = incidents.values().filter(|incident| incident["kind"] == "transactions_lost");
+            let named = of_loss.any(|incident| incident["detail"].to_string().contains(&lost));
+            if named { Ok(()) } else { Err(format!("{incidents:?}")) }
+        })
+        .await;
+        // The verb does without the history where ZooKeeper stands still for half a second.
+        wait_for("status names it", LIMIT, async || {
+            let status = cluster.verb("db2", &["--json", "status"]).await.json();
+            if status["lost"] == lost.as_str() { Ok(()) } else { Err(status.to_string()) }
+        })
+        .await;
+
+        cluster.start_mysqld("db1").await;
+        let agent = wait_for("db1 is named with its own transactions", LIMIT, async || {
+            let agent = cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
+            if agent["reason"] == "diverged" { Ok(agent) } else { Err(agent["detail"].to_string()) }
+        })
+        .await;
+        let errant = agent["server"]["errant"].as_str().expect("a set").to_owned();
+        let all = format!("SELECT GTID_SUBSET('{lost}', '{errant}')");
+        assert!(cluster.host("db1").value::<bool>(&all).await, "of {lost} only {errant} is on db1");
+        assert!(!cluster.host("db1").is_writable().await.expect("db1 answers"), "it takes writes");
+        scene.probe.stop().await.assert_one_writer();
+    });
+}
+
+/// All replicas are older than `failover.max_lag`: nobody is promoted, and `status` says why. When the old primary returns, whoever
+/// leads goes on with all that it has.
+#[test]
+fn nobody_older_than_max_lag_is_promoted() {
+    run("async_max_lag", async |stage| {
+        let scene = Scene::start(&stage, asynchronous().set("*", "failover.max_lag", "1s")).await;
+        let cluster = &scene.cluster;
+        let before = epoch(cluster).await;
+        fall_behind(&scene).await;
+        wait_for("both replicas lag by more than max_lag", LIMIT, async || {
+            for host in ["agents/db2", "agents/db3"] {
+                let lag = cluster.tree.get(host).await?.ok_or("no agent")?["server"]["lag_ms"].clone();
+                if lag.as_u64().is_none_or(|lag| lag < 2_000) {
+                    return Err(format!("{host}: {lag}"));
+                }
+            }
+            Ok(())
+        })
+        .await;
+        cluster.host("db1").kill(Kind::Mysqld);
+        wait_for("a candidate says too_far_behind", LIMIT, async || {
+            let agents = cluster.tree.children("agents").await?;
+            let says = agents.values().any(|agent| agent["reason"] == "too_far_behind");
+            if says { Ok(()) } else { Err(format!("{agents:?}")) }
+        })
+        .await;
+        // For good: where the other votes late, and with more, the leader has said it too early, and fetches that first.
+        status_says(cluster, "db2", &["no server takes writes", "failover.max_lag"]).await;
+        assert_eq!(epoch(cluster).await, before, "one was promoted");
+        cluster.start_mysqld("db1").await;
+        // Whoever leads fetches from db1 what it lacks.
+        let again = |topology: &Value| topology["primary"].is_string() && topology["epoch"].as_u64() > Some(before);
+        let topology = cluster.wait_for_topology("a server takes writes again", LIMIT, again).await;
+        let primary = topology["primary"].as_str().expect("a name").to_owned();
+        // What was stopped by hand is started by hand.
+        for host in ["db2", "db3"].into_iter().filter(|host| *host != primary) {
+            cluster.host(host).execute(&["START REPLICA"]).await;
+        }
+        if primary != "db1" {
+            // `async`: what it wrote in its last moment may be there alone.
+            cluster.takes_back("db1", &primary, LIMIT).await;
+        }
+        at_rest(cluster, &primary).await;
+        scene.end().await;
+    });
+}
+
+/// No commit waits for a replica here, so that an old primary that stays open acknowledges on. One whose agent has lost ZooKeeper is closed before its
+/// lease ends; one whose host stood still until another took writes, within a second of going on.
+#[test]
+fn an_old_primary_that_waits_for_nobody_is_closed_in_time() {
+    run("async_one_writer", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let scene = Scene::start(&stage, asynchronous()).await;
+        let cluster = &scene.cluster;
+        let db1 = cluster.host("db1");
+        cluster.cut_zookeeper("db1");
+        // The others wait for the lease's end: by then its own agent has closed it. That it was in time, the probe says.
+        closes(db1).await;
+        let next = scene.failed_over_from("db1").await;
+        cluster.heal("db1");
+        // What an old primary wrote in its last moment may be there alone.
+        cluster.takes_back("db1", &next, LIMIT).await;
+        at_rest(cluster, &next).await;
+
+        cluster.freeze_host(&next);
+        let last = scene.failed_over_from(&next).await;
+        let from = Instant::now();
+        cluster.thaw_host(&next);
+        let to = Instant::now() + THAWED;
+        // A client that knows nothing of any change. It comes anew: what older connections had sent into the frost, TCP repeats seconds later.
+        let follow = Follow::Fixed(next.clone());
+        let stubborn = Writer::start(cluster, WriterOptions { follow, ..WriterOptions::default() });
+        cluster.takes_back(&next, &last, LIMIT).await;
+        at_rest(cluster, &last).await;
+        let theirs = stubborn.stop().await;
+        assert_eq!(theirs.acknowledged_after(to), 0, "{next} acknowledged writes later than {THAWED:?} after its thaw");
+        scene.probe.stop().await.without(&next, Span { from, to }).assert_one_writer();
+    });
+}

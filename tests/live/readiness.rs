@@ -1,0 +1,163 @@
+//! Routine maintenance and ordinary settings must not prevent a failover, or `check` must name them.
+
+use std::time::Instant;
+
+use support::scene::{LIMIT, Scene, at_rest, lossless, says};
+use support::{Cluster, ClusterOptions, Kind, Writer, WriterOptions, next_heartbeat, run, wait_for};
+
+fn with_options(options: &[&str]) -> ClusterOptions {
+    ClusterOptions { mysqld: options.iter().map(|&option| option.into()).collect(), ..lossless().standalone() }
+}
+
+/// Asserts that `check` on `host` has these findings: verdict and rule, and a part of the message or its hint.
+async fn assert_check(cluster: &Cluster, host: &str, expected: &[(&str, &str)]) {
+    let report = cluster.verb(host, &["check"]).await.stdout.replace("\n      ", " ");
+    for (rule, text) in expected {
+        assert!(report.lines().any(|line| line.starts_with(rule) && line.contains(text)), "{rule} {text}:\n{report}");
+    }
+}
+
+/// Waits until `primary` has everything that `replica` has executed so far.
+async fn reconciled(cluster: &Cluster, replica: &str, primary: &str) {
+    let executed: String = cluster.host(replica).value("SELECT @@gtid_executed").await;
+    let sql = format!("SELECT GTID_SUBTRACT('{executed}', @@gtid_executed)");
+    wait_for("the errant transactions are reconciled", LIMIT, async || {
+        let missing: String = cluster.host(primary).value(&sql).await;
+        if missing.is_empty() { Ok(()) } else { Err(missing) }
+    })
+    .await;
+}
+
+#[test]
+fn errant_no_ops_are_reconciled_and_block_no_promotion() {
+    run("errant_no_ops", async |stage| {
+        let scene = Scene::start(&stage, with_options(&["--binlog-transaction-compression=ON"])).await;
+        let cluster = &scene.cluster;
+        let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| cluster.host(name));
+        let started = Instant::now();
+        db2.execute(&["FLUSH SLOW LOGS", "FLUSH BINARY LOGS", "USE app", "FLUSH PRIVILEGES", "FLUSH LOGS"]).await;
+        db3.execute(&["SET gtid_next='3e11fa47-71ca-11e1-9e33-c80aa9429562:1'", "BEGIN", "COMMIT"]).await;
+        reconciled(cluster, "db2", "db1").await;
+        reconciled(cluster, "db3", "db1").await;
+        println!("reconciled after {:?}", started.elapsed());
+
+        for host in [db2, db3] {
+            host.execute(&["FLUSH STATUS"]).await;
+        }
+        cluster.verb("db1", &["promote", "db2"]).await.expect_code(0);
+        at_rest(cluster, "db2").await;
+
+        for host in [db1, db3] {
+            host.execute(&["FLUSH SLOW LOGS", "FLUSH BINARY LOGS"]).await;
+        }
+        db2.kill(Kind::Mysqld);
+        let primary = scene.failed_over_from("db2").await;
+        for replica in ["db1", "db3"] {
+            reconciled(cluster, replica, &primary).await;
+        }
+        scene.end().await;
+    });
+}
+
+/// The errant transactions predate the agents and are in older binary log files.
+#[test]
+fn old_no_ops_are_reconciled_but_data_changes_stay_errant() {
+    run("errant_mixed", async |stage| {
+        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+        for (host, last) in [("db2", "FLUSH TABLES"), ("db3", "INSERT INTO app.t (id) VALUES (1000000000)")] {
+            let host = cluster.host(host);
+            host.execute(&["SET GLOBAL super_read_only=OFF", "ANALYZE TABLE app.t", "OPTIMIZE TABLE app.t"]).await;
+            host.execute(&["FLUSH LOGS", last, "FLUSH LOGS", "SET GLOBAL super_read_only=ON"]).await;
+        }
+        cluster.host("db2").execute(&["FLUSH STATUS"; 260]).await;
+        cluster.start_agents();
+        cluster.wait_for_topology("the set is adopted", LIMIT, |topology| topology["primary"] == "db1").await;
+        // Only db2 acknowledges, and it skips its own GTIDs. That must not stall a client.
+        let writer = Writer::start(&cluster, WriterOptions { rate: Some(100), ..WriterOptions::default() });
+        reconciled(&cluster, "db2", "db1").await;
+        println!("longest write gap: {:?}", writer.stop().await.longest_gap().length());
+        says(&cluster, "db2", "following").await;
+        let insert: String = cluster.host("db3").value("SELECT CONCAT(@@server_uuid, ':3')").await;
+        wait_for("only the INSERT is errant", LIMIT, async || {
+            let agent = cluster.tree.get("agents/db3").await?.ok_or("no agent")?;
+            if agent["server"]["errant"] == insert { Ok(()) } else { Err(agent.to_string()) }
+        })
+        .await;
+        let on_primary = format!("SELECT GTID_SUBSET('{insert}', @@gtid_executed)");
+        assert!(!cluster.host("db1").value::<bool>(&on_primary).await);
+    });
+}
+
+#[test]
+fn identical_filters_allow_switchover_and_failover() {
+    run("identical_filters", async |stage| {
+        let filters = ["--replicate-ignore-db=scratch", "--replicate-wild-ignore-table=app.tmp%"];
+        let scene = Scene::start(&stage, with_options(&filters)).await;
+        let cluster = &scene.cluster;
+        cluster.host("db1").execute(&["CREATE DATABASE scratch"]).await;
+        let expected =
+            [("WARN  replication-filters", "replicate_ignore_db=scratch"), ("pass  failover-ready", "filters")];
+        assert_check(cluster, "db1", &expected).await;
+        cluster.verb("db1", &["promote", "db2"]).await.expect_code(0);
+        at_rest(cluster, "db2").await;
+        cluster.kill_host("db2");
+        scene.failed_over_from("db2").await;
+        scene.end().await;
+    });
+}
+
+#[test]
+fn check_names_settings_that_spoil_a_failover() {
+    run("readiness_check", async |stage| {
+        let options = with_options(&[
+            "--binlog-do-db=app",
+            "--replicate-wild-do-table=app.%",
+            "--default-password-lifetime=90",
+            "--binlog-format=STATEMENT",
+            "--replica-skip-errors=1062",
+        ]);
+        let cluster = Cluster::start(&stage, ClusterOptions { hosts: 1, replicate: false, ..options }).await;
+        let db1 = cluster.host("db1");
+        db1.execute(&["CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE=MEMORY"]).await;
+        let expected = [
+            ("FAIL  binlog-filters", "add binlog_do_db=mysql_ha"),
+            ("FAIL  replication-filters", "add replicate_wild_do_table=mysql_ha.%"),
+            ("WARN  memory-tables", "app.cache"),
+            ("WARN  binlog-format", "STATEMENT"),
+            ("WARN  skipped-errors", "1062"),
+            ("pass  password-expiry", "agent"),
+            ("pass  replication-password", "repl"),
+        ];
+        assert_check(&cluster, "db1", &expected).await;
+        db1.execute(&["ALTER USER agent PASSWORD EXPIRE DEFAULT", "ALTER USER repl PASSWORD EXPIRE INTERVAL 7 DAY"])
+            .await;
+        let expected =
+            [("WARN  password-expiry", "default_password_lifetime=90"), ("WARN  replication-password", "7 DAY")];
+        assert_check(&cluster, "db1", &expected).await;
+        db1.execute(&["ALTER USER repl PASSWORD EXPIRE"]).await;
+        cluster.start_agents();
+        super::accounts::publishes_against(&cluster, "db1", "'repl' has expired").await;
+    });
+}
+
+/// The cluster may not degrade, so writes resume only if a replica attaches to the new primary.
+#[test]
+fn failover_succeeds_after_the_agents_password_expired() {
+    run("expired_password", async |stage| {
+        let options = with_options(&["--default-password-lifetime=90"]).set("*", "degrade.allow_times", 0);
+        let scene = Scene::start(&stage, options).await;
+        let cluster = &scene.cluster;
+        let age = "UPDATE mysql.user SET password_lifetime = NULL, password_last_changed = NOW() - INTERVAL 100 DAY \
+                   WHERE user = 'agent'";
+        cluster.host("db1").execute(&[age, "FLUSH PRIVILEGES"]).await;
+        for replica in ["db2", "db3"] {
+            reconciled(cluster, "db1", replica).await;
+        }
+        assert_check(cluster, "db2", &[("FAIL  mysql-connection", "PASSWORD EXPIRE NEVER")]).await;
+        cluster.host("db1").kill(Kind::Mysqld);
+        let primary = scene.failed_over_from("db1").await;
+        next_heartbeat(cluster.host(&primary)).await;
+        says(cluster, &primary, "primary").await;
+        scene.end().await;
+    });
+}

@@ -1,0 +1,325 @@
+//! What the documentation prints, run as it stands there. Which test runs which of its blocks stands in `tests/interface/conditions.rs`.
+
+use std::os::unix::fs::PermissionsExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use support::doc_blocks::block_in;
+use support::scene::{LIMIT, at_rest, lossless, says};
+use support::{
+    Cluster, ClusterOptions, Follow, Host, Kind, ReadOnlyProbe, Writer, WriterOptions, Written, assert_nothing_lost,
+    binary, repository, run, wait_for,
+};
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::rejoin::KeptRunning;
+
+/// The statements of the documentation's block of SQL in which this stands.
+pub(super) fn printed_sql(part: &str) -> Vec<String> {
+    let block = block_in("sql", &[part]);
+    block.split(';').map(|statement| statement.trim().to_owned()).filter(|statement| !statement.is_empty()).collect()
+}
+
+/// Executes them on a host. `values`: the words for which a reader puts something else, and what.
+pub(super) async fn execute_printed(host: &Host, part: &str, values: &[(&str, &str)]) {
+    let filled = |statement: String| values.iter().fold(statement, |text, (word, value)| text.replace(*word, value));
+    let statements: Vec<String> = printed_sql(part).into_iter().map(filled).collect();
+    host.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>()).await;
+}
+
+/// The shell block of the documentation in which all of this stands, wherever it is.
+fn block_with(parts: &[&str]) -> String {
+    block_in("sh", parts)
+}
+
+/// What `systemctl` does on the hosts of the tests; false where that is nothing.
+async fn systemctl(host: &Host, words: &str) -> bool {
+    match words {
+        "enable --now mysql-ha-guard mysql-ha-agent" => {
+            host.start(Kind::Guard);
+            host.start(Kind::Agent);
+        }
+        "disable --now mysql-ha-handover mysql-ha-agent mysql-ha-guard" => {
+            host.stop(Kind::Agent).await;
+            host.stop(Kind::Guard).await;
+        }
+        _ => return false,
+    }
+    true
+}
+
+/// Runs lines of the documentation on a host; each has to succeed. The host's files stand in its folder, and for what else a machine has and the hosts of
+/// the tests have not there are stand-ins: `mysql` finds the host's server, `mysql-ha-agent` its file, and `systemctl` asks us.
+async fn as_printed(host: &Arc<Host>, lines: &str) {
+    let (programs, asked) = (host.folder.join("programs"), host.folder.join("systemctl"));
+    std::fs::create_dir_all(&programs).expect("it can be made");
+    let client = repository().join("target/servers/bin/mysql");
+    let wait = "while [ -e $asked ]; do sleep 0.05; done";
+    for (name, does) in [
+        ("hostname", format!("echo {}", host.name)),
+        ("mysql", format!("exec '{}' --user=root --socket='{}' \"$@\"", client.display(), host.socket().display())),
+        ("mysql-ha-agent", format!("exec '{}' \"$@\" --config '{}'", binary().display(), host.config().display())),
+        ("systemctl", format!("asked='{}'; echo \"$*\" > $asked.new; mv $asked.new $asked; {wait}", asked.display())),
+    ] {
+        let file = programs.join(name);
+        std::fs::write(&file, format!("#!/bin/sh\n{does}\n")).expect("it can be written");
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).expect("it can be made a program");
+    }
+    let packaging = repository().join("packaging").display().to_string();
+    let lines = lines.replace("/usr/share/mysql-ha-agent", &packaging).replace("/etc/mysql-ha-agent/", "printed-");
+    let (folder, programs) = (host.folder.display(), programs.display());
+    let script = format!("set -e; cd '{folder}'; export PATH='{programs}':$PATH\n{lines}");
+    let shell = Arc::clone(host);
+    let mut shell = tokio::task::spawn_blocking(move || shell.run(&["sh", "-c", &script]));
+    loop {
+        tokio::select! {
+            said = &mut shell => return eprintln!("{}:\n{lines}\n{}", host.name, said.expect("every line succeeds")),
+            () = tokio::time::sleep(Duration::from_millis(50)) => {}
+        }
+        let Ok(words) = std::fs::read_to_string(&asked) else { continue };
+        let known = systemctl(host, words.trim()).await;
+        // Also where nothing was done: the shell waits for that, and this test for the shell.
+        std::fs::remove_file(&asked).expect("it was there");
+        assert!(known, "nobody here does `systemctl {}`", words.trim());
+    }
+}
+
+/// The same for lines that only look, again until none of them finds anything wrong: on a busy machine a heartbeat may take half a second, which is
+/// told as a write that does not finish.
+async fn looks_well(host: &Arc<Host>, lines: &str) {
+    std::fs::write(host.folder.join("looks.sh"), lines).expect("it can be written");
+    as_printed(host, "timeout 60 sh -c 'until sh -e looks.sh; do sleep 0.2; done'").await;
+}
+
+/// The agents' files name the accounts that the documentation makes.
+fn with_printed_accounts(mut options: ClusterOptions) -> ClusterOptions {
+    for host in ["db1", "db2", "db3", "db4"] {
+        options = options.set(host, "mysql.replication.user", format!("repl_{host}"));
+    }
+    options.set("*", "mysql.password", "secret-a").set("*", "mysql.replication.password", "secret-r")
+}
+
+/// Waits until replication has carried there what was done about these accounts on the primary: so many are left.
+async fn has_accounts(host: &Host, users: &str, count: u8) {
+    let carried = format!("SELECT COUNT(*) FROM mysql.user WHERE user IN ({users})");
+    wait_for(&format!("{} has {count} of the accounts {users}", host.name), LIMIT, async || {
+        match host.try_query::<(u8,)>(&carried).await?[..] {
+            [(found,)] if found == count => Ok(()),
+            ref found => Err(format!("{found:?}")),
+        }
+    })
+    .await;
+}
+
+/// A replica set that runs without us, and under writes, is taken over as it stands, looked at and switched; and in the end there is a disaster.
+#[test]
+fn a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it() {
+    run("readme_running", async |stage| {
+        // Nothing has loaded semi-sync's plugins there, and no mysqld is restarted for them.
+        let mysqld = vec!["--plugin-load=clone=mysql_clone.so".to_owned()];
+        let options = ClusterOptions { mysqld, ..with_printed_accounts(lossless().standalone()) };
+        let cluster = Cluster::start(&stage, options).await;
+        let [db1, db2, db3] = &cluster.hosts[..] else { panic!("there are three") };
+        db1.execute(&["DROP USER agent", "DROP ROLE mysql_ha_agent"]).await;
+        let writer = Writer::start(&cluster, WriterOptions::default());
+        as_printed(db1, &block_with(&["> accounts.sql"])).await;
+        let accounts = block_with(&["mysql < accounts.sql"]);
+        let (on_primary, on_replicas) = accounts.split_once('\n').expect("two lines");
+        as_printed(db1, on_primary).await;
+        for replica in [db2, db3] {
+            has_accounts(replica, "'agent', 'repl_db1', 'repl_db2', 'repl_db3'", 4).await;
+            as_printed(replica, on_replicas).await;
+        }
+        let starts = block_with(&["mysql-ha-agent check", "systemctl enable --now", "mysql-ha-agent status"]);
+        let (starts, looks) = starts.rsplit_once('\n').expect("its last line looks at what has come of it");
+        let client =
+            Writer::start(&cluster, WriterOptions { follow: Follow::Fixed("db1".into()), ..WriterOptions::default() });
+        client.wait_for_acknowledged(50).await;
+        for host in &cluster.hosts {
+            as_printed(host, starts).await;
+        }
+        at_rest(&cluster, "db1").await;
+        let (_, failed, unknown) = client.stop().await.counts();
+        assert_eq!((failed, unknown), (0, 0), "the adoption refused writes");
+        looks_well(db3, looks).await;
+        a_calm_day(&cluster).await;
+        let written = db3_alone_is_left(&cluster, writer).await;
+        db3_is_promoted_all_the_same(&cluster).await;
+        assert_nothing_lost(&cluster, &written).await;
+    });
+}
+
+/// All that is typed while nothing is wrong, on any host. The role passes from db1 to db3 and on to db2.
+async fn a_calm_day(cluster: &Cluster) {
+    let db3 = cluster.host("db3");
+    // 1: a test's server lacks some of `mysql-ha.cnf`, of which a monitor is warned.
+    let looks = block_with(&["check --nagios"]).replace("--nagios ", "--nagios || test $? = 1 ");
+    looks_well(db3, &looks).await;
+    let looks_twice = "timeout 60 mysql-ha-agent status --watch | grep --max-count=2 --count '^cluster '";
+    as_printed(db3, &format!("test $({looks_twice}) = 2")).await;
+    two_keys_are_enough(cluster).await;
+    as_printed(db3, &block_with(&["promote --dry-run"])).await;
+    at_rest(cluster, "db2").await;
+    as_printed(db3, &block_with(&["mysql-ha-agent pause"])).await;
+    at_rest(cluster, "db2").await;
+}
+
+/// What asks ZooKeeper alone, from a host without a server.
+async fn two_keys_are_enough(cluster: &Cluster) {
+    let db3 = cluster.host("db3");
+    let file = db3.folder.join("two-keys.yaml");
+    let text = format!("cluster: {}\nzookeeper: {{hosts: {:?}}}\n", cluster.options.name, cluster.ensemble());
+    std::fs::write(&file, text).expect("it can be written");
+    let verbs: [&[&str]; 6] =
+        [&["status"], &["history"], &["promote", "--dry-run"], &["pause"], &["resume"], &["promote", "db3"]];
+    for words in verbs {
+        let mut verb = Command::new(binary());
+        let ended = timeout(LIMIT, verb.args(words).arg("--config").arg(&file).kill_on_drop(true).output()).await;
+        let output = ended.expect("the verb ends").expect("the program starts");
+        assert!(output.status.success(), "{words:?}: {output:?}");
+    }
+    at_rest(cluster, "db3").await;
+}
+
+/// The two others are gone for good. What was written last db3 has received and would apply in an hour.
+async fn db3_alone_is_left(cluster: &Cluster, writer: Writer) -> Written {
+    let db3 = cluster.host("db3");
+    let delay = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600";
+    db3.execute(&["STOP REPLICA SQL_THREAD", delay, "START REPLICA SQL_THREAD"]).await;
+    writer.wait_for_acknowledged(50).await;
+    let written = writer.stop().await;
+    let all: String = cluster.host("db2").value("SELECT @@global.gtid_executed").await;
+    let lacks = format!(
+        "SELECT GTID_SUBTRACT('{all}', CONCAT(@@global.gtid_executed, ',', RECEIVED_TRANSACTION_SET)) \
+         FROM performance_schema.replication_connection_status"
+    );
+    wait_for("db3 has received all that db2 has", LIMIT, async || {
+        match db3.try_query::<(String,)>(&lacks).await?.first() {
+            Some((none,)) if none.is_empty() => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+    for host in ["db1", "db2"] {
+        cluster.host(host).kill_all();
+    }
+    says(cluster, "db3", "not_trusted").await;
+    written
+}
+
+/// Its delay is taken from it by hand, without a loss of what it has received, and then it is promoted without the votes of the others.
+async fn db3_is_promoted_all_the_same(cluster: &Cluster) {
+    let db3 = cluster.host("db3");
+    db3.stop(Kind::Agent).await;
+    db3.execute(&["STOP REPLICA SQL_THREAD"]).await;
+    let status: Vec<mysql_async::Row> = db3.query("SHOW REPLICA STATUS").await;
+    let value = |name: &str| status[0].get::<String, _>(name).expect("the column is there");
+    let (file, position) = (value("Relay_Log_File"), value("Relay_Log_Pos"));
+    execute_printed(db3, "RELAY_LOG_FILE", &[("Relay_Log_File", &file), ("Relay_Log_Pos", &position)]).await;
+    db3.start(Kind::Agent);
+    says(cluster, "db3", "no_quorum").await;
+    wait_for("the agents of the others are known to be gone", LIMIT, async || {
+        match cluster.tree.children("agents").await? {
+            agents if agents.len() == 1 => Ok(()),
+            agents => Err(format!("{:?}", agents.keys())),
+        }
+    })
+    .await;
+    as_printed(db3, &block_with(&["--allow-data-loss"])).await;
+}
+
+/// Servers that know nothing of each other, nor of any account of ours. Three become a lossless cluster; then hosts come and go.
+#[test]
+fn bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it() {
+    run("readme_bare", async |stage| {
+        let options = ClusterOptions { hosts: 4, replicate: false, ..lossless().standalone() };
+        // The set is degraded until the first copy has acknowledged for ten of these periods: 5 s, and not 20.
+        let options = options.set("db1", "degrade.check_period", "500ms");
+        let cluster = Cluster::start(&stage, with_printed_accounts(options)).await;
+        for host in &cluster.hosts {
+            is_set_up(host, if host.name == "db4" { "db1 db2 db3 db4" } else { "db1 db2 db3" }).await;
+        }
+        for host in &cluster.hosts {
+            says(&cluster, &host.name, "no_writable_server").await;
+        }
+        let early = cluster.verb("db2", &["rejoin", "--clone"]).await.expect_code(5);
+        assert!(early.stderr.contains("bootstrap"), "{early:?}");
+
+        let block = block_with(&["mysql-ha-agent bootstrap"]);
+        let (joins, looks) = block.rsplit_once('\n').expect("its last line looks at what has come of the others");
+        let probe = ReadOnlyProbe::start(&cluster);
+        let mut writer = None;
+        for line in joins.lines() {
+            // `# on db2, then on db3`
+            for host in cluster.hosts.iter().filter(|host| line.contains(&host.name)) {
+                copied_as_printed(host, line).await;
+            }
+            writer.get_or_insert_with(|| Writer::start(&cluster, WriterOptions::default()));
+        }
+        db4_is_added(&cluster).await;
+        looks_well(cluster.host("db3"), looks).await;
+        as_printed(cluster.host("db3"), &block_with(&["--allow-newer"])).await;
+        at_rest(&cluster, "db2").await;
+        db4_leaves_and_is_back(&cluster).await;
+        db3_is_gone_for_good(&cluster).await;
+        let written = writer.expect("there are lines").stop().await;
+        probe.stop().await.assert_one_writer();
+        assert_nothing_lost(&cluster, &written).await;
+    });
+}
+
+/// Steps 2 to 4a of the set-up. `hosts`: for which there are accounts.
+async fn is_set_up(host: &Arc<Host>, hosts: &str) {
+    host.execute(&["SET sql_log_bin=0", "DROP USER agent, repl", "DROP ROLE mysql_ha_agent"]).await;
+    // The smallest file is one that works; the agents of the tests need some keys more.
+    let file = block_with(&["agent.yaml <<END"]);
+    as_printed(host, &format!("{file}\n{} config show --config printed-agent.yaml", binary().display())).await;
+    as_printed(host, &block_with(&["> accounts.sql"]).replace("db1 db2 db3", hosts)).await;
+    as_printed(host, &block_with(&["sql_log_bin=0"])).await;
+}
+
+/// With something that starts mysqld again when its data is another's.
+async fn copied_as_printed(host: &Arc<Host>, line: &str) {
+    let kept = KeptRunning::start(host);
+    as_printed(host, line).await;
+    drop(kept);
+}
+
+async fn db4_is_added(cluster: &Cluster) {
+    let block = block_with(&["# On db4:"]);
+    let (on_primary, on_db4) = block.split_once("# On db4:").expect("it was found by that");
+    as_printed(cluster.host("db1"), on_primary).await;
+    copied_as_printed(cluster.host("db4"), on_db4).await;
+    at_rest(cluster, "db1").await;
+}
+
+/// Its server replicates all the while, so that its agent alone makes it a member again.
+async fn db4_leaves_and_is_back(cluster: &Cluster) {
+    let db4 = cluster.host("db4");
+    as_printed(db4, &block_with(&["mysql-ha-agent leave"])).await;
+    cluster.wait_for_topology("db4 is no member", LIMIT, |it| it["members"]["db4"].is_null()).await;
+    db4.start(Kind::Guard);
+    db4.start(Kind::Agent);
+    at_rest(cluster, "db2").await;
+}
+
+async fn db3_is_gone_for_good(cluster: &Cluster) {
+    let db3 = cluster.host("db3");
+    db3.kill_all();
+    as_printed(db3, &block_with(&["prestart --dry-run"])).await;
+    let is_shut_out = |topology: &serde_json::Value| {
+        let durability = &topology["durability"];
+        let counts = durability["sync"].as_array().is_none_or(|sync| sync.iter().any(|name| name == "db3"));
+        !counts && !durability["shut_out"]["db3"].is_null()
+    };
+    cluster.wait_for_topology("db3 is shut out", LIMIT, is_shut_out).await;
+    let block = block_with(&["mysql-ha-agent remove db3"]);
+    let (on_primary, on_another) = block.split_once('\n').expect("two lines");
+    as_printed(cluster.host("db2"), on_primary).await;
+    for host in ["db1", "db4"] {
+        has_accounts(cluster.host(host), "'repl_db3'", 0).await;
+    }
+    as_printed(cluster.host("db1"), on_another).await;
+    cluster.wait_for_topology("db3 is no member", LIMIT, |it| it["members"]["db3"].is_null()).await;
+}

@@ -1,0 +1,242 @@
+//! Servers that are brought back, or built from nothing, with the CLONE plugin (`rejoin`, `rejoin.policy`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mysql_async::prelude::Queryable;
+use serde_json::Value;
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, says};
+use support::{Cluster, Host, Kind, next_heartbeat, run, wait_for};
+use tokio::task::JoinHandle;
+
+use super::rewinds::{beyond, nothing_beyond};
+
+/// What a service manager does: mysqld is started again whenever it ends, until this is dropped.
+pub(crate) struct KeptRunning(JoinHandle<()>);
+
+impl KeptRunning {
+    pub(crate) fn start(host: &Arc<Host>) -> Self {
+        let host = Arc::clone(host);
+        Self(tokio::spawn(async move {
+            loop {
+                host.start_if_ended(Kind::Mysqld);
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        }))
+    }
+}
+
+impl Drop for KeptRunning {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// The record of a host's agent.
+async fn agent(cluster: &Cluster, host: &str) -> Result<Value, String> {
+    cluster.tree.get(&format!("agents/{host}")).await?.ok_or_else(|| format!("{host} has no agent"))
+}
+
+/// When the last copy to this server began, by its own words; empty where there was none.
+async fn last_copy(host: &Host) -> String {
+    let all: Vec<(String,)> =
+        host.query("SELECT IFNULL(CAST(BEGIN_TIME AS CHAR), '') FROM performance_schema.clone_status").await;
+    all.into_iter().next().map(|row| row.0).unwrap_or_default()
+}
+
+/// A `PATH` with what the test starts an agent by and nothing else: no `mysqlbinlog`.
+fn bare_path(host: &Host) -> (String, String) {
+    let folder = host.folder.join("bin").display().to_string();
+    let link = format!("mkdir '{folder}' && ln -s \"$(command -v setpriv)\" \"$(command -v nsenter)\" '{folder}'");
+    host.run(&["sh", "-c", &link]);
+    ("PATH".into(), folder)
+}
+
+/// Where nothing can decode it, what db1 alone holds is kept as it stands in the binary log.
+async fn keeps_a_copy(cluster: &Cluster) {
+    let told = wait_for("a copy is told of", LIMIT, async || {
+        let told = agent(cluster, "db1").await?["server"]["divergence"].clone();
+        if told["copy"].is_string() { Ok(told) } else { Err(told.to_string()) }
+    })
+    .await;
+    assert!(told["fault"].as_str().is_some_and(|fault| fault.contains("run mysqlbinlog on it")), "{told}");
+    let copy = told["copy"].as_str().expect("a folder");
+    let holding = ["grep", "--text", "--recursive", "--files-with-matches", "CREATE DATABASE of_its_own", copy];
+    let files = cluster.host("db1").run(&holding);
+    assert!(files.lines().count() == 1 && files.contains("/binlog."), "{files}");
+}
+
+/// The old primary db1 comes back with a transaction of its own. Who is primary now.
+async fn db1_is_apart(scene: &Scene) -> String {
+    let cluster = &scene.cluster;
+    let db1 = cluster.host("db1");
+    next_heartbeat(db1).await;
+    let paused = scene.writer.pause_between_writes().await;
+    db1.kill(Kind::Mysqld);
+    drop(paused);
+    let primary = scene.failed_over_from("db1").await;
+    db1.kill(Kind::Agent);
+    cluster.start_mysqld("db1").await;
+    let extra = "CREATE DATABASE of_its_own";
+    db1.execute(&["SET GLOBAL super_read_only=OFF", extra, "SET GLOBAL super_read_only=ON"]).await;
+    assert_ne!(beyond(cluster, "db1", &primary).await, "");
+    db1.start_with(Kind::Agent, &[bare_path(db1)]);
+    primary
+}
+
+async fn is_as_the_primary(cluster: &Cluster, primary: &str) {
+    at_rest(cluster, primary).await;
+    nothing_beyond(cluster, "db1", primary).await;
+    let own: u64 = cluster
+        .host("db1")
+        .value("SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = 'of_its_own'")
+        .await;
+    assert_eq!(own, 0, "what it had of its own is there still");
+}
+
+/// By hand: refused where it may not be, then the old primary comes back, from a replica, and acknowledges again.
+#[test]
+fn a_diverged_old_primary_is_rebuilt_by_hand() {
+    run("rejoin_by_hand", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let cluster = &scene.cluster;
+        let on_primary = cluster.verb("db1", &["rejoin", "--clone"]).await.expect_code(5);
+        assert!(on_primary.stderr.contains("takes writes"), "{on_primary:?}");
+        let primary = db1_is_apart(&scene).await;
+        says(cluster, "db1", "diverged").await;
+        keeps_a_copy(cluster).await;
+        // That its data is complete says nothing of what it has more.
+        for words in [&["rejoin"][..], &["rejoin", "--data-complete"]] {
+            let plain = cluster.verb("db1", words).await.expect_code(5);
+            assert!(plain.stderr.contains("rejoin --clone"), "{plain:?}");
+        }
+        cluster.verb("db1", &["rejoin", "--clone", "--data-complete"]).await.expect_code(2);
+        let strange = cluster.verb("db1", &["rejoin", "--clone", "--from", "db9"]).await.expect_code(5);
+        assert!(strange.stderr.contains("db9 is no other member"), "{strange:?}");
+
+        let extra = beyond(cluster, "db1", &primary).await;
+        let replica = ["db2", "db3"].into_iter().find(|name| *name != primary).expect("one of two");
+        let kept = KeptRunning::start(cluster.host("db1"));
+        let done = cluster.verb("db1", &["rejoin", "--clone"]).await.expect_code(0);
+        eprintln!("{}{}", done.stderr, done.stdout);
+        assert!(done.stderr.contains(&format!("copies the server of {replica}")), "not from the replica: {done:?}");
+        drop(kept);
+        is_as_the_primary(cluster, &primary).await;
+        cluster.verb("db1", &["promote", "db1"]).await.expect_code(0);
+        at_rest(cluster, "db1").await;
+        scene.writer.wait_for_acknowledged(50).await;
+        // A server that was away and has received them would take new ones of these numbers for them.
+        let db1 = cluster.host("db1");
+        let again: String = db1.value(&format!("SELECT GTID_SUBTRACT('{extra}', @@global.gtid_executed)")).await;
+        assert_eq!(again, extra, "numbers of what was thrown away are given again");
+        let uuid: String = db1.value("SELECT @@global.server_uuid").await;
+        let marker = std::fs::read_to_string(db1.config().with_file_name("state/member.json")).expect("it is marked");
+        assert!(marker.contains(&uuid), "its guard would leave it alone: {marker}");
+        scene.end().await;
+    });
+}
+
+/// By `rejoin.policy: clone` nobody has to ask.
+#[test]
+fn a_diverged_old_primary_is_rebuilt_by_policy() {
+    run("rejoin_policy", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone().set("*", "rejoin.policy", "clone")).await;
+        let cluster = &scene.cluster;
+        let primary = db1_is_apart(&scene).await;
+        let kept = KeptRunning::start(cluster.host("db1"));
+        is_as_the_primary(cluster, &primary).await;
+        assert_ne!(last_copy(cluster.host("db1")).await, "", "it was not copied");
+        drop(kept);
+        scene.end().await;
+    });
+}
+
+/// A healthy member of the sync set is rebuilt: it is out of the set before anything is dropped. Its agent is killed in the midst, its
+/// donor too, and then its own mysqld; each is said, and it is tried again, from the other server where there is one.
+#[test]
+fn a_copy_that_breaks_is_tried_again() {
+    run("rejoin_breaks", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let cluster = &scene.cluster;
+        let before = epoch(cluster).await;
+        let (db2, db3) = (cluster.host("db2"), cluster.host("db3"));
+        let kept = KeptRunning::start(db3);
+        let verb = cluster.verb("db3", &["rejoin", "--clone"]);
+        let faults = async {
+            let copies = async |from: &str| {
+                wait_for(&format!("db3 copies from {from}"), LIMIT, async || {
+                    let agent = agent(cluster, "db3").await?;
+                    let detail = agent["detail"].as_str().unwrap_or_default();
+                    let copies = detail.contains(&format!("copies the server of {from} ("));
+                    if copies { Ok(()) } else { Err(agent.to_string()) }
+                })
+                .await;
+            };
+            // So little data is copied in two seconds: its donor stands still as soon as it has begun.
+            let mut looks = db3.connect(false).await.expect("it lets us in");
+            let begun = "SELECT COUNT(*) FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
+            wait_for("the copy has begun", LIMIT, async || match looks.query_first::<u64, _>(begun).await {
+                Ok(Some(1)) => Ok(()),
+                other => Err(format!("{other:?}")),
+            })
+            .await;
+            db2.pause(Kind::Mysqld);
+            copies("db2").await;
+            let topology = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("it is there");
+            assert_eq!(topology["durability"]["sync"], serde_json::json!(["db2"]), "counted on while its data goes");
+            // The note says so to the next process, and the copy goes on without one.
+            db3.kill(Kind::Agent);
+            db3.start(Kind::Agent);
+            copies("db2").await;
+            let broke = async |attempt: u8| {
+                wait_for("it is said that the copy broke", LIMIT, async || {
+                    let agent = agent(cluster, "db3").await?;
+                    let detail = agent["detail"].as_str().unwrap_or_default();
+                    let said = detail.contains(&format!("the copy broke (attempt {attempt} of 5"));
+                    if said { Ok(()) } else { Err(agent.to_string()) }
+                })
+                .await;
+            };
+            db2.kill(Kind::Mysqld);
+            broke(1).await;
+            wait_for("it is tried again, from db1", LIMIT, async || {
+                let source = "SELECT IFNULL(SOURCE, '') FROM performance_schema.clone_status";
+                let all: Vec<(String,)> = db3.try_query(source).await?;
+                let address = cluster.host("db1").address.to_string();
+                if all.iter().any(|row| row.0.starts_with(&address)) { Ok(()) } else { Err(format!("{all:?}")) }
+            })
+            .await;
+            db3.kill(Kind::Mysqld);
+            broke(2).await;
+            cluster.start_mysqld("db2").await;
+        };
+        let (done, ()) = tokio::join!(verb, faults);
+        let done = done.expect_code(0);
+        eprintln!("{}{}", done.stderr, done.stdout);
+        drop(kept);
+        at_rest(cluster, "db1").await;
+        assert_eq!(epoch(cluster).await, before, "a role changed");
+        scene.end().await;
+    });
+}
+
+/// `rejoin.policy: manual`: a replica whose mysqld was restarted is left alone until `rejoin`, and keeps its data.
+#[test]
+fn manual_waits_for_rejoin() {
+    run("rejoin_manual", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone().set("*", "rejoin.policy", "manual")).await;
+        let cluster = &scene.cluster;
+        let db3 = cluster.host("db3");
+        db3.kill(Kind::Mysqld);
+        cluster.start_mysqld("db3").await;
+        says(cluster, "db3", "waiting_for_rejoin").await;
+        let done = cluster.verb("db3", &["rejoin"]).await.expect_code(0);
+        assert!(done.stdout.contains("follows db1"), "{done:?}");
+        at_rest(cluster, "db1").await;
+        assert_eq!(last_copy(db3).await, "", "it was copied");
+        // The old primary of a planned switch has not been away.
+        cluster.verb("db2", &["promote", "db2"]).await.expect_code(0);
+        at_rest(cluster, "db2").await;
+        scene.end().await;
+    });
+}

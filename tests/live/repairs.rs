@@ -1,0 +1,89 @@
+//! What a replica's agent mends by itself, and a primary that somebody has made read-only by hand.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use support::scene::{LIMIT, Scene, at_rest, lossless};
+use support::{Cluster, run, wait_for};
+
+use super::operator::status_says;
+
+/// Longer than an applier that was stopped cleanly is left alone.
+const MENDED: Duration = Duration::from_secs(90);
+
+/// Incidents that tell of a repair of `host`.
+async fn repairs(cluster: &Cluster, host: &str) -> Vec<String> {
+    let incidents = cluster.tree.children("incidents").await.expect("ZooKeeper answers");
+    let of_host = incidents.values().filter(|incident| incident["kind"] == "repaired" && incident["subject"] == host);
+    of_host.filter_map(|incident| incident["detail"].as_str().map(str::to_owned)).collect()
+}
+
+/// Waits until the replica does its work again, and an incident of it says `part`.
+async fn mended(cluster: &Cluster, host: &str, source: &str, part: &str) {
+    let threads = "SELECT CONCAT((SELECT SERVICE_STATE FROM performance_schema.replication_connection_status WHERE CHANNEL_NAME=''), \
+         (SELECT SERVICE_STATE FROM performance_schema.replication_applier_status WHERE CHANNEL_NAME=''), \
+         (SELECT HOST FROM performance_schema.replication_connection_configuration WHERE CHANNEL_NAME=''))";
+    wait_for(&format!("{host} is mended: {part}"), MENDED, async || {
+        let found = cluster.host(host).try_query::<(String,)>(threads).await?;
+        let told = repairs(cluster, host).await;
+        let runs = found.first().is_some_and(|(found,)| *found == format!("ONON{source}"));
+        match runs && told.iter().any(|told| told.contains(part)) {
+            true => Ok(()),
+            false => Err(format!("{found:?}; {told:?}")),
+        }
+    })
+    .await;
+}
+
+#[test]
+fn a_stopped_thread_is_started_and_a_wrong_source_is_put_right() {
+    run("repairs", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let cluster = &scene.cluster;
+        let right: String = cluster
+            .host("db2")
+            .value("SELECT HOST FROM performance_schema.replication_connection_configuration WHERE CHANNEL_NAME=''")
+            .await;
+        for host in ["db2", "db3"] {
+            assert_eq!(repairs(cluster, host).await, Vec::<String>::new());
+        }
+        // An applier that was stopped cleanly is left alone for half a minute. Meanwhile all else is mended on the other replica, and commits wait.
+        let applier = async {
+            cluster.host("db2").execute(&["STOP REPLICA"]).await;
+            mended(cluster, "db2", &right, "the applier stopped (without an error)").await;
+        };
+        let receiver = async {
+            let db3 = cluster.host("db3");
+            // Where both have stopped the applier alone is told of.
+            db3.execute(&["STOP REPLICA IO_THREAD"]).await;
+            mended(cluster, "db3", &right, "the IO thread stopped").await;
+            // By a client's hand it follows nobody of this cluster; what it has received stays.
+            let wrong = "CHANGE REPLICATION SOURCE TO SOURCE_HOST='192.0.2.1'";
+            db3.execute(&["STOP REPLICA IO_THREAD", wrong, "START REPLICA"]).await;
+            mended(cluster, "db3", &right, "instead of").await;
+        };
+        tokio::join!(applier, receiver);
+        at_rest(cluster, "db1").await;
+        scene.end().await;
+    });
+}
+
+#[test]
+fn a_primary_that_is_read_only_by_hand_stays_so_and_another_can_be_promoted() {
+    run("read_only_by_hand", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let cluster = &scene.cluster;
+        cluster.host("db1").execute(&["SET GLOBAL super_read_only=ON"]).await;
+        let named = |topology: &Value| topology["primary"].is_null() && topology["reason"] == "read_only_by_hand";
+        cluster.wait_for_topology("nobody is named", LIMIT, named).await;
+        // In the words of its agent, whose record is another write than that of `topology`.
+        status_says(cluster, "db3", &["set by hand on the primary"]).await;
+        assert_eq!(cluster.host("db1").value::<u64>("SELECT @@global.super_read_only").await, 1);
+        cluster.verb("db3", &["promote", "db2"]).await.expect_code(0);
+        let promoted = |topology: &Value| topology["primary"] == "db2";
+        cluster.wait_for_topology("db2 is the primary", LIMIT, promoted).await;
+        cluster.comes_back("db1", "db2", LIMIT).await;
+        at_rest(cluster, "db2").await;
+        scene.end().await;
+    });
+}

@@ -1,0 +1,220 @@
+//! Agents that stop and start again.
+
+use mysql_ha_agent::zookeeper::archive::KEPT_INCIDENTS;
+use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, nothing_happened, renewed, two_leases_pass};
+use support::{Cluster, Kind, run, wait_for};
+use zookeeper_client::{Acls, CreateMode};
+
+/// a1: an agent that is killed and started again in time takes its own lease over: nothing changes, no write fails.
+#[test]
+fn a1_agent_killed_and_back_in_time() {
+    run("agent_restarted", async |stage| {
+        let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
+        let scene = Scene::start(&stage, options).await;
+        let before = epoch(&scene.cluster).await;
+        let old = instance(&scene.cluster).await;
+        scene.cluster.host("db1").kill(Kind::Agent);
+        scene.cluster.host("db1").start(Kind::Agent);
+        wait_for("the new process holds master", LIMIT, async || {
+            let new = instance(&scene.cluster).await;
+            if !new.is_empty() && new != old { Ok(()) } else { Err(format!("master is of {new}")) }
+        })
+        .await;
+        at_rest(&scene.cluster, "db1").await;
+        assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
+        let (_, written) = scene.end().await;
+        let (_, failed, unknown) = written.counts();
+        assert_eq!((failed, unknown), (0, 0), "writes failed");
+    });
+}
+
+/// The same with an orderly stop (SIGTERM), which leaves the lease behind. Whoever starts removes the oldest incidents.
+#[test]
+fn agent_stopped_and_started_in_time() {
+    run("agent_stopped", async |stage| {
+        let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
+        let scene = Scene::start(&stage, options).await;
+        let before = epoch(&scene.cluster).await;
+        many_incidents(&scene.cluster).await;
+        let status = scene.cluster.host("db1").stop(Kind::Agent).await;
+        assert_eq!(status.code(), Some(0));
+        scene.cluster.host("db1").start(Kind::Agent);
+        at_rest(&scene.cluster, "db1").await;
+        wait_for("the oldest incidents are removed", LIMIT, async || {
+            let there = scene.cluster.tree.children("incidents").await?.len();
+            // One may have been written since.
+            if there < KEPT_INCIDENTS + 30 { Ok(()) } else { Err(format!("{there} are there")) }
+        })
+        .await;
+        assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
+        let (_, written) = scene.end().await;
+        assert_eq!(written.counts().1, 0, "writes failed");
+    });
+}
+
+/// More incidents than are kept.
+async fn many_incidents(cluster: &Cluster) {
+    let path = format!("{}/incidents/incident-", cluster.options.node());
+    let options = CreateMode::PersistentSequential.with_acls(Acls::anyone_all());
+    wait_for("they are written", LIMIT, async || {
+        let client = cluster.tree.client().await?;
+        // All are sent before the first answer is awaited.
+        let calls: Vec<_> = (0..KEPT_INCIDENTS + 30).map(|_| client.create(&path, b"{}", &options)).collect();
+        for call in calls {
+            call.await.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    })
+    .await;
+}
+
+/// The agents are restarted one by one, as in an upgrade, while a replica is down: nothing changes, no write fails.
+#[test]
+fn agents_restarted_one_by_one_while_a_replica_is_down() {
+    run("agents_one_by_one", async |stage| {
+        let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
+        let scene = Scene::start(&stage, options).await;
+        let before = epoch(&scene.cluster).await;
+        scene.cluster.host("db3").kill(Kind::Mysqld);
+        for host in ["db3", "db2", "db1"] {
+            let old = instance_of(&scene.cluster, &format!("agents/{host}")).await;
+            scene.cluster.host(host).stop(Kind::Agent).await;
+            scene.cluster.host(host).start(Kind::Agent);
+            wait_for("the new process has its name", LIMIT, async || {
+                let new = instance_of(&scene.cluster, &format!("agents/{host}")).await;
+                if !new.is_empty() && new != old { Ok(()) } else { Err(format!("it is {new}")) }
+            })
+            .await;
+        }
+        renewed(&scene.cluster, 20).await;
+        scene.returns("db3", "db1").await;
+        nothing_happened(scene, before).await;
+    });
+}
+
+async fn instance(cluster: &Cluster) -> String {
+    instance_of(cluster, "master").await
+}
+
+/// Which process of the agent made this node; empty while there is none.
+async fn instance_of(cluster: &Cluster, node: &str) -> String {
+    let master = cluster.tree.get(node).await.ok().flatten();
+    master.and_then(|master| master["instance"].as_str().map(str::to_owned)).unwrap_or_default()
+}
+
+/// The primary's agent is restarted with another session timeout, whose renewals come less often than the old lease lasts, then with another
+/// `state_dir`, which knows nothing of it, and then with a password that its server refuses: none is a reason for a change of roles.
+#[test]
+fn the_primarys_agent_is_restarted_with_another_file() {
+    run("another_file", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let before = epoch(&scene.cluster).await;
+        let db1 = scene.cluster.host("db1");
+        let moved = db1.folder.join("state-elsewhere").display().to_string();
+        let changes: [&[(&str, &str)]; 3] = [
+            &[("zookeeper.session_timeout", "8s"), ("zookeeper.renew_interval", "4s")],
+            &[("zookeeper.renew_interval", "300ms"), ("state_dir", moved.as_str())],
+            &[("mysql.password", "wrong")],
+        ];
+        for changed in changes {
+            for (key, value) in changed {
+                db1.configure(key, *value);
+            }
+            db1.stop(Kind::Agent).await;
+            db1.start(Kind::Agent);
+            renewed(&scene.cluster, 2).await;
+        }
+        two_leases_pass().await;
+        nothing_happened(scene, before).await;
+    });
+}
+
+/// Such an agent has never read what its server is. When the lease that it has taken over ends, it closes the server all the same: there is no
+/// guard, and nobody reaches that host over the network.
+#[test]
+fn an_agent_that_is_not_let_in_fences_at_the_leases_end() {
+    run("not_let_in", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let db1 = scene.cluster.host("db1");
+        db1.configure("mysql.password", "wrong");
+        db1.stop(Kind::Agent).await;
+        db1.start(Kind::Agent);
+        renewed(&scene.cluster, 3).await;
+        scene.cluster.cut_host("db1");
+        wait_for("db1 takes no writes", LIMIT, async || match db1.is_writable().await {
+            Ok(true) => Err("it does".to_owned()),
+            Ok(false) => Ok(()),
+            Err(_) if !db1.is_running(Kind::Mysqld) => Ok(()),
+            Err(failure) => Err(failure.to_string()),
+        })
+        .await;
+        let primary = scene.failed_over_from("db1").await;
+        db1.stop(Kind::Agent).await;
+        scene.cluster.heal("db1");
+        if !db1.is_running(Kind::Mysqld) {
+            scene.cluster.start_mysqld("db1").await;
+        }
+        // What its clients were waiting for when it was cut off.
+        scene.cluster.absolve("db1", &primary).await;
+        db1.configure("mysql.password", "agent-secret");
+        db1.start(Kind::Agent);
+        scene.returns("db1", &primary).await;
+        scene.end().await;
+    });
+}
+
+/// mysqld of a primary is stopped as systemd does it with the drop-in: another takes over in a planned switch, and it ends as a replica does.
+#[test]
+fn a_primary_that_is_stopped_hands_over_first() {
+    run("hands_over_first", async |stage| {
+        // The target is judged by what it publishes a heartbeat after the request: later than all else that is waited for comes (1.3 s).
+        let options = lossless().standalone().set("db1", "heartbeat.interval", "1500ms");
+        // Back as a replica it is trusted at its first answer, not two of these heartbeats later.
+        let scene = Scene::start(&stage, options.set("db1", "heartbeat.recover_after", 1)).await;
+        let db1 = scene.cluster.host("db1");
+        // The verb waits a second longer than the intervals in the file. That says more than the running agent goes by: on a machine that stands still
+        // for a moment the switch is late, and not given up.
+        db1.configure("heartbeat.interval", "3s");
+        let said = scene.cluster.verb("db1", &["prestop"]).await.expect_code(0).stdout;
+        let topology =
+            scene.cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("there is a topology");
+        let primary = topology["primary"].as_str().expect("there is a primary").to_owned();
+        assert!(primary != "db1" && said.starts_with(&format!("{primary} is the primary now\n")), "{said}: {topology}");
+        assert!(db1.stop(Kind::Mysqld).await.success(), "it was killed");
+        scene.returns("db1", &primary).await;
+        let history = scene.cluster.answer_of("db1", &["history", "--json"]).await.expect_code(0).stdout;
+        assert!(history.contains("prestop by") && !history.contains("mysql_down"), "{history}");
+        scene.end().await;
+    });
+}
+
+/// The same where a mysqld that ends is expected back, so that nobody hands over: every OK is earned, another takes over at once, and the
+/// old one comes back as a replica like any other, with no marker to be lifted.
+#[test]
+fn interleaving_08_a_busy_primary_is_stopped_in_an_orderly_way() {
+    run("orderly_stop", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone().set("*", "heartbeat.exit_grace", "1ms")).await;
+        let db1 = scene.cluster.host("db1");
+        let said = scene.cluster.verb("db1", &["prestop"]).await.expect_code(0);
+        assert!(said.stdout.contains("no commit waits"), "{said:?}");
+        // What the ladder's second rung leaves. Its agent, which holds the lease, must not take that for a fence's left-over and open it: clients
+        // that are quick would get an OK from the orderly end that no replica has earned.
+        db1.execute(&["SET GLOBAL offline_mode=ON"]).await;
+        wait_for("the agent leaves it closed", LIMIT, async || match db1.log_tail(Kind::Agent, usize::MAX) {
+            log if log.contains("mysqld is being stopped") => Ok(()),
+            log => Err(log.lines().last().unwrap_or_default().to_owned()),
+        })
+        .await;
+        assert!(!db1.is_writable().await.expect("db1 answers"), "it was opened again");
+        // It closes its socket first. Where the rest takes longer than the probes' patience its agent, which cannot see whether it is
+        // read-only, ends it.
+        db1.stop(Kind::Mysqld).await;
+        let primary = scene.failed_over_from("db1").await;
+        scene.returns("db1", &primary).await;
+        assert!(!db1.value::<bool>("SELECT @@global.offline_mode").await, "its clients are still kept out");
+        scene.end().await;
+    });
+}

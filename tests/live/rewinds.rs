@@ -1,0 +1,300 @@
+//! Old primaries that died with commits in flight (`prestart`).
+
+use std::time::{Duration, Instant};
+
+use mysql_async::prelude::Queryable;
+use rustix::process::Signal;
+use support::scene::{LIMIT, Scene, at_rest, cannot, lossless};
+use support::{Cluster, ClusterOptions, Host, Kind, Way, Writer, WriterOptions, run, wait_for};
+
+/// Ids that the writing client does not use.
+const OWN: u64 = 1 << 60;
+
+/// Commits wait on `primary` for acknowledgements that cannot come, then its mysqld is killed. Another takes over; its name.
+pub(super) async fn dies_with_commits_in_flight(scene: &Scene, primary: &str) -> String {
+    commits_wait(scene, primary).await;
+    scene.cluster.host(primary).kill(Kind::Mysqld);
+    let next = scene.failed_over_from(primary).await;
+    scene.cluster.heal(primary);
+    next
+}
+
+/// What the host's agent has noted of its server.
+fn last_seen(host: &Host) -> Result<serde_json::Value, String> {
+    let note =
+        std::fs::read_to_string(host.state_directory().join("server.json")).map_err(|error| error.to_string())?;
+    serde_json::from_str(&note).map_err(|error| error.to_string())
+}
+
+/// Commits wait on `primary` for acknowledgements that cannot come.
+pub(super) async fn commits_wait(scene: &Scene, primary: &str) {
+    let cluster = &scene.cluster;
+    let host = cluster.host(primary);
+    wait_for("its agent has noted that it writes in lossless", LIMIT, async || {
+        let note = last_seen(host)?;
+        let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
+        let wrote = &note["wrote"];
+        let noted = wrote["epoch"] == topology["epoch"] && wrote["lossless"] == true && wrote["waited"] == true;
+        if noted { Ok(()) } else { Err(note.to_string()) }
+    })
+    .await;
+    for other in cluster.hosts.iter().filter(|other| other.name != primary) {
+        cluster.cut_mysql(primary, &other.name, &Way::BOTH);
+    }
+    for id in 0..3 {
+        let mut session = host.connect(false).await.expect("it lets us in");
+        tokio::spawn(async move { session.query_drop(format!("INSERT INTO app.t (id) VALUES ({})", OWN + id)).await });
+    }
+    let waiting = "SELECT COUNT(*) FROM performance_schema.processlist WHERE STATE LIKE 'Waiting for semi-sync ACK%'";
+    wait_for("a commit waits", LIMIT, async || match host.try_query::<(u64,)>(waiting).await?.first() {
+        Some((count,)) if *count > 0 => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+}
+
+/// What `host` has beyond the server of `primary`.
+pub(super) async fn beyond(cluster: &Cluster, host: &str, primary: &str) -> String {
+    // The old one first: what it has received of the new one must not count.
+    let has: String = cluster.host(host).value("SELECT @@global.gtid_executed").await;
+    cluster.host(primary).value(&format!("SELECT GTID_SUBTRACT('{has}', @@global.gtid_executed)")).await
+}
+
+/// Waits until the server of `primary` has all that `host` has. A replica has applied a commit before the primary has, where that one waits
+/// for its acknowledgement yet.
+pub(super) async fn nothing_beyond(cluster: &Cluster, host: &str, primary: &str) {
+    wait_for(&format!("{host} has nothing beyond {primary}"), LIMIT, async || {
+        let more = beyond(cluster, host, primary).await;
+        if more.is_empty() { Ok(()) } else { Err(more) }
+    })
+    .await;
+}
+
+/// Waits until the others have been told that commits of `host` were taken back. `prestart` waits 0.3 s for that; where ZooKeeper stands still
+/// for longer, it has it a moment later.
+async fn taken_back(cluster: &Cluster, host: &str) {
+    wait_for(&format!("it is told that commits of {host} were in flight and taken back"), LIMIT, async || {
+        let incidents = cluster.tree.children("incidents").await?;
+        let rewound = |incident: &serde_json::Value| incident["kind"] == "rewound" && incident["subject"] == *host;
+        if incidents.values().any(rewound) { Ok(()) } else { Err(format!("{incidents:?}")) }
+    })
+    .await;
+}
+
+/// With `prestart`, the old primary rejoins automatically, without a clone or errant transactions. The next primary
+/// crashes in the same way but starts without `prestart`. It has errant transactions, stays out and is reported.
+#[test]
+fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
+    run("rewind", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let scene = Scene::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
+        let cluster = &scene.cluster;
+        let running = cluster.verb("db1", &["prestart"]).await.expect_code(5);
+        assert!(running.stderr.contains("mysqld runs"), "{running:?}");
+
+        let primary = dies_with_commits_in_flight(&scene, "db1").await;
+        // As if the new primary's host stood still: that is said in time, and not that the time was over.
+        cluster.cut_mysql("db1", &primary, &Way::BOTH);
+        let silent = cluster.answer_of("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(4).json();
+        assert!(silent["cut"] == false && silent["row"] == "C7", "{silent}");
+        cluster.heal("db1");
+        let would = cluster.verb("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(0).json();
+        assert!(would["cut"] == true && would["copy"].is_null(), "{would}");
+        let begun = std::time::Instant::now();
+        let done = cluster.verb("db1", &["--json", "prestart"]).await.expect_code(0).json();
+        eprintln!("prestart took {:?}: {done}", begun.elapsed());
+        let mut warnings = done["warnings"].as_array().into_iter().flatten();
+        let not_yet_told = warnings.all(|warning| warning.to_string().contains("the others could not be told"));
+        assert!(done["cut"] == true && done["gtids"] == would["gtids"] && not_yet_told, "{done}");
+        assert!(std::path::Path::new(done["copy"].as_str().expect("a path")).exists(), "{done}");
+        taken_back(cluster, "db1").await;
+        cluster.start_mysqld("db1").await;
+        nothing_beyond(cluster, "db1", &primary).await;
+        at_rest(cluster, &primary).await;
+        let rows = format!("SELECT COUNT(*) FROM app.t WHERE id >= {OWN}");
+        assert_eq!(cluster.host("db1").value::<u64>(&rows).await, 0);
+        // Nothing is in flight on a replica: it says so and changes nothing. It goes by the note of this life, which the agent writes beside all else.
+        wait_for("its agent has noted that it takes no writes", LIMIT, async || {
+            let note = last_seen(cluster.host("db1"))?;
+            if note["wrote"].is_null() { Ok(()) } else { Err(note.to_string()) }
+        })
+        .await;
+        cluster.host("db1").kill(Kind::Mysqld);
+        let replica = cluster.verb("db1", &["--json", "prestart"]).await.expect_code(0).json();
+        assert!(replica["cut"] == false && replica["row"] == "L7", "{replica}");
+        cluster.start_mysqld("db1").await;
+        at_rest(cluster, &primary).await;
+
+        let next = dies_with_commits_in_flight(&scene, &primary).await;
+        cluster.start_mysqld(&primary).await;
+        assert_ne!(beyond(cluster, &primary, &next).await, "");
+        wait_for("it stays out and is named", LIMIT, async || {
+            let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
+            let agent = cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("it has no agent")?;
+            match topology["members"][&primary]["state"] == "NA" && agent["reason"] == "diverged" {
+                true => Ok(()),
+                false => Err(format!("{topology}; {agent}")),
+            }
+        })
+        .await;
+        let extra = beyond(cluster, &primary, &next).await;
+        // No agent waits for its log.
+        wait_for(&format!("status and the log of its agent name {extra}"), LIMIT, async || {
+            let status = cluster.verb(&next, &["status"]).await.stdout;
+            let log = cluster.host(&primary).log_tail(Kind::Agent, usize::MAX);
+            if status.contains(&extra) && log.contains(&extra) { Ok(()) } else { Err(format!("{status}\n{log}")) }
+        })
+        .await;
+        wait_for("what it holds is told to be unacknowledged, with a copy", LIMIT, async || {
+            let agent = cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("it has no agent")?;
+            let (errant, told) = (&agent["server"]["errant"], &agent["server"]["divergence"]);
+            let incidents = cluster.tree.children("incidents").await?;
+            let written = incidents.values().any(|incident| {
+                let named = incident["detail"].as_str().is_some_and(|detail| detail.contains(&extra));
+                incident["kind"] == "diverged" && incident["subject"] == *primary && named
+            });
+            let copy = told["copy"].as_str().is_some_and(|copy| std::path::Path::new(copy).join("about.json").exists());
+            match errant.is_string() && told["unacknowledged"] == *errant && copy && written {
+                true => Ok(()),
+                false => Err(format!("{agent}; {incidents:?}")),
+            }
+        })
+        .await;
+        scene.end().await;
+    });
+}
+
+/// Two old primaries, both killed with commits in flight, come back in the same moment: none waits for the other to follow first, in vain.
+#[test]
+fn two_old_primaries_return_at_once() {
+    run("two_return", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let scene = Scene::start(&stage, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
+        let cluster = &scene.cluster;
+        let second = dies_with_commits_in_flight(&scene, "db1").await;
+        // With both replicas that are left: one of them alone might be counted on by now.
+        let whole =
+            |topology: &serde_json::Value| topology["durability"]["sync"].as_array().is_some_and(|s| s.len() == 2);
+        cluster.wait_for_topology("the others acknowledge", LIMIT, whole).await;
+        let third = dies_with_commits_in_flight(&scene, &second).await;
+        tokio::join!(cluster.comes_back("db1", &third, LIMIT), cluster.comes_back(&second, &third, LIMIT));
+        at_rest(cluster, &third).await;
+        for old in ["db1", &second] {
+            taken_back(cluster, old).await;
+        }
+        scene.end().await;
+    });
+}
+
+/// Agent and mysqld die together, as in one container, and are started again at once: nobody has given the lease up, so the others take over only
+/// when it has run out. mysqld waits for that, though nobody has taken over yet when it is to start.
+#[test]
+fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
+    run("both_die", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        // Longer than one look of `prestart`.
+        let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
+        let scene = Scene::start(&stage, options).await;
+        let cluster = &scene.cluster;
+        commits_wait(&scene, "db1").await;
+        for kind in [Kind::Agent, Kind::Mysqld] {
+            cluster.host("db1").kill(kind);
+        }
+        cluster.host("db1").start(Kind::Agent);
+        let taken_over = async {
+            let next = scene.failed_over_from("db1").await;
+            // Not before: what a dead server has sent is delivered all the same.
+            cluster.heal("db1");
+            next
+        };
+        let (next, ()) = tokio::join!(taken_over, cluster.restart_mysqld("db1"));
+        at_rest(cluster, &next).await;
+        taken_back(cluster, "db1").await;
+        scene.end().await;
+    });
+}
+
+/// mysqld is told to end without `prestop`, which answers the commits that wait, and is killed before it is through: nothing is taken back that a
+/// client may have been told of.
+#[test]
+fn interleaving_11_an_orderly_end_that_was_cut_short_takes_nothing_back() {
+    run("end_cut_short", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let scene = Scene::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
+        let cluster = &scene.cluster;
+        let db1 = cluster.host("db1");
+        commits_wait(&scene, "db1").await;
+        db1.signal(Kind::Mysqld, Signal::TERM);
+        while std::os::unix::net::UnixStream::connect(db1.socket()).is_ok() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        // It has got so far, and gets no further.
+        db1.pause(Kind::Mysqld);
+        wait_for("its agent has noted that it ends", LIMIT, async || {
+            let note = last_seen(db1)?;
+            if note["ending"] == true { Ok(()) } else { Err(note.to_string()) }
+        })
+        .await;
+        db1.kill(Kind::Mysqld);
+        let left = cluster.may_start("db1").await;
+        assert!(left.code == 5 && left.stdout.contains("\"L17\""), "{left:?}");
+    });
+}
+
+/// How often in the test below; `KILLS=20` for as often as was promised, which takes two minutes.
+fn kills() -> usize {
+    std::env::var("KILLS").map_or(4, |kills| kills.parse().expect("a number"))
+}
+
+/// A busy writer, and the primary's mysqld dies again and again; its service manager does what the shipped drop-in says: `prestart`,
+/// whatever comes of it, then the server. Each time it is back as a replica by itself: nobody decides anything, nothing is cloned.
+#[test]
+fn killed_again_and_again_under_a_busy_writer_it_is_back_by_itself() {
+    run("kills", async |stage| {
+        let mut scene = Scene::start(&stage, lossless().standalone()).await;
+        let busy = WriterOptions { workers: 16, rate: Some(500), ..WriterOptions::default() };
+        let writer = Writer::start(&scene.cluster, busy);
+        let (mut primary, mut back) = ("db1".to_owned(), Vec::new());
+        for _ in 0..kills() {
+            writer.wait_for_acknowledged(200).await;
+            scene.cluster.host(&primary).kill(Kind::Mysqld);
+            let restarted = async {
+                let done = scene.cluster.may_start(&primary).await.json();
+                // At once: where it is not back, this is the reason.
+                eprintln!("prestart on {primary}: {done}");
+                scene.cluster.start_mysqld(&primary).await;
+                Instant::now()
+            };
+            let (next, up) = tokio::join!(scene.failed_over_from(&primary), restarted);
+            wait_for(&format!("{primary} follows {next}"), LIMIT, async || {
+                let topology = scene.cluster.tree.get("topology").await?.ok_or("there is no topology")?;
+                let agent = scene.cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("it has no agent")?;
+                let receives = agent["server"]["source"]["io_running"] == true && agent["reason"] == "following";
+                let named = topology["primary"] == *next && topology["members"][&primary]["state"] == "READ";
+                if named && receives { Ok(()) } else { Err(format!("{topology}; {agent}")) }
+            })
+            .await;
+            back.push(up.elapsed());
+            nothing_beyond(&scene.cluster, &primary, &next).await;
+            primary = next;
+        }
+        back.sort();
+        eprintln!(
+            "a replica again after it was up: median {:?}, {:?} at the most",
+            back[back.len() / 2],
+            back[back.len() - 1]
+        );
+        let written = writer.stop().await;
+        eprintln!("{:?} written (acknowledged, failed, unknown)", written.counts());
+        scene.remember(written);
+        scene.end().await;
+    });
+}

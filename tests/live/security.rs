@@ -1,0 +1,249 @@
+//! TLS everywhere, and secrets nowhere.
+
+use std::os::unix::fs::PermissionsExt;
+
+use serde_json::Value;
+use support::scene::{LIMIT, Scene, at_rest, lossless};
+use support::{Cluster, ClusterOptions, Kind, Stage, ask, binary, next_heartbeat, run, wait_for};
+
+use super::rejoin::KeptRunning;
+
+/// Every connection of an agent goes over TLS, to ZooKeeper with a password besides.
+fn secure() -> ClusterOptions {
+    with_password(ClusterOptions { secure: true, ..lossless() })
+}
+
+fn with_password(options: ClusterOptions) -> ClusterOptions {
+    options.set("*", "zookeeper.auth.user", "ha").set("*", "zookeeper.auth.password", "zookeeper-secret")
+}
+
+/// Kills the primary's mysqld, waits for another, brings the old one back, and gives it its role again.
+async fn there_and_back(scene: &Scene) {
+    next_heartbeat(scene.cluster.host("db1")).await;
+    let paused = scene.writer.pause_between_writes().await;
+    scene.cluster.host("db1").kill(Kind::Mysqld);
+    drop(paused);
+    let primary = scene.failed_over_from("db1").await;
+    scene.cluster.start_mysqld("db1").await;
+    at_rest(&scene.cluster, &primary).await;
+    scene.cluster.verb("db3", &["promote", "db1"]).await.expect_code(0);
+    at_rest(&scene.cluster, "db1").await;
+}
+
+/// What `check` says on a host.
+async fn checked(cluster: &Cluster, host: &str) -> Value {
+    cluster.verb(host, &["check", "--json"]).await.json()
+}
+
+/// What `check` says on a host, once ZooKeeper has answered whether its agent may write there.
+async fn checked_with_rights(cluster: &Cluster, host: &str) -> Value {
+    wait_for("check has asked for the rights in ZooKeeper", LIMIT, async || {
+        let report = checked(cluster, host).await;
+        let asked = report.to_string().contains("\"zookeeper-rights\"");
+        if asked { Ok(report) } else { Err(report.to_string()) }
+    })
+    .await
+}
+
+/// What it says of a rule.
+fn verdict<'a>(report: &'a Value, rule: &str) -> &'a Value {
+    let found = report["findings"].as_array().and_then(|all| all.iter().find(|finding| finding["rule"] == rule));
+    found.unwrap_or_else(|| panic!("no rule {rule}: {report}"))
+}
+
+/// Nobody is connected without TLS, and each replica checks whom it replicates from.
+async fn assert_all_is_encrypted(cluster: &Cluster) {
+    for host in &cluster.hosts {
+        let plain = "SELECT COUNT(*) FROM performance_schema.threads WHERE CONNECTION_TYPE = 'TCP/IP'";
+        assert_eq!(host.value::<u64>(plain).await, 0, "somebody is connected to {} without TLS", host.name);
+    }
+    for host in ["db2", "db3"] {
+        let checks = "SELECT COUNT(*) FROM performance_schema.replication_connection_configuration \
+                      WHERE SSL_ALLOWED = 'YES' AND SSL_VERIFY_SERVER_CERTIFICATE = 'YES' AND SSL_CA_FILE LIKE '%/tls/ca.pem'";
+        assert_eq!(cluster.host(host).value::<u64>(checks).await, 1, "{host} does not check its source");
+    }
+}
+
+/// What is copied goes over TLS, too: in the test below.
+#[test]
+fn failover_and_planned_switch_over_tls() {
+    run("over_tls", async |stage| {
+        let scene = Scene::start(&stage, secure()).await;
+        there_and_back(&scene).await;
+        assert_all_is_encrypted(&scene.cluster).await;
+        for host in &scene.cluster.hosts {
+            let report = checked_with_rights(&scene.cluster, &host.name).await;
+            for rule in [
+                "zookeeper",
+                "zookeeper-rights",
+                "zookeeper-tls-files",
+                "mysql-tls-files",
+                "replication-tls",
+                "replication-account",
+            ] {
+                let found = verdict(&report, rule);
+                assert_eq!(found["verdict"], "pass", "{}: {found}", host.name);
+            }
+        }
+        // An authority that has signed nobody: said by `check`, which changes nothing.
+        let stranger = support::certificates::Authority::new("stranger");
+        let file = support::certificates::write(stage.folder(), "stranger.pem", &stranger.pem);
+        let db3 = scene.cluster.host("db3");
+        db3.configure("zookeeper.tls.ca_file", file.display().to_string());
+        let report = checked(&scene.cluster, "db3").await;
+        let found = verdict(&report, "zookeeper");
+        let said = found["found"].as_str().unwrap_or_default();
+        assert!(said.contains("not signed by an authority in zookeeper.tls.ca_file"), "{found}");
+        db3.configure("zookeeper.tls.ca_file", db3.folder.join("tls/ca.pem").display().to_string());
+        scene.end().await;
+    });
+}
+
+/// The passwords of the agents, recognisable, and what must not stand anywhere.
+const SECRETS: [&str; 3] = ["agent-secret", "repl-secret", "zookeeper-secret"];
+
+/// Each of the three forms on one host.
+fn in_three_forms(stage: &Stage) -> ClusterOptions {
+    let keys = ["mysql.password", "mysql.replication.password", "zookeeper.auth.password"];
+    let mut options = secure().standalone().set("*", "log.level", "trace");
+    for (key, secret) in keys.iter().zip(SECRETS) {
+        let file = support::certificates::write(stage.folder(), key, secret);
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o600)).expect("its mode can be set");
+        let variable = format!("TEST_{}", key.replace('.', "_"));
+        options.environment.push((variable.clone(), secret.to_owned()));
+        options = options
+            .set("db2", key, Value::Null)
+            .set("db2", &format!("{key}_file"), file.display().to_string())
+            .set("db3", key, Value::Null)
+            .set("db3", &format!("{key}_env"), variable);
+    }
+    // The server's own log of statements, in which MySQL masks what it knows to be a password.
+    options.mysqld.push("--general-log=ON".into());
+    options.mysqld.push("--general-log-file=general.log".into());
+    options.mysqld.push("--performance-schema-consumer-events-statements-history-long=ON".into());
+    options
+}
+
+#[track_caller]
+fn nothing_secret(what: &str, text: &str) {
+    for line in text.lines() {
+        let found = SECRETS.iter().find(|secret| line.contains(*secret));
+        assert!(found.is_none(), "{what} shows {found:?}: {line}");
+    }
+}
+
+/// Rebuilds the server of `host`. What its process list shows meanwhile of the statement, which has the agent's password and runs for as long as
+/// the copy takes.
+async fn rebuilt(cluster: &Cluster, host: &str) -> String {
+    let server = cluster.host(host);
+    // MiB/s: slow enough to be seen, also by a test that gets no processor for a while.
+    server.execute(&["SET GLOBAL clone_max_data_bandwidth = 30"]).await;
+    let shown = wait_for("the process list shows CLONE", LIMIT, async || {
+        let sql = "SELECT INFO FROM performance_schema.processlist WHERE INFO LIKE 'CLONE INSTANCE%'";
+        server.try_query::<(String,)>(sql).await?.pop().map(|(info,)| info).ok_or_else(|| "not yet".to_owned())
+    });
+    let kept = KeptRunning::start(server);
+    let (done, shown) = tokio::join!(cluster.verb(host, &["rejoin", "--clone"]), shown);
+    done.expect_code(0);
+    drop(kept);
+    at_rest(cluster, "db1").await;
+    shown
+}
+
+/// The command lines of all processes of the binary under test.
+fn command_lines() -> String {
+    let binary = binary().display().to_string();
+    let all = std::fs::read_dir("/proc").expect("/proc can be read").flatten();
+    let lines = all.filter_map(|process| std::fs::read(process.path().join("cmdline")).ok());
+    let lines = lines.map(|line| String::from_utf8_lossy(&line).replace('\0', " "));
+    lines.filter(|line| line.contains(&binary)).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn secrets_stand_nowhere() {
+    run("secrets", async |stage| {
+        let scene = Scene::start(&stage, in_three_forms(&stage)).await;
+        let cluster = &scene.cluster;
+        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
+        there_and_back(&scene).await;
+        nothing_secret("the process list during a copy", &rebuilt(cluster, "db3").await);
+        assert_all_is_encrypted(cluster).await;
+        let processes = command_lines();
+        assert!(processes.lines().count() >= 6, "agents and guards: {processes}");
+        nothing_secret("a command line", &processes);
+        nothing_secret("ZooKeeper", &cluster.tree.everything().await.expect("the tree can be read"));
+        for host in &cluster.hosts {
+            let name = &host.name;
+            for words in [
+                &["config", "show"][..],
+                &["config", "show", "--json"],
+                &["status"],
+                &["status", "--json"],
+                &["check"],
+                &["check", "--json"],
+                &["history", "--json"],
+                &["promote", "--dry-run"],
+            ] {
+                let said = cluster.answer_of(name, words).await;
+                assert!([0, 1].contains(&said.code), "{name} {words:?}: {said:?}");
+                nothing_secret(&format!("{words:?} on {name}"), &format!("{}\n{}", said.stdout, said.stderr));
+            }
+            for path in ["/status", "/topology", "/history", "/metrics"] {
+                let said = wait_for("the agent answers", LIMIT, async || ask(host, path).await).await;
+                nothing_secret(&format!("{path} on {name}"), &said.body);
+            }
+            let statements = "SELECT SQL_TEXT FROM performance_schema.events_statements_history_long";
+            let statements: Vec<(Option<String>,)> = host.query(statements).await;
+            assert!(statements.len() > 1, "performance_schema keeps no statements on {name}");
+            statements.iter().flat_map(|(text,)| text).for_each(|text| nothing_secret("performance_schema", text));
+            let sessions: Vec<(Option<String>,)> = host.query("SELECT INFO FROM performance_schema.processlist").await;
+            sessions.iter().flat_map(|(text,)| text).for_each(|text| nothing_secret("the process list", text));
+            let general = host.run(&["cat", &host.data_directory().join("general.log").display().to_string()]);
+            assert!(general.contains("CHANGE REPLICATION SOURCE"), "nothing was pointed anywhere on {name}");
+            assert!(name != "db3" || general.contains("CLONE INSTANCE FROM"), "nothing was copied to {name}");
+            nothing_secret("mysqld's log of statements", &general);
+            for kind in [Kind::Agent, Kind::Guard, Kind::Mysqld] {
+                let log = host.log_tail(kind, usize::MAX);
+                assert!(!log.is_empty(), "{kind:?} on {name} has no log");
+                nothing_secret(&format!("the log of {kind:?} on {name}"), &log);
+            }
+            let log = host.log_tail(Kind::Agent, usize::MAX);
+            // The ZooKeeper client's own lines are among them: it is the one that handles a password and logs much.
+            assert!(log.contains("DEBUG") && log.contains("sending request"), "{name} logs too little for this test");
+        }
+        for member in &cluster.members {
+            let log = member.log_tail(Kind::Zookeeper, usize::MAX);
+            assert!(!log.is_empty(), "ZooKeeper has no log");
+            nothing_secret("ZooKeeper's log", &log);
+        }
+        scene.end().await;
+    });
+}
+
+/// With a slip in its password an agent may not write in ZooKeeper: its log says so, and `check`. (Over TLS its certificate would let it.)
+#[test]
+fn a_wrong_password_for_zookeeper_is_named() {
+    run("zookeeper_password", async |stage| {
+        let scene = Scene::start(&stage, with_password(lossless().standalone())).await;
+        let db3 = scene.cluster.host("db3");
+        let starts_with = async |password: &str| {
+            db3.configure("zookeeper.auth.password", password);
+            db3.stop(Kind::Agent).await;
+            db3.start(Kind::Agent);
+        };
+        starts_with("wrong").await;
+        wait_for("the log names it", LIMIT, async || {
+            let log = db3.log_tail(Kind::Agent, usize::MAX);
+            let named =
+                |line: &str| line.contains("cannot take its name in ZooKeeper") && line.contains("zookeeper.auth");
+            if log.lines().any(named) { Ok(()) } else { Err(log.lines().last().unwrap_or_default().to_owned()) }
+        })
+        .await;
+        let report = checked_with_rights(&scene.cluster, "db3").await;
+        let found = verdict(&report, "zookeeper-rights");
+        assert_eq!(found["verdict"], "fail", "{found}");
+        starts_with("zookeeper-secret").await;
+        at_rest(&scene.cluster, "db1").await;
+        scene.end().await;
+    });
+}

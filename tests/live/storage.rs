@@ -1,0 +1,159 @@
+//! Disks that fill up, and disks that hang.
+
+use support::scene::{Scene, cannot, epoch, lossless, renewed};
+use support::{Cluster, ClusterOptions, Kind, Unread, run};
+
+use super::accounts::publishes_against;
+use super::unfit::both_warn;
+
+/// m1: the disk under the primary's data directory is full. Its server is fenced (at the last killed), another takes
+/// over, and it comes back as a replica once there is room.
+#[test]
+fn m1_disk_full() {
+    run("m1_disk_full", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
+        let scene = Scene::start(&stage, options).await;
+        scene.cluster.fill_disk("db1");
+        let primary = scene.failed_over_from("db1").await;
+        scene.cluster.empty_disk("db1");
+        scene.returns("db1", &primary).await;
+        scene.end().await;
+    });
+}
+
+/// m1: the disk under the primary's data hangs, and with it its agent's `state_dir`. Its server is killed and cannot be gone before the disk
+/// answers: another takes over meanwhile, and it follows afterwards.
+#[test]
+fn m1_disk_hangs() {
+    run("m1_disk_hangs", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+        put_on_one_disk(&cluster, "db1").await;
+        let scene = Scene::of(cluster).await;
+        let frozen = scene.cluster.freeze_state_disk("db1");
+        let primary = scene.failed_over_from("db1").await;
+        assert!(scene.cluster.host("db1").is_running(Kind::Mysqld), "it was gone before its disk answered");
+        drop(frozen);
+        scene.returns("db1", &primary).await;
+        scene.end().await;
+    });
+}
+
+/// Puts the data of the first primary and its agent's `state_dir` on one file system, as they mostly are (`/var/lib`).
+async fn put_on_one_disk(cluster: &Cluster, name: &str) {
+    let host = cluster.host(name);
+    host.stop(Kind::Mysqld).await;
+    let script = format!(
+        "truncate -s 1G '{disk}.image' && mkfs.ext4 -q '{disk}.image' && \
+         mkdir '{disk}' && mount -o loop '{disk}.image' '{disk}' && \
+         cp -a --sparse=always '{data}' '{disk}/data' && mount --bind '{disk}/data' '{data}' && \
+         mkdir '{disk}/state' && mount --bind '{disk}/state' '{state}'",
+        disk = host.folder.join("disk").display(),
+        data = host.data_directory().display(),
+        state = host.state_directory().display(),
+    );
+    host.run(&["sh", "-c", &script]);
+    cluster.start_mysqld(name).await;
+    for replica in cluster.hosts.iter().filter(|host| host.name != name) {
+        // It may have given up trying.
+        replica.execute(&["START REPLICA"]).await;
+        cluster.wait_for_replica(&replica.name, name).await;
+    }
+}
+
+/// The one that would be promoted first has a disk that is nearly full: that is said, and another leads.
+#[test]
+fn a_nearly_full_disk_leaves_the_role_to_another() {
+    run("disk_nearly_full", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
+        let scene = Scene::start(&stage, options.set("db2", "failover.priority", 200)).await;
+        scene.cluster.nearly_fill_disk("db2", 50);
+        publishes_against(&scene.cluster, "db2", "is nearly full").await;
+        both_warn(&scene.cluster, "db2", "is nearly full").await;
+        scene.cluster.host("db1").kill(Kind::Mysqld);
+        assert_eq!(scene.failed_over_from("db1").await, "db3");
+        scene.end().await;
+    });
+}
+
+/// The disk under every agent's `state_dir` is full, the primary's first of all, and then that one is read-only: no role changes for that,
+/// the primary's agent can be restarted, and a failover goes its way.
+#[test]
+fn state_dir_full() {
+    run("state_dir_full", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+        cluster.hosts.iter().for_each(|host| cluster.mount_state_disk(&host.name));
+        let scene = Scene::of(cluster).await;
+        let before = epoch(&scene.cluster).await;
+        scene.cluster.hosts.iter().for_each(|host| scene.cluster.fill_state_disk(&host.name));
+        let db1 = scene.cluster.host("db1");
+        db1.stop(Kind::Agent).await;
+        db1.start(Kind::Agent);
+        // 4.5 s: longer than the lease that was left behind lasts (3 s).
+        renewed(&scene.cluster, 15).await;
+        db1.stop(Kind::Agent).await;
+        scene.cluster.protect_state_disk("db1");
+        db1.start(Kind::Agent);
+        // An agent that did not come back would leave this to the next primary's.
+        renewed(&scene.cluster, 3).await;
+        assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
+        db1.kill(Kind::Mysqld);
+        scene.failed_over_from("db1").await;
+        scene.end().await;
+    });
+}
+
+/// The disk under every agent's `state_dir` hangs: leases are renewed, the primary that loses ZooKeeper is fenced in time, and another
+/// takes over. The old one follows once it goes on.
+#[test]
+fn state_dir_hangs() {
+    run("state_dir_hangs", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+        cluster.hosts.iter().for_each(|host| cluster.mount_state_file_system(&host.name));
+        let scene = Scene::of(cluster).await;
+        let frozen: Vec<_> =
+            scene.cluster.hosts.iter().map(|host| scene.cluster.freeze_state_disk(&host.name)).collect();
+        renewed(&scene.cluster, 20).await;
+        scene.cluster.cut_zookeeper("db1");
+        let primary = scene.failed_over_from("db1").await;
+        scene.cluster.heal("db1");
+        drop(frozen);
+        scene.returns("db1", &primary).await;
+        scene.end().await;
+    });
+}
+
+/// The reader of every agent's log hangs, as the journal does when its disk hangs: leases are renewed, a primary that loses ZooKeeper is
+/// fenced in time, another takes over, and the old one follows.
+#[test]
+fn nobody_reads_the_log() {
+    run("log_unread", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let cluster = Cluster::start(&stage, lossless().standalone()).await;
+        let _unread: Vec<Unread> = cluster.hosts.iter().map(|host| Unread::at(&host.log(Kind::Agent))).collect();
+        let scene = Scene::of(cluster).await;
+        // 4.5 s: longer than a lease lasts (3 s).
+        renewed(&scene.cluster, 15).await;
+        scene.cluster.cut_zookeeper("db1");
+        let primary = scene.failed_over_from("db1").await;
+        scene.cluster.heal("db1");
+        scene.returns("db1", &primary).await;
+        scene.end().await;
+    });
+}

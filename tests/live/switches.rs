@@ -1,0 +1,210 @@
+//! Planned switches.
+
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
+use serde_json::Value;
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, says};
+use support::{Cluster, ClusterOptions, Host, Kind, run, wait_for};
+
+use super::unfit::both_tell;
+
+/// An application's session that nobody uses at the moment, as its pool keeps it.
+pub(super) async fn idle_client(host: &Host) -> Conn {
+    wait_for(&format!("{} lets a client in", host.name), LIMIT, async || host.connect(true).await).await
+}
+
+/// Waits until it has ended: kept open it would go on refusing writes, and its application look for no other server.
+pub(super) async fn sees_its_end(mut client: Conn) {
+    wait_for("a client's session from before has ended", LIMIT, async || match client.ping().await {
+        Ok(()) => Err("it is open".to_owned()),
+        Err(_) => Ok(()),
+    })
+    .await;
+}
+
+/// The old primary alone can acknowledge to the new one. To and fro, each time as soon as writes go on.
+#[test]
+fn planned_switches_in_a_set_of_two() {
+    run("switch_of_two", async |stage| {
+        let scene = Scene::start(&stage, ClusterOptions { hosts: 2, ..lossless().standalone() }).await;
+        for to in ["db2", "db1", "db2", "db1"] {
+            scene.cluster.verb(to, &["promote", to]).await.expect_code(0);
+            scene.writer.wait_for_acknowledged(50).await;
+        }
+        scene.end().await;
+    });
+}
+
+/// To db2 and back, by name and by choice, under a writer.
+#[test]
+fn planned_switch_to_and_fro() {
+    run("switch_to_and_fro", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let before = epoch(&scene.cluster).await;
+        scene.cluster.verb("db3", &["promote", "db2", "--dry-run"]).await.expect_code(0);
+        assert_eq!(epoch(&scene.cluster).await, before, "a dry run changed something");
+        let db1 = scene.cluster.host("db1");
+        let client = idle_client(db1).await;
+        let told = db1.log_tail(Kind::Agent, usize::MAX).lines().count();
+        scene.cluster.verb("db3", &["promote", "db2"]).await.expect_code(0);
+        // At once: the old primary is on its way back, which is no problem.
+        scene.cluster.verb("db3", &["status"]).await.expect_code(0);
+        at_rest(&scene.cluster, "db2").await;
+        // It was closed for the switch: a fence on its way back could only kill it.
+        let log = db1.log_tail(Kind::Agent, usize::MAX);
+        let fence = log.lines().skip(told).find(|line| line.contains("event=\"fencing\""));
+        assert_eq!(fence, None, "{log}");
+        sees_its_end(client).await;
+        scene.cluster.verb("db1", &["promote", "db1"]).await.expect_code(0);
+        at_rest(&scene.cluster, "db1").await;
+        assert_eq!(epoch(&scene.cluster).await, before + 2);
+        let history = scene.cluster.answer_of("db2", &["history", "--json"]).await.expect_code(0).json();
+        let causes: Vec<&str> =
+            history.as_array().expect("a list").iter().filter_map(|record| record["cause"].as_str()).collect();
+        assert_eq!(causes, ["switchover", "switchover"]);
+        for record in history.as_array().expect("a list") {
+            assert!(
+                record["asked_by"].as_str().is_some_and(|by| by.ends_with("on db3") || by.ends_with("on db1")),
+                "{record}"
+            );
+            let total: f64 = record["phases"].as_object().expect("phases").values().filter_map(Value::as_f64).sum();
+            let published = record["phases"]["published"].as_f64().expect("a number");
+            let stopped = record["writes_stopped_ms"].as_f64().expect("a heartbeat is known");
+            // All hosts of the test have one clock; the last heartbeat came before read-only.
+            assert!(stopped >= total - published && stopped < 60_000.0, "{record}");
+        }
+        // What the next one may be expected to take, and whether a failover would succeed.
+        let plan = scene.cluster.verb("db3", &["promote", "--dry-run"]).await.expect_code(0);
+        for part in [
+            "nothing holds read-only up on db1",
+            "median of the last 2 planned switches",
+            "lost now: ready: db2 or db3",
+        ] {
+            assert!(plan.stdout.contains(part), "{part}: {}", plan.stdout);
+        }
+        let status = scene.cluster.verb("db3", &["status"]).await.expect_code(0);
+        assert!(
+            status.stdout.contains("failover ready: db2 or db3 would take over by itself; nothing"),
+            "{}",
+            status.stdout
+        );
+        println!("{}\n{}\n{}", status.stdout, plan.stdout, scene.cluster.verb("db2", &["history"]).await.stdout);
+        scene.cluster.verb("db2", &["status"]).await.expect_code(0);
+        let (_, written) = scene.end().await;
+        assert_eq!(written.counts().2, 0, "a write's outcome is unknown after a planned switch");
+    });
+}
+
+/// The target is behind: nothing is touched, the old primary takes writes all the while.
+#[test]
+fn planned_switch_whose_target_is_behind() {
+    run("switch_target_behind", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let before = epoch(&scene.cluster).await;
+        // Receives (and acknowledges), but applies nothing.
+        let db2 = scene.cluster.host("db2");
+        db2.execute(&["STOP REPLICA SQL_THREAD"]).await;
+        let refused = scene.cluster.verb("db1", &["promote", "db2", "--timeout", "4s"]).await;
+        assert!([1, 5].contains(&refused.code), "exit code {}: {}", refused.code, refused.stderr);
+        assert_eq!(epoch(&scene.cluster).await, before);
+        assert!(scene.cluster.host("db1").is_writable().await.expect("db1 answers"));
+        both_tell(&scene.cluster, "db2", "the applier stopped (without an error)").await;
+        db2.execute(&["START REPLICA SQL_THREAD"]).await;
+        at_rest(&scene.cluster, "db1").await;
+        scene.end().await;
+    });
+}
+
+/// Somebody sits on a lock that read-only would have to wait for: named, nothing is touched, nobody's writes are held up; and once the
+/// lock is given back the switch goes on, however long that took.
+#[test]
+fn planned_switch_waits_for_a_lock_on_the_primary_and_names_its_holder() {
+    run("switch_blocked", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let cluster = &scene.cluster;
+        let before = epoch(cluster).await;
+        let db1 = cluster.host("db1");
+        db1.execute(&["CREATE TABLE app.locked (id INT PRIMARY KEY)"]).await;
+        // Ended by us, once the plan has named them.
+        let long = ["CREATE TABLE app.slow AS SELECT SLEEP(600) AS n", "INSERT INTO app.locked SELECT 1 + SLEEP(600)"];
+        let (mut sessions, mut under_way) = (Vec::new(), Vec::new());
+        for statement in long {
+            let mut conn = db1.connect(false).await.expect("it lets us in");
+            sessions.push(conn.id());
+            under_way.push(tokio::spawn(async move { conn.query_drop(statement).await }));
+        }
+        for session in &sessions {
+            sits(cluster, *session).await;
+        }
+        let plan = cluster.verb("db3", &["promote", "db2", "--dry-run"]).await.expect_code(0);
+        for session in &sessions {
+            assert!(plan.stdout.contains(&format!("session {session} of root")), "{}", plan.stdout);
+        }
+        for (session, statement) in sessions.iter().zip(under_way) {
+            assert!(!statement.is_finished(), "the plan has ended session {session}");
+            db1.execute(&[&format!("KILL {session}")]).await;
+            let _ = statement.await.expect("it does not panic");
+        }
+        let lock = db1.hold("LOCK TABLES app.locked WRITE").await;
+        let session = format!("session {} of root", lock.id());
+        sits(cluster, lock.id()).await;
+        let plan = cluster.verb("db3", &["promote", "db2", "--dry-run"]).await.expect_code(0);
+        assert!(plan.stdout.contains(&format!("holds read-only up on db1: {session}")), "{}", plan.stdout);
+        let refused = cluster.verb("db1", &["promote", "db2", "--timeout", "4s"]).await.expect_code(5);
+        assert!(refused.stderr.contains(&session), "{}", refused.stderr);
+        assert_eq!(refused.stderr.matches("nothing was").count(), 1, "{}", refused.stderr);
+        assert_eq!(epoch(cluster).await, before);
+        let waits = async {
+            wait_for("the primary waits for the lock", LIMIT, async || {
+                let agent = cluster.tree.get("agents/db1").await?.ok_or("the agent of db1 is not there")?;
+                let detail = agent["detail"].as_str().unwrap_or_default();
+                if detail.contains(&session) { Ok(()) } else { Err(agent.to_string()) }
+            })
+            .await;
+            drop(lock);
+        };
+        let (promoted, ()) = tokio::join!(cluster.verb("db1", &["promote", "db2", "--timeout", "50s"]), waits);
+        promoted.expect_code(0);
+        at_rest(cluster, "db2").await;
+        let (_, written) = scene.end().await;
+        assert_eq!(written.counts().2, 0, "a write's outcome is unknown after a planned switch");
+    });
+}
+
+/// A read lock holds the heartbeat up, so that the target looks as if it were behind: who holds the lock is named, by `promote` and by
+/// `check`, and not the target.
+#[test]
+fn planned_switch_under_a_read_lock_names_its_holder() {
+    run("switch_read_lock", async |stage| {
+        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let cluster = &scene.cluster;
+        let before = epoch(cluster).await;
+        let lock = cluster.host("db1").hold("FLUSH TABLES WITH READ LOCK").await;
+        let session = format!("session {} of root", lock.id());
+        says(cluster, "db1", "blocked").await;
+        let plan = cluster.verb("db2", &["promote", "db2", "--dry-run"]).await.expect_code(0);
+        assert!(plan.stdout.contains("does not finish") && plan.stdout.contains(&session), "{}", plan.stdout);
+        let refused = cluster.verb("db2", &["promote", "db2", "--timeout", "4s"]).await.expect_code(5);
+        assert!(refused.stderr.contains(&session) && !refused.stderr.contains("behind"), "{}", refused.stderr);
+        let check = cluster.verb("db1", &["check", "--json"]).await.expect_code(1).json();
+        let of_writes = check["findings"].as_array().expect("a list").iter().find(|one| one["rule"] == "writes-finish");
+        let of_writes = of_writes.unwrap_or_else(|| panic!("no such rule: {check}"));
+        assert!(of_writes["verdict"] == "fail" && of_writes["found"].to_string().contains(&session), "{of_writes}");
+        assert_eq!(epoch(cluster).await, before);
+        drop(lock);
+        at_rest(cluster, "db1").await;
+        scene.end().await;
+    });
+}
+
+/// In its present state for longer than an ordinary statement's moment, as the server rounds it.
+async fn sits(cluster: &Cluster, session: u32) {
+    let sql = format!("SELECT TIME >= 2 FROM performance_schema.processlist WHERE ID = {session}");
+    wait_for("the session has been idle for a while", LIMIT, async || {
+        match cluster.host("db1").try_query::<(bool,)>(&sql).await?.first() {
+            Some((true,)) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}

@@ -1,0 +1,134 @@
+//! mysqld under systemd: a real one, with the shipped drop-ins, in namespaces of the host (`support::systemd`).
+
+use std::time::{Duration, Instant};
+
+use support::scene::{LIMIT, Scene, at_rest, cannot, lossless};
+use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, Stage, Systemd, next_heartbeat, run, wait_for};
+
+use super::rewinds::{commits_wait, nothing_beyond};
+
+/// Longer than the agent waits after a start of the unit before it tries the next (10 s, some of which have gone by), and its looks take.
+const STARTED_BY_THEN: Duration = Duration::from_secs(12);
+/// So often systemd starts a unit in a row, by [`START_LIMIT`].
+const LIMIT_OF_STARTS: u32 = 2;
+/// One start in two seconds, as by default (five within ten), and reached sooner.
+const START_LIMIT: &str = "[Unit]\nStartLimitIntervalSec=4\nStartLimitBurst=2\n";
+
+/// A cluster in which systemd runs the mysqld of db1, with these drop-ins.
+async fn under_systemd(stage: &Stage, options: ClusterOptions, drop_ins: &[&str]) -> (Scene, Systemd) {
+    let (mut options, folder) = (options, stage.folder().join("systemd"));
+    let path = std::env::var("PATH").unwrap_or_default();
+    options.environment.push(("PATH".into(), format!("{}:{path}", folder.display())));
+    let cluster = Cluster::start(stage, options).await;
+    let db1 = cluster.host("db1");
+    db1.stop(Kind::Mysqld).await;
+    let systemd = Systemd::start(db1, &folder).await;
+    // First: with what is installed below systemd reads this, too.
+    let own = folder.join(format!("{}.d", Systemd::UNIT));
+    std::fs::create_dir_all(&own).expect("a folder for drop-ins can be made");
+    std::fs::write(own.join("start-limit.conf"), START_LIMIT).expect("it can be written");
+    for drop_in in drop_ins {
+        systemd.install(db1, drop_in);
+    }
+    systemd.ctl(&["start", Systemd::UNIT]);
+    wait_for("mysqld of db1 answers", LIMIT, async || db1.is_writable().await).await;
+    (Scene::of(cluster).await, systemd)
+}
+
+async fn repaired(cluster: &Cluster, host: &str) -> Vec<String> {
+    let incidents = cluster.tree.children("incidents").await.expect("ZooKeeper answers");
+    let of_host = incidents.values().filter(|incident| incident["kind"] == "repaired" && incident["subject"] == host);
+    of_host.filter_map(|incident| incident["detail"].as_str().map(str::to_owned)).collect()
+}
+
+/// `check` on what ends and starts mysqld. Of the two drop-ins only the one for its stops is installed; over TCP nothing leads to the process that
+/// a fence may have to kill.
+async fn check_names_what_is_missing(cluster: &Cluster) {
+    let check = cluster.verb("db1", &["check"]).await.stdout;
+    for line in ["pass  mysqld-process ", "pass  advertise ", "pass  prestop ", "WARN  prestart "] {
+        assert!(check.contains(line), "no '{line}': {check}");
+    }
+    let db2 = cluster.host("db2");
+    db2.configure("mysql.socket", serde_json::Value::Null);
+    db2.configure("mysql.host", db2.address.to_string());
+    db2.configure("mysql.port", MYSQL_PORT);
+    let check = cluster.verb("db2", &["check"]).await.stdout;
+    assert!(check.contains("FAIL  mysqld-process "), "{check}");
+}
+
+/// `mysql.service_unit`: a mysqld that a fence has killed is started again by its unit, one that was ended otherwise is not.
+#[test]
+fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
+    run("service_unit", async |stage| {
+        if !Systemd::can_run() {
+            return;
+        }
+        let options = lossless().standalone().set("db1", "mysql.service_unit", Systemd::UNIT);
+        let (scene, systemd) = under_systemd(&stage, options, &["mysql-ha-stop.conf"]).await;
+        let cluster = &scene.cluster;
+        check_names_what_is_missing(cluster).await;
+        let db1 = cluster.host("db1");
+        // Between two commits: one in flight may come back as a transaction of its own, and then it rightly stays out.
+        next_heartbeat(db1).await;
+        let paused = scene.writer.pause_between_writes().await;
+        // It does not answer, and is killed.
+        systemd.ctl(&["kill", "--kill-whom=main", "-s", "STOP", Systemd::UNIT]);
+        drop(paused);
+        let primary = scene.failed_over_from("db1").await;
+        wait_for("db1 is started by its unit", LIMIT, async || match systemd.property("ActiveState").as_str() {
+            // Never writable, whenever it is looked at.
+            "active" if !db1.is_writable().await? => Ok(()),
+            state => Err(format!("{state}: {}", db1.log_tail(Kind::Agent, 5))),
+        })
+        .await;
+        at_rest(cluster, &primary).await;
+        let told = repaired(cluster, "db1").await;
+        assert!(told.iter().any(|told| told.contains("ended by a fence") && told.contains(Systemd::UNIT)), "{told:?}");
+        // Now the same server is ended by another hand: it stays down, though systemd says of its unit what it said before.
+        systemd.ctl(&["kill", "--kill-whom=main", "-s", "KILL", Systemd::UNIT]);
+        let since = Instant::now();
+        wait_for("it would have been started by now", LIMIT, async || match since.elapsed() {
+            passed if passed > STARTED_BY_THEN => Ok(()),
+            passed => Err(format!("{passed:?}")),
+        })
+        .await;
+        assert_eq!(systemd.property("ActiveState"), "failed");
+        systemd.ctl(&["start", Systemd::UNIT]);
+        at_rest(cluster, &primary).await;
+        // A copy ends with mysqld's own restart, or with its end where nobody is asked for that: then the agent starts its unit.
+        cluster.verb("db1", &["rejoin", "--clone"]).await.expect_code(0);
+        at_rest(cluster, &primary).await;
+        scene.end().await;
+    });
+}
+
+/// Cut off from everything with commits waiting, the fence ends mysqld, and systemd starts it again at once, where nobody can be
+/// asked: started it would commit them and need a rebuild. The shipped drop-in keeps it down, past systemd's limit of starts, until the
+/// others can be asked; then `prestart` takes them back and it follows.
+#[test]
+fn a_fenced_primary_that_nobody_can_be_asked_about_is_kept_down_until_it_can() {
+    run("kept_down", async |stage| {
+        if cannot(&stage) || !Systemd::can_run() {
+            return;
+        }
+        let options = lossless().standalone().set("*", "degrade.allow_times", 0);
+        let drop_ins = ["mysql-ha-start.conf", "mysql-ha-stop.conf"];
+        let (scene, systemd) = under_systemd(&stage, options, &drop_ins).await;
+        let cluster = &scene.cluster;
+        commits_wait(&scene, "db1").await;
+        cluster.cut_host("db1");
+        let next = scene.failed_over_from("db1").await;
+        wait_for("systemd has tried in vain more often than it starts a unit", LIMIT, async || {
+            let tried: u32 = systemd.property("NRestarts").parse().map_err(|error| format!("{error}"))?;
+            assert_ne!(systemd.property("ActiveState"), "failed", "systemd has given up after {tried} tries");
+            if tried > LIMIT_OF_STARTS { Ok(()) } else { Err(format!("{tried} tries")) }
+        })
+        .await;
+        assert!(cluster.host("db1").is_writable().await.is_err(), "it was started");
+        cluster.heal("db1");
+        wait_for("systemd has started mysqld", LIMIT, async || cluster.host("db1").is_writable().await).await;
+        nothing_beyond(cluster, "db1", &next).await;
+        at_rest(cluster, &next).await;
+        scene.end().await;
+    });
+}

@@ -1,0 +1,74 @@
+//! Semi-sync replicas without an agent. They use the members' replication account.
+
+use std::time::{Duration, Instant};
+
+use support::scene::{LIMIT, Scene, cannot, lossless, renewed};
+use support::{Cluster, ClusterOptions, Host, Kind, Way, ask, run, wait_for};
+
+const ACK_COUNT: &str = "SELECT @@global.rpl_semi_sync_source_wait_for_replica_count";
+
+async fn ack_count_becomes(primary: &Host, expected: u32, cause: &str) {
+    let start = Instant::now();
+    wait_for(cause, LIMIT, async || match primary.value::<u32>(ACK_COUNT).await {
+        count if count == expected => Ok(()),
+        count => Err(format!("the ack count is {count}, not {expected}")),
+    })
+    .await;
+    println!("{cause}: ack count {expected} after {:?}", start.elapsed());
+}
+
+#[test]
+fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
+    run("unmanaged", async |stage| {
+        if cannot(&stage) {
+            return;
+        }
+        let options = ClusterOptions { hosts: 5, ..lossless().standalone().default_timing() };
+        let mut cluster = Cluster::start(&stage, options.set("*", "degrade.allow_times", 0)).await;
+        let unmanaged = cluster.hosts.split_off(3);
+        for host in &unmanaged {
+            host.execute(&["STOP REPLICA", "SET GLOBAL rpl_semi_sync_replica_enabled = ON"]).await;
+        }
+        let scene = Scene::of(cluster).await;
+        let (cluster, db1, db4, db5) = (&scene.cluster, scene.cluster.host("db1"), &unmanaged[0], &unmanaged[1]);
+        db4.execute(&["START REPLICA IO_THREAD"]).await;
+        ack_count_becomes(db1, 2, "db4 connects").await;
+        db5.execute(&["START REPLICA IO_THREAD"]).await;
+        ack_count_becomes(db1, 3, "db5 connects").await;
+        renewed(cluster, 2).await;
+        let uuid: String = db4.value("SELECT @@server_uuid").await;
+        for command in ["status", "check"] {
+            let output = cluster.verb("db2", &[command]).await.stdout;
+            assert!(output.contains("unmanaged semi-sync replica") && output.contains(&uuid), "{output}");
+        }
+        let metrics = ask(db1, "/metrics").await.unwrap().body;
+        assert!(metrics.contains("mysql_ha_unmanaged_semi_sync_replicas 2"), "{metrics}");
+
+        // Their dump threads stay behind, and two members cannot give three acknowledgements.
+        unmanaged.iter().for_each(|host| host.pause(Kind::Mysqld));
+        ack_count_becomes(db1, 2, "both freeze").await;
+        scene.writer.wait_for_acknowledged(50).await;
+        unmanaged.iter().for_each(|host| host.resume(Kind::Mysqld));
+        ack_count_becomes(db1, 3, "both resume").await;
+        db5.kill(Kind::Mysqld);
+        renewed(cluster, 3).await;
+        db4.execute(&["STOP REPLICA"]).await;
+        ack_count_becomes(db1, 2, "both leave").await;
+        db1.kill(Kind::Agent);
+        db1.start(Kind::Agent);
+        renewed(cluster, 3).await;
+        scene.writer.wait_for_acknowledged(50).await;
+        assert_eq!(db1.value::<u32>(ACK_COUNT).await, 2, "the restarted agent must expect db4 back");
+
+        // db4 reconnects as the only replica that the primary can reach.
+        for member in ["db2", "db3"] {
+            cluster.cut_mysql("db1", member, &[Way::In, Way::Out]);
+        }
+        db4.execute(&["START REPLICA IO_THREAD"]).await;
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        cluster.kill_host("db1");
+        scene.failed_over_from("db1").await;
+        db4.kill(Kind::Mysqld);
+        scene.end().await;
+    });
+}

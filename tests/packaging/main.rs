@@ -1,0 +1,505 @@
+//! The packages on a Debian with systemd running (`tests/packaging/boot`), beside a real mysqld and a real ZooKeeper: installed, upgraded under a
+//! writing client, refused to go while their server is the primary, removed. The .deb and the .rpm go the same way. A second machine is shut down
+//! while its server is the primary. What the documentation has for a host with systemd is run as it is printed.
+
+#![allow(clippy::unwrap_used)] // a test ends by it
+
+mod machine;
+mod mysqld;
+
+use std::process::Command;
+
+use serde_json::json;
+use support::dns::Bind;
+use support::doc_blocks::block_in;
+use support::{repository, zookeeper};
+
+use machine::{Machine, must, wait_for};
+use mysqld::{Mysqld, Writer};
+
+/// How a package manager is told.
+struct Manager {
+    ending: &'static str,
+    /// That it is to install a version that is there already.
+    again: &'static str,
+    remove: &'static str,
+    is_installed: &'static str,
+}
+
+const DPKG: Manager = Manager {
+    ending: "deb",
+    again: "",
+    remove: "dpkg --remove mysql-ha-agent",
+    is_installed: "dpkg --status mysql-ha-agent | grep ' ok installed'",
+};
+const RPM: Manager = Manager {
+    ending: "rpm",
+    again: "--force",
+    remove: "rpm --force-debian --erase mysql-ha-agent",
+    is_installed: "rpm --query mysql-ha-agent",
+};
+
+impl Manager {
+    /// The documentation's line, where the package of this version lies.
+    fn install(&self, version: u8) -> String {
+        let block = block_in("sh", &["packaging/build"]);
+        let (deb, rpm) = block.lines().last().and_then(|line| line.split_once("# or: ")).expect("a line for both");
+        // Debian's rpm does not know what Debian has installed.
+        let rpm = rpm.replace("rpm --upgrade", "rpm --force-debian --nodeps --upgrade");
+        format!("cd /root/{version} && {}", if self.ending == DPKG.ending { deb } else { rpm.as_str() })
+    }
+}
+
+/// Runs the block of the documentation in which this stands.
+fn as_printed(machine: &Machine, part: &str) {
+    machine.shell(&format!("set -e\n{}", block_in("sh", &[part])));
+}
+
+const UNITS: [&str; 8] = [
+    "mysql-ha-agent.service",
+    "mysql-ha-guard.service",
+    "mysql-ha-handover.service",
+    "mysql-ha-route.service",
+    "mysql-ha-agent@orders.service",
+    "mysql-ha-guard@orders.service",
+    "mysql-ha-handover@orders.service",
+    "mysql-ha-route@orders.service",
+];
+
+/// What the package has for other programs, below `/usr/share`.
+const FOR_OTHERS: [&str; 12] = [
+    "mysql-ha-agent/haproxy.cfg",
+    "mysql-ha-agent/prometheus-rules.yml",
+    "mysql-ha-agent/prometheus-rules.test.yml",
+    "mysql-ha-agent/grafana-dashboard.json",
+    "mysql-ha-agent/status.schema.json",
+    "mysql-ha-agent/hooks/dns-name",
+    "mysql-ha-agent/examples/application.rs",
+    "mysql-ha-agent/examples/follow.py",
+    "bash-completion/completions/mysql-ha-agent",
+    "zsh/vendor-completions/_mysql-ha-agent",
+    "zsh/site-functions/_mysql-ha-agent",
+    "fish/vendor_completions.d/mysql-ha-agent.fish",
+];
+
+// More threads than one: the client writes while a package manager is waited for.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn installed_upgraded_under_writes_and_removed() {
+    if !rustix::process::geteuid().is_root() {
+        eprintln!("skipped: a machine of its own can be booted by root alone");
+        return;
+    }
+    let machine = Machine::boot();
+    let zookeeper = zookeeper::Server::start().await;
+    let mysql = Mysqld::install(&machine, "mysql", "", "");
+    build(&machine);
+    for manager in [DPKG, RPM] {
+        installed(&machine, &manager);
+        if manager.ending == DPKG.ending {
+            mysqld_gets_its_settings(&machine, &mysql);
+        }
+        becomes_primary(&machine, zookeeper.port, &mysql);
+        upgraded(&machine, &manager, mysql.port).await;
+        left_alone_in_an_outage(&machine, &manager, &zookeeper);
+        if manager.ending == DPKG.ending {
+            works_in_its_sandbox(&machine);
+            speaks_to_the_journal(&machine);
+            moves_an_address(&machine);
+            changes_a_dns_name(&machine);
+            routes(&machine, zookeeper.port);
+            hands_over_to_a_second_server(&machine, zookeeper.port);
+            runs_ahead_of_mysqld(&machine, &mysql);
+        } else {
+            hands_over_when_its_host_is_shut_down(&machine, &manager, zookeeper.port, &mysql).await;
+        }
+        removed(&machine, &manager);
+    }
+}
+
+/// Both packages of the program that the tests run, and a next version of each.
+fn build(machine: &Machine) {
+    let program = env!("CARGO_BIN_EXE_mysql-ha-agent");
+    for version in ["1", "2"] {
+        let made = must(Command::new(repository().join("packaging/build")).args([program, version]));
+        let folder = machine.path(&format!("/root/{version}"));
+        std::fs::create_dir(&folder).unwrap();
+        for file in made.lines().filter_map(|line| line.strip_prefix("target/packages/")) {
+            std::fs::copy(repository().join("target/packages").join(file), folder.join(file)).unwrap();
+        }
+    }
+}
+
+fn installed(machine: &Machine, manager: &Manager) {
+    machine.shell(&manager.install(1));
+    // Nothing runs and nothing will after a reboot.
+    for unit in ["agent", "guard", "handover", "route"] {
+        let (_, said) =
+            machine.try_shell(&format!("systemctl is-enabled mysql-ha-{unit}; systemctl is-active mysql-ha-{unit}"));
+        assert_eq!(said, "disabled\ninactive\n", "{unit}");
+    }
+    // The drop-ins for mysqld's unit are an operator's to install.
+    assert!(!machine.shell("systemctl cat mysql").contains("mysql-ha-agent"));
+    let modes =
+        machine.shell("stat -c '%a %U %G' /etc/mysql-ha-agent /etc/mysql-ha-agent/agent.yaml /var/lib/mysql-ha-agent");
+    assert_eq!(modes, "750 root mysql-ha\n640 root mysql-ha\n750 root root");
+    // The example is a file that can be read, and the units are what systemd understands.
+    machine.shell("mysql-ha-agent config show && man --where 8 mysql-ha-agent mysql-ha-agent-promote");
+    machine.shell(&format!("cd /usr/share && ls {}", FOR_OTHERS.join(" ")));
+    let units = UNITS.join(" ");
+    assert_eq!(machine.shell(&format!("systemd-analyze verify {units} 2>&1")), "");
+    for unit in UNITS.into_iter().filter(|unit| unit.contains('@')) {
+        let programs = machine.shell(&format!("systemctl cat {unit} | grep '^Exec.*=/usr/bin/mysql-ha-agent '"));
+        let own = |line: &str| line.ends_with(" --config /etc/mysql-ha-agent/%i.yaml");
+        assert!(programs.lines().all(own), "{unit} would look after the server of agent.yaml: {programs}");
+    }
+    // Set is more than written: systemd passes over what it does not know.
+    let kept = "systemctl show --property RestartPreventExitStatus --property WatchdogUSec mysql-ha-agent";
+    let kept = machine.shell(kept);
+    assert!(kept.contains("RestartPreventExitStatus=2") && !kept.contains("WatchdogUSec=0"), "{kept}");
+    for unit in UNITS {
+        // Words and figure of systemd's own: below 5 is OK.
+        let said = machine.shell(&format!("systemd-analyze security --no-pager {unit} | tail -n 1"));
+        println!("{said}");
+        assert!(said.contains(" OK ") || said.contains(" SAFE "), "{said}");
+    }
+}
+
+/// Both plugins are there, and neither is on: that is the agent's business.
+fn mysqld_gets_its_settings(machine: &Machine, mysql: &Mysqld) {
+    as_printed(machine, "server-id.cnf");
+    let sql = "SELECT @@gtid_mode, @@server_id, @@rpl_semi_sync_source_enabled, @@rpl_semi_sync_replica_enabled";
+    assert_eq!(wait_for("mysqld answers", || mysql.ask(machine, sql)), "ON\t1\t0\t0");
+}
+
+/// Writes the file of a server's agent, which tells the journal also what it has carried out. `more`: lines of it.
+fn configure(machine: &Machine, file: &str, name: &str, zookeeper: u16, mysql: &Mysqld, more: &str) {
+    let Mysqld { unit, socket, port } = mysql;
+    let config = format!(
+        "cluster: orders\nname: {name}\nzookeeper: {{hosts: ['127.0.0.1:{zookeeper}']}}\nfailover: {{durability: async}}\nhttp: {{listen: 'off'}}\n\
+         log: {{level: debug}}\n\
+         mysql: {{socket: {socket}, user: agent, password: agent-secret, advertise: '127.0.0.1:{port}', \
+         service_unit: {unit}.service, replication: {{user: repl, password: repl-secret}}}}\n{more}"
+    );
+    std::fs::write(machine.path(file), config).unwrap();
+}
+
+/// The one server of a cluster.
+fn becomes_primary(machine: &Machine, zookeeper: u16, mysql: &Mysqld) {
+    configure(machine, "/etc/mysql-ha-agent/agent.yaml", "db1", zookeeper, mysql, "");
+    machine.shell("systemctl enable --now mysql-ha-guard mysql-ha-agent mysql-ha-handover");
+    takes_writes(machine, || drop(machine.try_shell("mysql-ha-agent bootstrap")));
+    // Whoever is in the group asks ZooKeeper without being root; nobody else reads the file.
+    let as_nobody = |group: &str| {
+        machine.try_shell(&format!("setpriv --reuid nobody --regid {group} --clear-groups mysql-ha-agent history")).0
+    };
+    assert!(as_nobody("mysql-ha") && !as_nobody("nogroup"));
+}
+
+/// Waits until the server has the role and `status` says so; `meanwhile` is done before each further look.
+fn takes_writes(machine: &Machine, meanwhile: impl Fn()) {
+    wait_for("db1 takes writes", || match machine.try_shell("mysql-ha-agent status") {
+        (_, said) if said.contains("READ_WRITE") && said.contains("primary of epoch") => Ok(()),
+        (_, said) => {
+            meanwhile();
+            Err(said)
+        }
+    });
+}
+
+fn pids(machine: &Machine) -> String {
+    machine.shell("systemctl show --property MainPID mysql-ha-agent mysql-ha-guard | grep .")
+}
+
+fn status(machine: &Machine) -> serde_json::Value {
+    serde_json::from_str(&machine.try_shell("mysql-ha-agent status --json").1).unwrap()
+}
+
+fn epoch(machine: &Machine) -> serde_json::Value {
+    status(machine)["epoch"].clone()
+}
+
+/// New processes, the same role, and no write refused. Where the new version cannot use the file, the old one runs on.
+async fn upgraded(machine: &Machine, manager: &Manager, port: u16) {
+    let (before, epoch_before) = (pids(machine), epoch(machine));
+    let upgrade = manager.install(2);
+    let writer = Writer::start(port).await;
+    let file = machine.path("/etc/mysql-ha-agent/agent.yaml");
+    let config = std::fs::read_to_string(&file).unwrap();
+    machine.shell(&upgrade);
+    let after = pids(machine);
+    // Whole lines: the number of the one before may begin a new one.
+    assert!(before.lines().all(|pid| after.lines().all(|now| now != pid)), "not restarted: {before} {after}");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), config, "the configuration was replaced");
+    takes_writes(machine, || ());
+    assert_eq!(epoch(machine), epoch_before);
+
+    std::fs::write(&file, format!("{config}no_such_key: 1\n")).unwrap();
+    let again = machine.shell(&format!("{upgrade} {}", manager.again));
+    assert!(again.contains("no_such_key") && again.contains("NOT restarted"), "{again}");
+    assert_eq!(pids(machine), after);
+    std::fs::write(&file, config).unwrap();
+    let written = writer.stop().await;
+    println!("{written} writes during the upgrades, none refused");
+}
+
+/// The agent's process; 0 while there is none.
+fn agents_pid(machine: &Machine) -> String {
+    machine.shell("systemctl show --property MainPID --value mysql-ha-agent")
+}
+
+/// The new process of a primary's agent could not take its lease over.
+fn left_alone_in_an_outage(machine: &Machine, manager: &Manager, zookeeper: &zookeeper::Server) {
+    let before = agents_pid(machine);
+    zookeeper.freeze();
+    let said = machine.shell(&format!("{} {}", manager.install(2), manager.again));
+    zookeeper.thaw();
+    assert!(said.contains("mysql-ha-agent.service was NOT restarted") && said.contains("ZooKeeper does not"), "{said}");
+    assert_eq!(agents_pid(machine), before);
+    takes_writes(machine, || ());
+}
+
+/// The sandbox must let the guard kill a mysqld of another user, and let the agent start its unit again.
+fn works_in_its_sandbox(machine: &Machine) {
+    let mysqld = || machine.shell("systemctl is-active mysql || true");
+    let journal = || machine.shell("journalctl --no-pager --lines=60 --unit=mysql --unit='mysql-ha*'");
+    // Ask the local agent: the records in ZooKeeper may be stale.
+    let is_primary = || match machine.try_shell("mysql-ha-agent preremove") {
+        (false, _) if mysqld() == "active" => Ok(()),
+        (_, output) => Err(output + &journal()),
+    };
+    // The default watchdog fires at about the time the lease expires. If it wins, the new agent renews the lease,
+    // and a primary without a successor is not fenced.
+    let drop_ins = "/run/systemd/system/mysql-ha-agent.service.d";
+    machine.shell(&format!(
+        "mkdir -p {drop_ins} && printf '[Service]\\nWatchdogSec=15s\\n' > {drop_ins}/watchdog.conf && \
+         systemctl daemon-reload && systemctl restart mysql-ha-agent"
+    ));
+    wait_for("the restarted agent holds the lease", is_primary);
+
+    let before = agents_pid(machine);
+    machine.shell("systemctl kill --kill-whom=main --signal STOP mysql mysql-ha-agent");
+    wait_for("the guard ends the frozen mysqld", || match mysqld().as_str() {
+        "failed" => Ok(()),
+        state => Err(format!("{state}\n{}", journal())),
+    });
+    wait_for("systemd starts another agent", || match agents_pid(machine) {
+        pid if pid == "0" || pid == before => Err(pid),
+        _ => Ok(()),
+    });
+    wait_for("mysqld runs again, and has the role", is_primary);
+    machine.shell(&format!("rm {drop_ins}/watchdog.conf && systemctl daemon-reload"));
+}
+
+/// `virtual-ip` in the sandbox of our units: with the drop-in beside it, and not without. The name of the unit makes the sandbox its own; its
+/// network is nobody's.
+fn moves_an_address(machine: &Machine) {
+    let tools = repository().join("target/servers/tools");
+    for program in ["ip", "arping"] {
+        let wrapper = format!(
+            "#!/bin/sh\nexec {0}/loader/arping --library-path $(echo {0}/usr/lib/*-linux-gnu) {0}/usr/bin/{program} \"$@\"\n",
+            tools.display()
+        );
+        std::fs::write(machine.path(&format!("/usr/local/bin/{program}")), wrapper).unwrap();
+    }
+    let unit = "[Service]\nType=oneshot\nPrivateNetwork=yes\nEnvironment=MYSQL_HA_EVENT=post_promote\n\
+                ExecStartPre=+/usr/local/bin/ip link add one type veth peer name other\n\
+                ExecStartPre=+/usr/local/bin/ip link set one up\nExecStartPre=+/usr/local/bin/ip link set other up\n\
+                ExecStart=/usr/share/mysql-ha-agent/hooks/virtual-ip 10.9.9.9/24 one\n";
+    std::fs::write(machine.path("/etc/systemd/system/mysql-ha-hook.service"), unit).unwrap();
+    machine.shell("chmod +x /usr/local/bin/* && systemctl daemon-reload");
+    assert!(
+        !machine.try_shell("systemctl start mysql-ha-hook").0,
+        "the sandbox lets a hook change addresses by itself"
+    );
+    machine.shell(
+        "install -D -m 0644 /usr/share/mysql-ha-agent/hooks/virtual-ip.conf /etc/systemd/system/mysql-ha-hook.service.d/virtual-ip.conf \
+         && systemctl daemon-reload && systemctl start mysql-ha-hook",
+    );
+    machine.shell("rm -r /etc/systemd/system/mysql-ha-hook.service* && systemctl daemon-reload");
+}
+
+/// `dns-name` in the same sandbox, with no drop-in. The name server is out here: the machine has our network.
+fn changes_a_dns_name(machine: &Machine) {
+    let (unit, key) = ("/etc/systemd/system/mysql-ha-hook.service", "/etc/mysql-ha-agent/dns.key");
+    let bind = Bind::start();
+    std::fs::copy(bind.path("key"), machine.path(key)).unwrap();
+    let text = format!(
+        "[Service]\nType=oneshot\nEnvironment=PATH={}:/usr/bin:/bin MYSQL_HA_EVENT=post_promote\n\
+         Environment=MYSQL_HA_NEW_PRIMARY_ADDRESS=192.0.2.1:3306\n\
+         ExecStart=/usr/share/mysql-ha-agent/hooks/dns-name db.example.org 127.0.0.1 {key} 5 {}\n",
+        repository().join("target/servers/bin").display(),
+        bind.port
+    );
+    std::fs::write(machine.path(unit), text).unwrap();
+    machine.shell("systemctl daemon-reload && systemctl start mysql-ha-hook");
+    assert_eq!(bind.address("db"), "192.0.2.1");
+    machine.shell(&format!("rm {unit} {key} && systemctl daemon-reload"));
+}
+
+/// The last record with these fields, as `FIELD=value` words.
+fn recorded(machine: &Machine, fields: &str) -> Result<serde_json::Value, String> {
+    let (_, said) = machine.try_shell(&format!("journalctl --quiet --output json --lines 1 {fields}"));
+    serde_json::from_str(&said).map_err(|_| format!("no record with {fields}: {said}"))
+}
+
+/// Whoever reads its file again says so.
+const AGENT: &str = "agent=$(systemctl show --property MainPID --value mysql-ha-agent)";
+
+/// The router's unit, as nobody in particular and in its sandbox, leads to the primary and keeps what it knows. So does one that is started as
+/// printed, with the printed file.
+fn routes(machine: &Machine, zookeeper: u16) {
+    const HOSTS: &str = "zk1:2181, zk2:2181, zk3:2181";
+    machine.shell("systemctl start mysql-ha-route");
+    let client = repository().join("target/servers/bin/mysql");
+    let account = "--user=app --password=app-secret --host=127.0.0.1 --port=6446";
+    let ask = format!("{} {account} --execute='REPLACE INTO app.t (id) VALUES (0)'", client.display());
+    wait_for("it leads to the primary", || machine.attempt(&ask));
+    wait_for("it has kept the topology", || machine.attempt("test -s /var/lib/mysql-ha-route/topology.json"));
+    // Beside the other's, not below: its stop removes that whole.
+    let sockets = machine.shell("systemctl show --property RuntimeDirectory --value mysql-ha-route@orders");
+    assert_eq!(sockets, "mysql-ha-route-orders");
+    machine.shell("systemctl stop mysql-ha-route && systemctl clean --what=state mysql-ha-route");
+
+    let file = block_in("yaml", &[HOSTS]).replace(HOSTS, &format!("127.0.0.1:{zookeeper}"));
+    std::fs::write(machine.path("/root/router.yaml"), file).unwrap();
+    let line = block_in("sh", &["mysql-ha-agent route"]);
+    machine.shell(&format!("systemd-run --unit=printed --working-directory=/root sh -c '{line}'"));
+    wait_for("the printed one leads there, too", || machine.attempt(&ask));
+    machine.shell("systemctl stop printed");
+}
+
+/// Each record stands in it with its fields; one that hangs or is gone holds nobody up, and what was lost is counted.
+fn speaks_to_the_journal(machine: &Machine) {
+    machine.shell("systemctl reload mysql-ha-agent mysql-ha-guard");
+    for (fields, others) in [
+        ("EVENT=decided CLUSTER=orders NAME=db1 REASON=primary", &["ROW", "ROLE", "EPOCH", "PRIORITY", "MESSAGE"][..]),
+        ("EVENT=done ACTION=Open _SYSTEMD_UNIT=mysql-ha-agent.service", &["MS"]),
+        ("EVENT=fenced _SYSTEMD_UNIT=mysql-ha-guard.service", &["REASON", "ROW", "RUNG", "MS"]),
+        ("EVENT=reloaded _SYSTEMD_UNIT=mysql-ha-agent.service", &["APPLIED"]),
+        ("EVENT=reloaded _SYSTEMD_UNIT=mysql-ha-guard.service", &["MESSAGE"]),
+    ] {
+        let record = wait_for("it is in the journal", || recorded(machine, fields));
+        assert!(others.iter().all(|field| record[field].is_string()), "{fields}, and {others:?}: {record}");
+    }
+    let (before, epoch_before) = (pids(machine), epoch(machine));
+
+    // More than its socket takes, while a lease goes by: whoever waited for it would lose the role, and be ended by the watchdog.
+    machine.shell("systemctl kill --signal STOP systemd-journald");
+    machine.shell(&format!("{AGENT}; for time in $(seq 600); do kill -HUP $agent; sleep 0.02; done"));
+    machine.shell("systemctl kill --signal CONT systemd-journald");
+    assert_eq!((pids(machine), epoch(machine)), (before.clone(), epoch_before.clone()));
+    takes_writes(machine, || ());
+
+    let units = "systemd-journald.socket systemd-journald-dev-log.socket systemd-journald-audit.socket systemd-journald.service";
+    machine.shell(&format!("systemctl stop {units}"));
+    machine.shell(&format!(
+        "{AGENT}; for time in $(seq 5); do kill -HUP $agent; sleep 0.2; done; systemctl start {units}"
+    ));
+    wait_for("the agent says how much was lost", || {
+        machine.shell(&format!("{AGENT}; kill -HUP $agent"));
+        recorded(machine, "EVENT=log_dropped NAME=db1")
+    });
+    assert_eq!((pids(machine), epoch(machine)), (before, epoch_before));
+}
+
+fn removed(machine: &Machine, manager: &Manager) {
+    let (gone, said) = machine.try_shell(manager.remove);
+    assert!(!gone && said.contains("the server of orders-db1"), "{said}");
+    machine.shell(manager.is_installed);
+    machine.shell("systemctl is-active mysql-ha-agent mysql-ha-guard mysql-ha-handover");
+    // The agent's stop leaves the lease behind, and the guard ends what it allowed.
+    machine.shell("systemctl stop mysql-ha-agent");
+    let said = wait_for("the package can go", || machine.attempt(manager.remove));
+    assert!(said.contains("has not left its cluster"), "{said}");
+    assert!(!machine.try_shell(manager.is_installed).0);
+    assert_eq!(machine.try_shell("systemctl list-units --all --plain --no-legend 'mysql-ha*'").1, "");
+    assert_eq!(machine.try_shell("ls /etc/systemd/system/multi-user.target.wants | grep mysql-ha").1, "");
+    if manager.ending == "deb" {
+        machine
+            .shell("dpkg --purge mysql-ha-agent && test ! -e /var/lib/mysql-ha-agent && test ! -e /etc/mysql-ha-agent");
+    }
+}
+
+/// A verb runs ahead of each stop and each start of mysqld. Their drop-ins go before the package does: they name its program.
+fn runs_ahead_of_mysqld(machine: &Machine, mysql: &Mysqld) {
+    as_printed(machine, "mysql-ha-$what.conf");
+    machine.shell("systemctl restart mysql");
+    for words in ["mysqld can be stopped", "nothing was changed: "] {
+        wait_for(&format!("a verb has said: {words}"), || {
+            match machine.shell("journalctl --quiet --output cat --unit mysql") {
+                said if said.contains(words) => Ok(()),
+                said => Err(said),
+            }
+        });
+    }
+    // It starts read-only, and only under a lease its agent opens it.
+    wait_for("mysqld takes writes again", || match mysql.ask(machine, "SELECT @@global.read_only")?.as_str() {
+        "0" => Ok(()),
+        said => Err(said.to_owned()),
+    });
+    machine.shell("rm -r /etc/systemd/system/mysql.service.d && systemctl daemon-reload");
+}
+
+/// Starts a second server and its agent, and waits until it could take over. `instance`: what the names of the agent's units end in.
+fn joins(machine: &Machine, mysql: &Mysqld, instance: &str, file: &str) {
+    machine.shell(&format!("systemctl start {}", mysql.unit));
+    wait_for("it is read-only", || mysql.ask(machine, "SET PERSIST super_read_only=ON"));
+    machine.shell(&format!("systemctl enable --now mysql-ha-guard{instance} mysql-ha-agent{instance}"));
+    wait_for("it follows", || machine.attempt(&format!("mysql-ha-agent rejoin --config {file}")));
+    replica_has_caught_up(machine);
+}
+
+fn replica_has_caught_up(machine: &Machine) {
+    wait_for("the replica has caught up", || match machine.try_shell("mysql-ha-agent promote --dry-run") {
+        (_, said) if said.contains("can take over") => Ok(()),
+        (_, said) => Err(said),
+    });
+}
+
+/// Another server of the host, under a file and units of its own. As at a shutdown the role passes to it; then it leaves.
+fn hands_over_to_a_second_server(machine: &Machine, zookeeper: u16) {
+    let two = Mysqld::install(machine, "mysql@two", "-two", "--server-id=2");
+    let file = "/etc/mysql-ha-agent/two.yaml";
+    configure(machine, file, "db2", zookeeper, &two, "state_dir: /var/lib/mysql-ha-agent/two\n");
+    joins(machine, &two, "@two", file);
+
+    machine.shell("systemctl stop mysql-ha-handover");
+    assert_eq!(status(machine)["primary"], "db2");
+    let fields = format!("EVENT=done PEER=127.0.0.1:{} _SYSTEMD_UNIT=mysql-ha-agent.service", two.port);
+    wait_for("which server it was about is in the journal", || recorded(machine, &fields));
+
+    wait_for("the first has the role again", || machine.attempt("mysql-ha-agent promote db1"));
+    machine.shell("systemctl disable --now mysql-ha-agent@two mysql-ha-guard@two");
+    wait_for("it has left", || machine.attempt(&format!("mysql-ha-agent leave --config {file}")));
+    machine.shell("systemctl stop mysql@two && rm -r /etc/systemd/system/mysql@two.service /var/lib/mysql-two");
+    machine.shell(&format!("rm {file} && systemctl daemon-reload"));
+}
+
+/// The primary's host is shut down under a writing client: the role passes on before anything there has stopped. Its mysqld has a name that no unit
+/// of ours knows.
+async fn hands_over_when_its_host_is_shut_down(machine: &Machine, manager: &Manager, zookeeper: u16, mysql: &Mysqld) {
+    let host = Machine::boot();
+    must(Command::new("cp").arg("-a").arg(machine.path("/root/2")).arg(host.path("/root")));
+    host.shell(&manager.install(2));
+    let database = Mysqld::install(&host, "database", "", "--server-id=3");
+    host.shell("install -m 0644 /usr/share/mysql-ha-agent/mysql-ha.cnf /etc/mysql/conf.d/");
+    host.shell("systemctl enable database");
+    let file = "/etc/mysql-ha-agent/agent.yaml";
+    configure(&host, file, "db3", zookeeper, &database, "");
+    joins(&host, &database, "", file);
+    host.shell("systemctl enable --now mysql-ha-handover");
+    wait_for("it has the role", || host.attempt("mysql-ha-agent promote db3"));
+    replica_has_caught_up(&host);
+
+    let epoch_before = epoch(machine).as_u64().unwrap();
+    let writer = Writer::start(database.port).await;
+    let journal = host.power_off();
+    let written = writer.until_refused().await;
+    let now = status(machine);
+    // A mysqld that had ended before would have cost a failover, which has another reason.
+    let role = json!([now["primary"], now["reason"], now["epoch"]]);
+    assert_eq!(role, json!(["db1", "switchover", epoch_before + 1]), "{journal}");
+    assert_eq!(mysql.ask(machine, "INSERT INTO app.t (id) VALUES (0)").unwrap(), "");
+    let kept = mysql.ask(machine, &format!("SELECT COUNT(*) FROM app.t WHERE id BETWEEN 1 AND {written}")).unwrap();
+    assert!(written > 0 && kept == written.to_string(), "{kept} of {written} acknowledged writes are there");
+}

@@ -1,0 +1,89 @@
+//! mysqld as a distribution runs it: an account of its own, a unit, and an option file that leads to a folder of others. And a client that writes.
+
+use std::net::TcpListener;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, OptsBuilder};
+use support::repository;
+
+use crate::machine::{Machine, must};
+
+/// A server of the machine.
+pub(crate) struct Mysqld {
+    pub(crate) unit: &'static str,
+    pub(crate) socket: String,
+    pub(crate) port: u16,
+}
+
+impl Mysqld {
+    /// Puts one there and does not start it. `suffix`: of its folders' names. `more`: options that the files do not have.
+    pub(crate) fn install(machine: &Machine, unit: &'static str, suffix: &str, more: &str) -> Self {
+        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let servers = repository().join("target/servers");
+        let (data, socket) = (format!("/var/lib/mysql{suffix}"), format!("/run/mysqld{suffix}/mysqld.sock"));
+        must(Command::new("cp").arg("-a").arg(servers.join("data-template")).arg(machine.path(&data)));
+        std::fs::create_dir_all(machine.path("/etc/mysql/conf.d")).unwrap();
+        std::fs::write(machine.path("/etc/mysql/my.cnf"), "!includedir /etc/mysql/conf.d/\n").unwrap();
+        let text = format!(
+            "[Service]\nUser=mysql\nRuntimeDirectory=mysqld{suffix}\nEnvironment=MYSQLD_OPTION_FILE=/etc/mysql/my.cnf\n\
+             ExecStart={}/bin/mysqld --datadir={data} --socket={socket} --port={port} --mysqlx=OFF --innodb-redo-log-capacity=8M \
+             --innodb-buffer-pool-size=32M {more}\n[Install]\nWantedBy=multi-user.target\n",
+            servers.display()
+        );
+        std::fs::write(machine.path(&format!("/etc/systemd/system/{unit}.service")), text).unwrap();
+        machine.shell("id mysql || useradd --system mysql");
+        machine.shell(&format!("chown -R mysql:mysql {data} && chmod 750 {data} && systemctl daemon-reload"));
+        Self { unit, socket, port }
+    }
+
+    /// What a statement of root's gives, its columns divided by tabs.
+    pub(crate) fn ask(&self, machine: &Machine, sql: &str) -> Result<String, String> {
+        let client = repository().join("target/servers/bin/mysql");
+        let options = format!("--user=root --socket={} --batch --skip-column-names", self.socket);
+        machine.attempt(&format!("{} {options} --execute='{sql}'", client.display()))
+    }
+}
+
+/// Writes one row after the other on one connection.
+pub(crate) struct Writer {
+    stop: Arc<AtomicBool>,
+    /// How many were acknowledged, and why the next one was not.
+    task: tokio::task::JoinHandle<(u64, Option<mysql_async::Error>)>,
+}
+
+impl Writer {
+    pub(crate) async fn start(port: u16) -> Self {
+        let options = OptsBuilder::default().ip_or_hostname("127.0.0.1").tcp_port(port).prefer_socket(false);
+        let mut conn = Conn::new(options.user(Some("app")).pass(Some("app-secret"))).await.unwrap();
+        conn.query_drop("DELETE FROM app.t").await.unwrap();
+        let stop = Arc::new(AtomicBool::new(false));
+        let seen = stop.clone();
+        let task = tokio::spawn(async move {
+            let mut written = 0;
+            while !seen.load(Ordering::Relaxed) {
+                if let Err(error) = conn.query_drop(format!("INSERT INTO app.t (id) VALUES ({})", written + 1)).await {
+                    return (written, Some(error));
+                }
+                written += 1;
+            }
+            (written, None)
+        });
+        Self { stop, task }
+    }
+
+    /// How many were written; panics where one was refused.
+    pub(crate) async fn stop(self) -> u64 {
+        self.stop.store(true, Ordering::Relaxed);
+        let (written, refused) = self.task.await.unwrap();
+        assert!(refused.is_none(), "write {} was refused: {refused:?}", written + 1);
+        written
+    }
+
+    /// Goes on until one is not acknowledged: how many were. Their ids begin with 1.
+    pub(crate) async fn until_refused(self) -> u64 {
+        self.task.await.unwrap().0
+    }
+}

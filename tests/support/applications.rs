@@ -1,0 +1,162 @@
+//! Applications that write all the while, one through the client library and one through the router.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use mysql_async::Error;
+use mysql_async::prelude::Queryable;
+use mysql_ha_agent::datasource::{
+    ActiveDsSelector, ConnectionPool, GroupDataSource, PoolOptions, Work, ZkWatcher, run,
+};
+use serde_json::json;
+use tokio::task::JoinHandle;
+
+use crate::manual_topology::{LIMIT, app, options};
+use crate::{Cluster, Router, wait_for};
+
+/// One of each.
+pub struct Applications {
+    progress: [Arc<Progress>; 2],
+    tasks: [JoinHandle<()>; 2],
+}
+
+impl Applications {
+    /// Starts both, and a router for the one. `pause`: between two writes of each.
+    pub async fn start(cluster: &Cluster, pause: Duration) -> Self {
+        let progress = [Progress::new(pause), Progress::new(pause)];
+        let [by_library, by_router] = progress.clone();
+        let primary = GroupDataSource::new(&ZkWatcher::start(options(cluster)), app(), ActiveDsSelector);
+        let pool = ConnectionPool::new(primary, PoolOptions::default().ending_when_lost());
+        let router = cluster.start_router(json!({}));
+        wait_for("the router leads to the primary", LIMIT, async || {
+            router.writes().await.map(drop).map_err(|error| error.to_string())
+        })
+        .await;
+        let tasks =
+            [tokio::spawn(with_the_library(pool, by_library)), tokio::spawn(with_the_router(router, by_router))];
+        Self { progress, tasks }
+    }
+
+    /// Waits until both have written 20 more rows.
+    pub async fn go_on(&self) {
+        for (progress, which) in self.progress.iter().zip(["library", "router"]) {
+            let before = progress.so_far();
+            wait_for(&format!("the application with the {which} goes on"), LIMIT, async || {
+                match progress.so_far() - before {
+                    20.. => Ok(()),
+                    more => Err(format!("{more} more rows")),
+                }
+            })
+            .await;
+        }
+    }
+
+    /// Ends them after the write that is under way; panics where an error has reached one.
+    pub async fn stop(self) -> [Arc<Progress>; 2] {
+        self.progress.iter().for_each(|progress| progress.ends.store(true, Ordering::Relaxed));
+        for application in self.tasks {
+            application.await.expect("no error has reached it");
+        }
+        self.progress
+    }
+}
+
+/// What an application has written, and whether it is to end.
+pub struct Progress {
+    /// Its rows are its own: this one and those after it.
+    first: u64,
+    pause: Duration,
+    answers: Mutex<Vec<Instant>>,
+    refused: AtomicU64,
+    ends: AtomicBool,
+}
+
+impl Progress {
+    fn new(pause: Duration) -> Arc<Self> {
+        static NEXT: AtomicU64 = AtomicU64::new(1 << 40);
+        let first = NEXT.fetch_add(1 << 32, Ordering::Relaxed);
+        Arc::new(Self {
+            first,
+            pause,
+            answers: Mutex::default(),
+            refused: AtomicU64::new(0),
+            ends: AtomicBool::new(false),
+        })
+    }
+
+    /// When each write so far was acknowledged.
+    pub fn answers(&self) -> MutexGuard<'_, Vec<Instant>> {
+        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How often a server that was just being closed has answered with an error, which the application has seen.
+    pub fn refused(&self) -> u64 {
+        self.refused.load(Ordering::Relaxed)
+    }
+
+    pub fn so_far(&self) -> u64 {
+        self.answers().len() as u64
+    }
+
+    /// How many of its rows a server has.
+    pub fn count(&self) -> String {
+        format!("SELECT COUNT(*) FROM app.t WHERE id BETWEEN {} AND {}", self.first, self.first + self.so_far() - 1)
+    }
+
+    fn is_over(&self) -> bool {
+        self.ends.load(Ordering::Relaxed)
+    }
+
+    /// The connection has ended, or the server says itself that it is just being closed, which `topology` does not know yet.
+    fn is_closing(&self, error: &Error) -> bool {
+        let Error::Server(said) = error else { return error.is_fatal() };
+        self.refused.fetch_add(1, Ordering::Relaxed);
+        [1053, 1290, 1317, 3032, 3169].contains(&said.code)
+    }
+
+    fn next(&self) -> String {
+        format!("INSERT INTO t (id) VALUES ({}) ON DUPLICATE KEY UPDATE id = id", self.first + self.so_far())
+    }
+
+    async fn wrote(&self) {
+        self.answers().push(Instant::now());
+        tokio::time::sleep(self.pause).await;
+    }
+}
+
+/// An application with the library: no error at all may reach it.
+async fn with_the_library(pool: ConnectionPool, progress: Arc<Progress>) {
+    while !progress.is_over() {
+        let row = progress.next();
+        let written = run(&pool, Work::idempotent().within(LIMIT), |mut transaction| {
+            let row = row.clone();
+            async move { transaction.query_drop(row).await }
+        });
+        written.await.expect("whoever waits sees no error");
+        progress.wrote().await;
+    }
+}
+
+/// An application with the router: its connection ends, and the next one leads to the next primary. It does again what it has no answer
+/// to.
+async fn with_the_router(router: Router, progress: Arc<Progress>) {
+    while !progress.is_over() {
+        let mut conn = match router.writes().await {
+            Ok(conn) => conn,
+            Err(error) => {
+                assert!(progress.is_closing(&error), "a new connection is held until it can be led on: {error}");
+                continue;
+            }
+        };
+        while !progress.is_over() {
+            match conn.query_drop(progress.next()).await {
+                Ok(()) => progress.wrote().await,
+                Err(error) => {
+                    assert!(progress.is_closing(&error), "{error}");
+                    break;
+                }
+            }
+        }
+    }
+}

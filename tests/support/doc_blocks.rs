@@ -1,0 +1,31 @@
+//! Code blocks from the documentation, for the tests that run them. `tests/interface/conditions.rs` maps blocks to tests.
+
+/// The pages whose blocks are tested.
+const PAGES: &[&str] = &[
+    "README.md",
+    "docs/applications.md",
+    "docs/getting-started.md",
+    "docs/mysqld-service.md",
+    "docs/operations.md",
+    "docs/recovery.md",
+    "docs/reference/metrics.md",
+    "docs/tls.md",
+    "docs/troubleshooting.md",
+];
+
+/// All blocks in this language.
+pub fn blocks(language: &str) -> Vec<String> {
+    let root = crate::repository();
+    let text: String = PAGES.iter().map(|page| std::fs::read_to_string(root.join(page)).expect(page)).collect();
+    let begins = format!("```{language}\n");
+    let blocks = text.split(&begins).skip(1).filter_map(|rest| rest.split_once("\n```"));
+    blocks.map(|(block, _)| block.to_owned()).collect()
+}
+
+/// The only block that contains all of `parts`.
+pub fn block_in(language: &str, parts: &[&str]) -> String {
+    let mut found = blocks(language);
+    found.retain(|block| parts.iter().all(|part| block.contains(part)));
+    assert_eq!(found.len(), 1, "exactly one documented block must contain {parts:?}: {found:?}");
+    found.remove(0)
+}

@@ -1,0 +1,68 @@
+//! Code shared by the test suites, benchmarks and examples.
+//!
+//! The crate root exports the cluster harness. Each host runs a real mysqld, a ZooKeeper member and the agent under
+//! test. All processes end with the test. [`scene`] adds a writing client and the checks that end every live test.
+//!
+//! As root, each host is a network namespace on a bridge. Otherwise, or with `MYSQL_HA_NET=loopback`, each host is a
+//! loopback address and the network cannot be partitioned. The harness observes the agent only through files,
+//! subcommands, ZooKeeper and SQL. Its functions panic on failure.
+//!
+//! [`mysqld`], [`zookeeper`] and [`dns`] start standalone servers. [`world`] builds inputs for the decision core.
+
+pub mod applications;
+mod balancer;
+pub mod certificates;
+mod checks;
+mod cluster;
+pub mod dns;
+pub mod doc_blocks;
+mod faults;
+mod host;
+mod http;
+pub mod interrupt;
+mod line;
+pub mod manual_topology;
+pub mod mysqld;
+mod mysqld_options;
+mod network;
+mod operator;
+mod options;
+pub mod ports;
+pub mod probe;
+mod process;
+mod program;
+pub mod rng;
+mod router;
+pub mod scene;
+pub mod schema;
+mod sql;
+mod stage;
+pub mod statistics;
+mod systemd;
+mod tree;
+mod unit;
+mod unread;
+mod verbs;
+mod version;
+pub mod world;
+mod writer;
+pub mod zookeeper;
+
+pub use balancer::Balancer;
+pub use checks::{assert_nothing_lost, missing, next_heartbeat, wait_for};
+pub use cluster::Cluster;
+pub use host::{ALONE_PORT, Host, Kind};
+pub use http::{Said, ask, open_connection};
+pub use network::{FrozenDisk, MYSQL_PORT, Way, ZOOKEEPER_PORT};
+pub use options::ClusterOptions;
+pub use ports::free;
+pub use probe::{Probed, ReadOnlyProbe, Span};
+pub use process::resident_kb;
+pub use program::Program;
+pub use router::Router;
+pub use stage::{Stage, repository, run, run_kept, run_on_disk};
+pub use systemd::Systemd;
+pub use tree::Tree;
+pub use unread::Unread;
+pub use verbs::{VerbOutput, binary};
+pub use writer::{Follow, Gap, Outcome, Paused, Write, Writer, WriterOptions, Written};

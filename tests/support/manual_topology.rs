@@ -1,0 +1,109 @@
+//! Two servers, db1 with a replica db2, and a `topology` that the test writes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use mysql_async::OptsBuilder;
+use mysql_ha_agent::datasource::{ActiveDsSelector, GroupDataSource, WatchOptions, ZkWatcher};
+use serde_json::json;
+use zookeeper_client::{Acls, CreateMode, Error};
+
+use crate::{Cluster, ClusterOptions, Stage, wait_for};
+
+/// When a test gives up.
+pub const LIMIT: Duration = Duration::from_secs(60);
+
+pub struct Hand {
+    pub cluster: Cluster,
+    epoch: AtomicU64,
+}
+
+/// The account of the applications.
+pub fn app() -> OptsBuilder {
+    OptsBuilder::default().user(Some("app")).pass(Some("app-secret")).db_name(Some("app"))
+}
+
+/// How an application finds the cluster.
+pub fn options(cluster: &Cluster) -> WatchOptions {
+    WatchOptions::new(&cluster.options.name, &ensemble(cluster))
+}
+
+/// The members of the ensemble, `host:port,…`.
+pub fn ensemble(cluster: &Cluster) -> String {
+    cluster.ensemble().join(",")
+}
+
+impl Hand {
+    pub async fn start(stage: &Stage) -> Self {
+        Self::with(stage, Vec::new()).await
+    }
+
+    /// `mysqld`: more options for both servers.
+    pub async fn with(stage: &Stage, mysqld: Vec<String>) -> Self {
+        let options = ClusterOptions { hosts: 2, semi_sync: false, mysqld, ..ClusterOptions::default() };
+        let cluster = Cluster::start(stage, options).await;
+        let client = cluster.tree.client().await.expect("ZooKeeper can be reached");
+        let mut path = String::new();
+        for part in cluster.options.node().split('/').skip(1).chain(["topology"]) {
+            path = format!("{path}/{part}");
+            match client.create(&path, b"{}", &CreateMode::Persistent.with_acls(Acls::anyone_all())).await {
+                Ok(_) | Err(Error::NodeExists) => {}
+                Err(error) => panic!("cannot make {path}: {error}"),
+            }
+        }
+        let hand = Self { cluster, epoch: AtomicU64::new(0) };
+        hand.publish(["READ_WRITE", "READ"]).await;
+        hand
+    }
+
+    /// The next epoch: the states of db1 and db2.
+    pub async fn publish(&self, states: [&'static str; 2]) -> u64 {
+        let epoch = self.epoch.fetch_add(1, Ordering::Relaxed) + 1;
+        self.publish_under(epoch, states).await;
+        epoch
+    }
+
+    /// The same under any epoch.
+    pub async fn publish_under(&self, epoch: u64, states: [&'static str; 2]) {
+        let member = |at: usize| {
+            let host = &self.cluster.hosts[at];
+            json!({"address": format!("{}:{}", host.address, crate::MYSQL_PORT), "server_uuid": host.name,
+                   "state": states[at]})
+        };
+        let primary = states.iter().position(|state| state.contains("WRITE")).map(|at| format!("db{}", at + 1));
+        let topology = json!({
+            "format": 1, "cluster": self.cluster.options.name, "epoch": epoch, "primary": primary, "since": "",
+            "reason": "switchover", "members": {"db1": member(0), "db2": member(1)}, "last_writer": null,
+            "durability": {"mode": "async", "sync_replicas": 1},
+        });
+        self.cluster.tree.put("topology", &topology.to_string()).await;
+    }
+
+    /// The same `topology`, by which its primary is about to be switched.
+    pub async fn lead_away(&self) {
+        let mut topology = self.cluster.tree.get("topology").await.expect("it can be read").expect("it is there");
+        topology["closing"] = json!(true);
+        self.cluster.tree.put("topology", &topology.to_string()).await;
+    }
+
+    /// A follower that has seen the newest `topology`.
+    pub async fn watcher(&self) -> ZkWatcher {
+        let watcher = ZkWatcher::start(options(&self.cluster));
+        self.followed(&watcher).await;
+        watcher
+    }
+
+    /// Waits until the newest `topology` is in use.
+    pub async fn followed(&self, watcher: &ZkWatcher) {
+        wait_for("the newest topology is in use", LIMIT, async || match watcher.epoch() {
+            epoch if epoch == self.epoch.load(Ordering::Relaxed) => Ok(()),
+            _ => Err(format!("{watcher:?}")),
+        })
+        .await;
+    }
+
+    /// Whatever takes writes.
+    pub async fn primary(&self) -> GroupDataSource {
+        GroupDataSource::new(&self.watcher().await, app(), ActiveDsSelector)
+    }
+}

@@ -1,0 +1,281 @@
+//! A mysqld of its own for a test.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use mysql_ha_agent::mysql::connect::{Connection, Place, Row, Target};
+
+use crate::{mysqld_options, ports, process};
+
+/// For whatever is expected to come; only a broken test waits that long.
+pub const LONG: Duration = Duration::from_secs(30);
+static NEXT_ID: AtomicU32 = AtomicU32::new(1);
+
+pub struct Server {
+    folder: tempfile::TempDir,
+    child: Child,
+    id: u32,
+    port: u16,
+}
+
+impl Server {
+    /// Starts one that takes writes and holds nothing but the template's accounts.
+    pub async fn start() -> Self {
+        Self::start_with(|_| Vec::new()).await
+    }
+
+    /// The same with other options, given the folder of its files.
+    pub async fn start_with(options: impl FnOnce(&Path) -> Vec<String>) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let template = path("MYSQLD_TEMPLATE", "target/servers/data-template");
+        // Three quarters of it are zeros.
+        let copied = Command::new("cp")
+            .args(["-a", "--reflink=auto", "--sparse=always"])
+            .arg(template)
+            .arg(folder.path().join("data"))
+            .status();
+        assert!(copied.unwrap().success(), "no data template: run tests/servers first");
+        // Named by us: servers with the same UUID do not replicate from each other, and two that start at the same
+        // moment may make the same one.
+        let uuid = mysql_ha_agent::host::clock::new_instance().unwrap();
+        std::fs::write(folder.path().join("data/auto.cnf"), format!("[auto]\nserver-uuid={uuid}\n")).unwrap();
+        let port = ports::free();
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        let options = options(folder.path());
+        let child = launch(folder.path(), port, id, &options.iter().map(String::as_str).collect::<Vec<_>>());
+        let server = Self { folder, child, id, port };
+        server.ready().await;
+        server
+    }
+
+    /// Starts it again after [`Server::kill`].
+    pub async fn restart(&mut self) {
+        self.restart_with(&[]).await;
+    }
+
+    /// The same with other options.
+    pub async fn restart_with(&mut self, options: &[&str]) {
+        self.child = launch(self.folder.path(), self.port, self.id, options);
+        self.ready().await;
+    }
+
+    pub fn kill(&mut self) {
+        self.child.kill().unwrap();
+        self.child.wait().unwrap();
+    }
+
+    /// Where it keeps its files.
+    pub fn data(&self) -> PathBuf {
+        self.folder.path().join("data")
+    }
+
+    /// What it has logged in all its lives.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.folder.path().join("log.err")).unwrap()
+    }
+
+    /// Starts it again without waiting until it answers, since it will not.
+    pub fn begin_start(&mut self) {
+        self.child = launch(self.folder.path(), self.port, self.id, &[]);
+    }
+
+    /// Waits until it has ended by itself.
+    pub async fn ended(&mut self) -> ExitStatus {
+        let ended = async {
+            loop {
+                match self.child.try_wait().unwrap() {
+                    Some(status) => return status,
+                    None => tokio::time::sleep(Duration::from_millis(10)).await,
+                }
+            }
+        };
+        tokio::time::timeout(LONG, ended).await.expect("mysqld did not end")
+    }
+
+    /// Tells it to end and sees how it did; one that has ended before says how that was.
+    pub async fn terminate(&mut self) -> ExitStatus {
+        self.signal("TERM");
+        self.ended().await
+    }
+
+    /// Sends a signal. After `STOP` nothing runs there any more: each thread ends first what it does in the kernel.
+    pub fn signal(&self, name: &str) {
+        let sent = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
+        assert!(sent.unwrap().success());
+        while name == "STOP" && !process::stands_still(self.child.id()) {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    async fn ready(&self) {
+        let trying = async {
+            while Connection::open(&self.root(), LONG).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        if tokio::time::timeout(LONG, trying).await.is_err() {
+            panic!("mysqld did not start:\n{}", self.log());
+        }
+    }
+
+    /// Where its folder is.
+    pub fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    pub fn socket(&self) -> PathBuf {
+        self.folder.path().join("s")
+    }
+
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
+    }
+
+    pub fn agent(&self) -> Target {
+        Target::new(Place::Socket(self.socket()), "agent", "agent-secret")
+    }
+
+    pub fn root(&self) -> Target {
+        Target::new(Place::Socket(self.socket()), "root", "")
+    }
+
+    pub fn app(&self) -> Target {
+        Target::new(Place::Socket(self.socket()), "app", "app-secret")
+    }
+
+    /// Logs in as root, again where that failed: a fence cuts also an administrator whose login is under way, and the server may hand the next
+    /// login the greeting that was meant for one that it has just cut (see `fence_remote` in `src/mysql/close.rs`). Both sides then wait for
+    /// the other.
+    pub async fn login(&self) -> Connection {
+        for _ in 0..2 {
+            if let Ok(connection) = Connection::open(&self.root(), LONG / 3).await {
+                return connection;
+            }
+        }
+        Connection::open(&self.root(), LONG).await.unwrap()
+    }
+
+    /// Statements of root, each to its end.
+    pub async fn root_runs(&self, statements: &[&str]) {
+        let mut root = self.login().await;
+        for sql in statements {
+            root.run(sql, LONG).await.unwrap_or_else(|fault| panic!("{sql}: {fault}"));
+        }
+    }
+
+    /// Ends all sessions of `user`. Whoever has gone since they were listed needs no end.
+    pub async fn kill_sessions_of(&self, user: &str) {
+        const NO_SUCH_THREAD: u16 = 1094;
+        let mut root = self.login().await;
+        let sessions = format!("SELECT ID AS id FROM performance_schema.processlist WHERE USER = '{user}'");
+        for session in root.rows(&sessions, LONG).await.unwrap() {
+            match root.run(&format!("KILL {}", session.text_or_empty("id")), LONG).await {
+                Err(fault) if fault.code() == Some(NO_SUCH_THREAD) => {}
+                other => other.unwrap(),
+            }
+        }
+    }
+
+    pub async fn row(&self, sql: &str) -> Row {
+        self.login().await.row(sql, LONG).await.unwrap()
+    }
+
+    /// One value as text.
+    pub async fn value(&self, expression: &str) -> String {
+        value(&mut self.login().await, expression).await
+    }
+
+    /// Takes writes and lets everybody in again, as before a fence.
+    pub async fn reopen(&self) {
+        self.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"]).await;
+    }
+
+    pub async fn uuid(&self) -> String {
+        self.value("@@server_uuid").await
+    }
+
+    /// Waits for a condition, given as a query for a truth.
+    pub async fn until(&self, condition: &str) {
+        until(&mut self.login().await, condition).await;
+    }
+
+    /// Replicates from `source` by hand, and everything is applied. It connects again within a second, as the agent's replicas
+    /// do: one that a fence cut off would else stay away for a minute if its first try came while the source was still offline. And it goes
+    /// on trying: its default ends after ten times (9.x), and a busy machine may need longer for what a test does while it is kept out.
+    pub async fn replicate_from(&self, source: &Server) {
+        let change = format!(
+            "CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', SOURCE_PORT={}, SOURCE_USER='repl', \
+             SOURCE_PASSWORD='repl-secret', SOURCE_AUTO_POSITION=1, GET_SOURCE_PUBLIC_KEY=1, SOURCE_CONNECT_RETRY=1, \
+             SOURCE_RETRY_COUNT=1000",
+            source.port
+        );
+        self.root_runs(&[&change, "START REPLICA", "SET GLOBAL super_read_only=ON"]).await;
+        self.catch_up(source).await;
+    }
+
+    pub async fn catch_up(&self, source: &Server) {
+        let executed = source.value("@@global.gtid_executed").await;
+        self.until(&format!("WAIT_FOR_EXECUTED_GTID_SET('{executed}', 1) = 0")).await;
+    }
+}
+
+/// One value as text.
+async fn value(connection: &mut Connection, expression: &str) -> String {
+    let sql = format!("SELECT CAST({expression} AS CHAR) AS v");
+    connection.row(&sql, LONG).await.unwrap().text_or_empty("v")
+}
+
+/// Waits for a condition, given as a query for a truth, on a connection that is there already.
+pub async fn until(connection: &mut Connection, condition: &str) {
+    let waiting = async {
+        while value(connection, condition).await != "1" {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(LONG, waiting).await.unwrap_or_else(|_| panic!("never: {condition}"));
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Options of a server that encrypts its binary log, and the files with its key below `folder`.
+pub fn encrypted(folder: &Path) -> Vec<String> {
+    let (keys, data) = (folder.join("keys"), folder.join("data"));
+    std::fs::write(data.join("mysqld.my"), r#"{"components": "file://component_keyring_file"}"#).unwrap();
+    let config = format!(r#"{{"path": "{}", "read_only": false}}"#, keys.display());
+    std::fs::write(data.join("component_keyring_file.cnf"), config).unwrap();
+    vec!["--binlog-encryption=ON".to_owned()]
+}
+
+fn launch(folder: &Path, port: u16, id: u32, options: &[&str]) -> Child {
+    let at = |name: &str| folder.join(name).display().to_string();
+    // Dies with the test, however that dies.
+    Command::new("setpriv")
+        .args(["--pdeathsig", "KILL"])
+        .arg(path("MYSQLD", "target/servers/bin/mysqld"))
+        .args([format!("--datadir={}", at("data")), format!("--socket={}", at("s"))])
+        .args([format!("--log-error={}", at("log.err")), format!("--port={port}"), format!("--server-id={id}")])
+        .args(["--bind-address=127.0.0.1", "--gtid-mode=ON", "--enforce-gtid-consistency=ON", "--log-bin=binlog"])
+        .args(["--relay-log=relay", "--relay-log-recovery=OFF", "--event-scheduler=OFF"])
+        .args(mysqld_options::QUICK)
+        // Nobody here looks at past statements either.
+        .args(["", "-long"].map(|which| format!("--performance-schema-events-statements-history{which}-size=0")))
+        .arg("--plugin-load-add=rpl_semi_sync_source=semisync_source.so;rpl_semi_sync_replica=semisync_replica.so")
+        .args(options)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap()
+}
+
+fn path(variable: &str, default: &str) -> PathBuf {
+    std::env::var_os(variable)
+        .map_or_else(|| crate::repository().join(default), |given| PathBuf::from(&given))
+}
