@@ -180,13 +180,10 @@ mod tests {
         assert_eq!(fs::read_to_string(&victim).unwrap(), "precious");
     }
 
-    /// Needs root, who alone can give a file away.
     #[test]
+    #[ignore = "needs root"]
     fn what_belongs_to_somebody_else_is_refused() {
-        if !geteuid().is_root() {
-            eprintln!("skipped: only root can make files of another user");
-            return;
-        }
+        assert!(geteuid().is_root(), "this test needs root");
         let folder = tempfile::tempdir().unwrap();
         let state = folder.path().join("state");
         create_folder(&state).unwrap();

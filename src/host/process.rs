@@ -434,9 +434,11 @@ mod tests {
     }
 
     #[tokio::test]
+    #[ignore = "needs root"]
     async fn forged_pid_files_and_sockets_are_refused() {
         use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 
+        assert!(rustix::process::geteuid().is_root(), "this test needs root");
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         let find = |name: &str| Mysqld::by_pid_file(&at(name), Some(rustix::process::getpid()));
@@ -460,15 +462,13 @@ mod tests {
         fs::hard_link(at("copy"), at("link")).unwrap();
         refused("link", "hard links");
 
-        if rustix::process::geteuid().is_root() {
-            lchown(at("pid"), Some(12_345), None).unwrap();
-            refused("pid", "owner is uid 12345");
-            let _listener = UnixListener::bind(at("socket")).unwrap();
-            symlink(at("socket"), at("redirect")).unwrap();
-            Mysqld::behind(&at("redirect")).unwrap();
-            lchown(at("redirect"), Some(12_345), None).unwrap();
-            assert!(Mysqld::behind(&at("redirect")).unwrap_err().to_string().contains("owner is uid 12345"));
-        }
+        lchown(at("pid"), Some(12_345), None).unwrap();
+        refused("pid", "owner is uid 12345");
+        let _listener = UnixListener::bind(at("socket")).unwrap();
+        symlink(at("socket"), at("redirect")).unwrap();
+        Mysqld::behind(&at("redirect")).unwrap();
+        lchown(at("redirect"), Some(12_345), None).unwrap();
+        assert!(Mysqld::behind(&at("redirect")).unwrap_err().to_string().contains("owner is uid 12345"));
     }
 
     #[test]

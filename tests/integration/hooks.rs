@@ -21,6 +21,7 @@ fn promoted(bind: &Bind, name: &str, address: &str) -> Output {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn a_dns_name_follows_the_primary() {
     let bind = Bind::start();
     for (address, expected) in [

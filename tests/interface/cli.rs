@@ -166,13 +166,12 @@ fn an_agent_whose_disk_fails_is_to_be_started_again() {
 /// So does a unit's `ProtectSystem=strict` show one that the unit does not name. With a lock in it the agent starts; this one then refuses to observe
 /// a primary.
 #[test]
+#[ignore = "needs root"]
 fn a_state_dir_that_can_only_be_read_is_named_as_that() {
     use mysql_ha_agent::host::clock;
     use mysql_ha_agent::host::lease_file::LeaseFile;
-    // As for the live tests: mounting takes root.
-    if !Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|ended| ended.status.success()) {
-        return;
-    }
+    let can_mount = Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|ended| ended.status.success());
+    assert!(can_mount, "this test needs root, to create a mount namespace");
     let (folder, file) = folder(&FILE.replace("lossless", "lossless, mode: observe"));
     let boot_id = clock::boot_id().expect("/proc is there");
     let lease = LeaseFile::open(&LeaseFile::path_in(folder.path(), "c", "db1"), &boot_id, "agent");

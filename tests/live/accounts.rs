@@ -35,6 +35,7 @@ pub(super) async fn publishes_against(cluster: &Cluster, host: &str, why: &str) 
 
 /// Its connections are killed again and again: they are simply opened again.
 #[test]
+#[ignore = "needs servers"]
 fn a2_connections_killed_again_and_again() {
     run("a2_connections_killed", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -57,6 +58,7 @@ fn a2_connections_killed_again_and_again() {
 
 /// Its password is changed: reported when its open connections are killed, and while they last. With the right password all is well again.
 #[test]
+#[ignore = "needs servers"]
 fn a2_password_rotated() {
     run("a2_password_rotated", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -99,6 +101,7 @@ fn a2_password_rotated() {
 /// The replication account's password is changed: a replica that connects again is not let in, says what to do, and follows again
 /// once its agent's file has the new one.
 #[test]
+#[ignore = "needs servers"]
 fn a2_replication_password_rotated() {
     run("a2_replication_password", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -131,6 +134,7 @@ fn a2_replication_password_rotated() {
 
 /// All connections of the primary are taken, the agent's own are killed, and it is not let in again: reported.
 #[test]
+#[ignore = "needs servers"]
 fn m1_all_connections_taken() {
     run("m1_connections_taken", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;

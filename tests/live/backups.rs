@@ -21,6 +21,7 @@ async fn a_while_passes(scene: &Scene, length: Duration) {
 
 /// `FLUSH TABLES WITH READ LOCK`: every write waits for it.
 #[test]
+#[ignore = "needs servers"]
 fn a_backup_holds_the_global_read_lock() {
     run("backup_read_lock", async |stage| {
         // A client that waits for as long as the backup takes.
@@ -43,6 +44,7 @@ fn a_backup_holds_the_global_read_lock() {
 /// `LOCK INSTANCE FOR BACKUP`: writes go on. On db2 a reader's lock holds the applier up all the while: both threads say Yes and nothing comes of
 /// it, which is told.
 #[test]
+#[ignore = "needs servers"]
 fn a_backup_holds_the_instance_lock() {
     run("backup_instance_lock", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;

@@ -19,6 +19,7 @@ async fn ended(cluster: &Cluster, host: &str) -> (Option<i32>, String) {
 
 /// Two writable servers at adoption: both agents leave and name both; nothing is changed.
 #[test]
+#[ignore = "needs servers"]
 fn two_writable_servers_are_refused() {
     run("two_writable", async |stage| {
         let options = ClusterOptions { semi_sync: false, ..lossless().standalone() };
@@ -45,6 +46,7 @@ fn two_writable_servers_are_refused() {
 
 /// A second agent of the same name on another host is refused; the first goes on.
 #[test]
+#[ignore = "needs servers"]
 fn a_second_agent_of_the_same_name_is_refused() {
     run("second_agent", async |stage| {
         let options = lossless().standalone().set("db3", "name", "db2");
@@ -63,6 +65,7 @@ fn a_second_agent_of_the_same_name_is_refused() {
 /// A second agent for the same server on the same host, with directories of its own: the lock on `state_dir` does not keep it
 /// away, and it must not take the living one for its dead predecessor, nor fence the server that holds the lease.
 #[test]
+#[ignore = "needs servers"]
 fn a_second_agent_of_the_same_name_beside_the_primarys_is_refused() {
     run("second_agent_beside", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -86,6 +89,7 @@ fn a_second_agent_of_the_same_name_beside_the_primarys_is_refused() {
 
 /// A `topology` that is no valid record, or of a newer format: roles stay, it is said, nothing is overwritten.
 #[test]
+#[ignore = "needs servers"]
 fn an_unreadable_topology_changes_nothing() {
     run("unreadable_topology", async |stage| {
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
@@ -109,6 +113,7 @@ fn an_unreadable_topology_changes_nothing() {
 
 /// A wrong password, a server that is not there: the verb says which and leaves with 4; the agent changes no role.
 #[test]
+#[ignore = "needs servers"]
 fn a_wrong_password_is_reported_and_changes_nothing() {
     run("wrong_password", async |stage| {
         let options = lossless().standalone().set("db2", "mysql.password", "wrong");
@@ -128,6 +133,7 @@ fn a_wrong_password_is_reported_and_changes_nothing() {
 /// `check` reports each setting under which a restart or crash would violate a guarantee
 /// (`docs/hazards.md#4-ack-after-vote`, `docs/hazards.md#7-relay-log-loss`).
 #[test]
+#[ignore = "needs servers"]
 fn check_finds_each_setting_that_breaks_a_promise() {
     run("bad_settings", async |stage| {
         let bad = [
@@ -199,6 +205,7 @@ async fn check_finds_what_no_option_brings_about(cluster: &Cluster) {
 
 /// A broken file: every fault at once, exit code 2.
 #[test]
+#[ignore = "needs servers"]
 fn a_broken_configuration_stops_every_verb() {
     run("broken_configuration", async |stage| {
         let options = ClusterOptions { hosts: 1, replicate: false, semi_sync: false, ..lossless().standalone() };
@@ -228,14 +235,12 @@ fn false_clock(offset: &Path) -> Option<Vec<(String, String)>> {
 
 /// The clock of every agent and guard is set back an hour while they run: no role changes, and the next failover is as any other.
 #[test]
+#[ignore = "needs root"]
 fn the_clock_is_set_back_an_hour() {
     run("clock_back", async |stage| {
         let offset = stage.folder().join("clock");
         std::fs::write(&offset, "+0").expect("it can be written");
-        let Some(false_clock) = false_clock(&offset) else {
-            eprintln!("skipped: libfaketime is not installed");
-            return;
-        };
+        let false_clock = false_clock(&offset).expect("this test needs libfaketime: run tests/servers as root");
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         for host in &cluster.hosts {

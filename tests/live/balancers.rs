@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use mysql_async::prelude::Queryable;
-use support::scene::{LIMIT, Scene, at_rest, cannot, lossless};
+use support::scene::{LIMIT, Scene, at_rest, lossless};
 use support::{Balancer, Cluster, ClusterOptions, Kind, Span, missing, run, wait_for};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -176,11 +176,10 @@ fn as_shipped() -> ClusterOptions {
 /// mysqld killed, host frozen and thawed, planned switch: writes land on the new primary only and none that was acknowledged is
 /// lost; reads are answered by replicas, also while there is no primary, and by none that lags.
 #[test]
+#[ignore = "needs root"]
 fn haproxy_leads_writes_to_the_primary_and_reads_to_replicas() {
     run("haproxy", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let mut scene = Scene::start(&stage, as_shipped()).await;
         let balancer = Arc::new(Balancer::start(&scene.cluster).await);
         let clients = Clients::start(&balancer);

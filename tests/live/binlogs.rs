@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use support::scene::{LIMIT, Scene, at_rest, cannot, lossless};
+use support::scene::{LIMIT, Scene, at_rest, lossless};
 use support::{Cluster, Kind, run, wait_for};
 
 use super::rewinds::{dies_with_commits_in_flight, nothing_beyond};
@@ -19,11 +19,10 @@ async fn expect_finding(cluster: &Cluster, host: &str, verdict: &str, parts: &[&
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_full_binlog_with_compressed_transactions_is_rewound() {
     run("full_binlog", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let mut options = lossless().standalone().default_timing().set("*", "degrade.allow_times", 0);
         options.mysqld.push("--binlog-transaction-compression=ON".into());
         let scene = Scene::start(&stage, options).await;

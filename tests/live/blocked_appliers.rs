@@ -9,6 +9,7 @@ use super::large_data::wait_until;
 /// db2 is the only candidate, and a reader's row lock blocks its applier. It needs the vote of db3, where a
 /// `STOP REPLICA` waits for an applier that a table lock blocks.
 #[test]
+#[ignore = "needs servers"]
 fn row_locks_and_a_pending_stop_replica_do_not_block_a_failover() {
     run("blocked_appliers", async |stage| {
         let options = lossless().standalone().default_timing().set("db3", "failover.priority", 0);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use mysql_async::prelude::Queryable;
 use mysql_ha_agent::host::shutdown::{self, Shutdown};
 use rustix::process::Signal;
-use support::scene::{LIMIT, Scene, at_rest, cannot, lossless, says};
+use support::scene::{LIMIT, Scene, at_rest, lossless, says};
 use support::{Cluster, ClusterOptions, Host, Kind, Stage, ask, run, run_on_disk, wait_for};
 use tokio::time::sleep;
 
@@ -46,6 +46,7 @@ async fn pause_until_failed(cluster: &Cluster) {
 
 /// Commits 200 MB. `LARGE_ROWS=1000` commits 2 GB.
 #[test]
+#[ignore = "needs servers"]
 fn a_large_commit_keeps_the_primary() {
     run_on_disk("busy_large_commit", async |stage| {
         let rows = std::env::var("LARGE_ROWS").unwrap_or_else(|_| "100".into());
@@ -67,11 +68,10 @@ fn a_large_commit_keeps_the_primary() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn saturation_and_pauses_without_a_quorum_keep_the_primary() {
     run("busy_keeps_role", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let cluster = start(&stage, lossless().default_timing().set("*", "degrade.allow_times", 2)).await;
         let db1 = cluster.host("db1");
         let memory = std::fs::read_to_string(format!("/proc/{}/smaps", db1.pid(Kind::Agent).unwrap())).unwrap();
@@ -101,6 +101,7 @@ fn saturation_and_pauses_without_a_quorum_keep_the_primary() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn progress_outlasts_the_stall_timeout_and_a_stall_does_not() {
     run("busy_then_stalled", async |stage| {
         let scene =
@@ -134,6 +135,7 @@ fn progress_outlasts_the_stall_timeout_and_a_stall_does_not() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn a_long_clean_shutdown_fails_over_without_a_kill() {
     run("busy_shutdown", async |stage| {
         let mut options = lossless().default_timing().standalone();

@@ -30,6 +30,7 @@ async fn options(cluster: &Cluster, host: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
     run("channel_options", async |stage| {
         let cluster = Cluster::start(&stage, lossless().standalone().set("db3", "failover.priority", 0)).await;
@@ -73,6 +74,7 @@ fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn a_replica_recovers_from_lost_relay_logs() {
     run("lost_relay_logs", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().set("db3", "rejoin.policy", "manual")).await;
@@ -97,6 +99,7 @@ fn a_replica_recovers_from_lost_relay_logs() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn check_and_promote_name_what_a_promotion_leaves_behind() {
     run("promotion_effects", async |stage| {
         let cluster = &Cluster::start(&stage, lossless().standalone()).await;

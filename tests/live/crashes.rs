@@ -16,6 +16,7 @@ async fn running_events(cluster: &Cluster, host: &str) -> Result<Vec<String>, St
 /// m1: mysqld of the primary is killed. Its restart comes up read-only and follows, whatever its own file says. The primary's event runs on
 /// the new one, and there alone; the one that was disabled nowhere.
 #[test]
+#[ignore = "needs servers"]
 fn m1_mysqld_killed_and_back_as_a_replica() {
     run("m1_mysqld_killed", async |stage| {
         let (mut options, own_file) = (lossless().standalone(), stage.folder().join("my.cnf"));
@@ -125,6 +126,7 @@ async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
 
 /// m1: mysqld of the primary is frozen. It is killed before another takes writes.
 #[test]
+#[ignore = "needs servers"]
 fn m1_mysqld_frozen() {
     run("m1_mysqld_frozen", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -143,6 +145,7 @@ fn m1_mysqld_frozen() {
 
 /// a4, m2: the host of the primary loses its power, its ZooKeeper member included.
 #[test]
+#[ignore = "needs servers"]
 fn a4_m2_host_killed() {
     run("a4_m2_host_killed", async |stage| {
         let scene = Scene::start(&stage, lossless()).await;
@@ -181,6 +184,7 @@ pub(super) async fn votes(cluster: &Cluster, host: &str) {
 
 /// A lower lock that has received less fetches the rest from an ineligible voter before it promotes.
 #[test]
+#[ignore = "needs servers"]
 fn a_lower_lock_that_has_received_less_fetches_the_rest() {
     run("lower_lock_fetches", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().set("db3", "failover.priority", 0)).await;
@@ -193,6 +197,7 @@ fn a_lower_lock_that_has_received_less_fetches_the_rest() {
 
 /// The leader's applier has one long transaction before it: after `failover.catch_up_timeout` another takes over that has less to do.
 #[test]
+#[ignore = "needs servers"]
 fn a_leader_that_does_not_catch_up_in_time_gives_way() {
     run("catch_up_timeout", async |stage| {
         let options =

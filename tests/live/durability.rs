@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, renewed, two_leases_pass};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, two_leases_pass};
 use support::{Cluster, ClusterOptions, Kind, Way, WriterOptions, next_heartbeat, run, wait_for};
 
 fn quick() -> ClusterOptions {
@@ -34,6 +34,7 @@ async fn replicas_start(cluster: &Cluster) {
 
 /// No replica acknowledges: recorded as degraded, writes go on, and all is restored by itself.
 #[test]
+#[ignore = "needs servers"]
 fn degrades_while_nobody_acknowledges_and_is_restored() {
     run("degrade", async |stage| {
         let scene = Scene::start(&stage, quick()).await;
@@ -54,11 +55,10 @@ fn degrades_while_nobody_acknowledges_and_is_restored() {
 /// The primary is lost while degraded: what it has acknowledged since may be nowhere else. Nobody takes over, and `status` says why, until
 /// it is back.
 #[test]
+#[ignore = "needs root"]
 fn who_is_lost_while_degraded_is_waited_for() {
     run("degraded_lost", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, quick()).await;
         for replica in ["db2", "db3"] {
             scene.cluster.cut_mysql("db1", replica, &Way::BOTH);
@@ -103,6 +103,7 @@ async fn db3_has_all_that_waits(cluster: &Cluster) {
 /// `degrade.allow_times: 0`: blocks. A replica that acknowledges again ends it, though it has received all that waits before: that it never
 /// acknowledges by itself, so the primary's agent commits one more.
 #[test]
+#[ignore = "needs servers"]
 fn interleaving_16_blocks_without_degrading_and_goes_on_when_a_replica_is_back() {
     run("block", async |stage| {
         let cluster = Cluster::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
@@ -138,6 +139,7 @@ fn interleaving_16_blocks_without_degrading_and_goes_on_when_a_replica_is_back()
 /// in. The agent, whose role is active in its open sessions, takes that for what it is: commits that wait. They are let go by
 /// degrading; mysqld, epoch and every write stay.
 #[test]
+#[ignore = "needs servers"]
 fn interleaving_16_an_account_statement_without_acknowledgement_is_no_silent_server() {
     run("accounts_wait", async |stage| {
         let scene = Scene::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
@@ -177,6 +179,7 @@ fn interleaving_16_an_account_statement_without_acknowledgement_is_no_silent_ser
 /// Commits that wait for ever (`degrade.allow_times: 0`) are let go by a SIGHUP that allows degrading, and a file that cannot work
 /// changes nothing.
 #[test]
+#[ignore = "needs servers"]
 fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
     run("reload", async |stage| {
         let scene = Scene::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
@@ -207,6 +210,7 @@ fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
 
 /// A replica whose server is down leaves the sync set, so that the other alone is a quorum; it joins again by itself.
 #[test]
+#[ignore = "needs servers"]
 fn a_replica_that_is_down_leaves_the_sync_set_and_the_other_alone_can_take_over() {
     run("sync_set", async |stage| {
         let scene = Scene::start(&stage, quick()).await;

@@ -1,6 +1,6 @@
 //! Members of the ensemble: one that moves, and one that holds other data than the others (ZOOKEEPER-4712 and its like; five hosts under chaos met one).
 
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, nothing_happened, renewed};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed};
 use support::{ALONE_PORT, Cluster, Kind, ZOOKEEPER_PORT, run, wait_for};
 
 /// A follower loses all ephemeral nodes, and catches up with everything that came later: killed, it runs by itself until the sessions
@@ -47,11 +47,10 @@ async fn reads_from(cluster: &Cluster, agent: &str, member: &str) {
 /// Neither the primary, who finds its own node gone, nor a replica that finds no primary acts on it: each uses another member, in
 /// the same session. `check` names the member; emptied as it says, it is one like the others.
 #[test]
+#[ignore = "needs root"]
 fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
     run("other_data", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless()).await;
         let before = epoch(&scene.cluster).await;
         let member = diverges(&scene.cluster).await;
@@ -85,6 +84,7 @@ fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
 
 /// As the documentation has it. Here a member moves to other ports of its host, with nothing of the old one's data.
 #[test]
+#[ignore = "needs servers"]
 fn a_zookeeper_member_moves_and_nothing_happens() {
     run("zookeeper_moves", async |stage| {
         let scene = Scene::start(&stage, lossless()).await;

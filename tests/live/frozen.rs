@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use support::scene::{Scene, cannot, lossless};
+use support::scene::{Scene, lossless};
 use support::{Follow, Kind, Span, Writer, WriterOptions, run};
 
 /// How long a suspended host may stay writable after it resumes (`docs/protocol.md#guarantees`).
@@ -11,11 +11,10 @@ pub(super) const THAWED: Duration = Duration::from_secs(1);
 /// The primary's host stands still until another takes writes, and goes on: within a second it is closed, and it acknowledges nothing at all that
 /// the new primary does not have. (In `async` it could: `losses` has that.)
 #[test]
+#[ignore = "needs root"]
 fn primary_host_frozen_and_thawed() {
     run("host_frozen", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let mut scene = Scene::start(&stage, lossless()).await;
         // A client that knows nothing of any change: its connections outlive the frost.
         let stubborn = WriterOptions { workers: 4, follow: Follow::Fixed("db1".into()), ..WriterOptions::default() };
@@ -36,6 +35,7 @@ fn primary_host_frozen_and_thawed() {
 
 /// a1: the primary's agent stands still and goes on. Another takes over; the server is read-only before, by the winner's hand.
 #[test]
+#[ignore = "needs servers"]
 fn a1_agent_frozen_and_thawed() {
     run("a1_agent_frozen_alone", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -50,6 +50,7 @@ fn a1_agent_frozen_and_thawed() {
 /// a1: the primary's agent is killed and kept down. Another takes over and makes its server read-only over the network; the
 /// agent, started much later, follows.
 #[test]
+#[ignore = "needs servers"]
 fn a1_agent_killed_and_kept_down() {
     run("a1_agent_kept_down_alone", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;

@@ -6,7 +6,7 @@ use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::host::clock::now;
 use mysql_ha_agent::host::lease_file;
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, renewed, two_leases_pass};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, two_leases_pass};
 use support::{Cluster, ClusterOptions, Host, Kind, Stage, assert_nothing_lost, run, wait_for};
 
 /// `fencing.budget` of [`in_time`].
@@ -95,6 +95,7 @@ pub(super) async fn all_is_well(cluster: &Cluster, host: &str, verb: &str, told:
 
 /// The agent is killed and kept down: the guard fences within the lease's last `fencing.budget`, before another opens.
 #[test]
+#[ignore = "needs servers"]
 fn a1_agent_killed_and_kept_down() {
     run("a1_agent_kept_down", async |stage| {
         let scene = guarded(&stage, guard_in_time()).await;
@@ -115,12 +116,10 @@ fn a1_agent_killed_and_kept_down() {
 
 /// The same on a host that nobody else reaches: the winner of the race cannot fence it over the network, the guard alone does.
 #[test]
+#[ignore = "needs root"]
 fn a1_agent_killed_on_a_host_that_is_cut_off() {
     run("a1_agent_cut_off", async |stage| {
-        if !stage.can_partition() {
-            eprintln!("skipped: the network cannot be cut with loopback addresses; run as root");
-            return;
-        }
+        stage.require_namespaces();
         let scene = guarded(&stage, guard_in_time()).await;
         let db1 = scene.cluster.host("db1");
         let until = lease_of(&scene.cluster, db1);
@@ -137,6 +136,7 @@ fn a1_agent_killed_on_a_host_that_is_cut_off() {
 
 /// The agent hangs with a valid lease: fenced by the guard; thawed, it takes its server into the new primary's fold.
 #[test]
+#[ignore = "needs servers"]
 fn a1_agent_frozen() {
     run("a1_agent_frozen", async |stage| {
         let scene = guarded(&stage, guard_in_time()).await;
@@ -156,6 +156,7 @@ fn a1_agent_frozen() {
 /// The agent hangs until just before its lease's end, and thaws when the guard has fenced and nobody has taken over yet:
 /// its lease may still be renewed. Either it opens its server again or another takes over; nobody calls it set by hand.
 #[test]
+#[ignore = "needs servers"]
 fn a1_agent_frozen_and_back_before_another_takes_over() {
     run("a1_agent_back_late", async |stage| {
         let scene = guarded(&stage, lossless().standalone()).await;
@@ -179,12 +180,10 @@ fn a1_agent_frozen_and_back_before_another_takes_over() {
 /// Agent *and* guard frozen, on a host that nobody reaches: the server stays open (and can acknowledge nothing), and is closed
 /// within a second of their thawing.
 #[test]
+#[ignore = "needs root"]
 fn a1_agent_and_guard_frozen_and_thawed() {
     run("a1_both_frozen", async |stage| {
-        if !stage.can_partition() {
-            eprintln!("skipped: the network cannot be cut with loopback addresses; run as root");
-            return;
-        }
+        stage.require_namespaces();
         let scene = guarded(&stage, lossless().standalone()).await;
         let db1 = scene.cluster.host("db1");
         // No commit may wait when the host is cut off: it would rightly come back as one of db1's own.
@@ -215,11 +214,10 @@ fn a1_agent_and_guard_frozen_and_thawed() {
 /// Paused, and ZooKeeper out of reach for longer than any session lasts: neither agent nor guard fences, not when the
 /// guard is restarted meanwhile, and not when the agent is killed for as long again and comes back.
 #[test]
+#[ignore = "needs root"]
 fn paused_neither_agent_nor_guard_fences() {
     run("pause_guarded", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = guarded(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
@@ -255,6 +253,7 @@ fn paused_neither_agent_nor_guard_fences() {
 
 /// The guard alone is killed: nothing happens, and it is shown; a new one is seen; a second one is refused.
 #[test]
+#[ignore = "needs servers"]
 fn guard_alone_killed() {
     run("guard_killed", async |stage| {
         let scene = guarded(&stage, lossless().standalone()).await;
@@ -283,6 +282,7 @@ fn guard_alone_killed() {
 /// The host crashes and comes up with its server writable (somebody has undone what keeps it read-only) and without an agent:
 /// the guard closes it, again whenever somebody opens it by hand.
 #[test]
+#[ignore = "needs servers"]
 fn a1_agent_never_started_after_a_crash() {
     run("a1_never_started", async |stage| {
         let scene = guarded(&stage, lossless().standalone()).await;
@@ -311,6 +311,7 @@ fn a1_agent_never_started_after_a_crash() {
 
 /// An agent that is restarted in time, with its guard watching: nothing happens.
 #[test]
+#[ignore = "needs servers"]
 fn a1_agent_restarted_in_time_under_the_guard() {
     run("a1_restarted_guarded", async |stage| {
         let scene = guarded(&stage, lossless().standalone()).await;

@@ -16,6 +16,7 @@ fn fixed(host: &str) -> WriterOptions {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn replication_and_semi_sync_work() {
     support::run("replication", async |stage| {
         let started = Instant::now();
@@ -59,6 +60,7 @@ fn replication_and_semi_sync_work() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn a_paused_writer_has_nothing_in_flight() {
     support::run("paused", async |stage| {
         let cluster = Cluster::start(&stage, ClusterOptions { hosts: 2, ..ClusterOptions::default() }).await;
@@ -79,6 +81,7 @@ fn a_paused_writer_has_nothing_in_flight() {
 
 /// What the agents will do, by hand: the old primary freezes with a write in flight, another is opened and published.
 #[test]
+#[ignore = "needs servers"]
 fn the_writer_follows_the_topology() {
     use zookeeper_client::{Acls, CreateMode, Error};
     support::run("follows", async |stage| {
@@ -155,12 +158,10 @@ fn the_writer_follows_the_topology() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn partitions_cut_what_they_say() {
     support::run("partitions", async |stage| {
-        if !stage.can_partition() {
-            eprintln!("skipped: the network cannot be cut without namespaces (run as root)");
-            return;
-        }
+        stage.require_namespaces();
         let cluster = Cluster::start(&stage, ClusterOptions::default()).await;
         cluster.host("db1").execute(&["CREATE TABLE app.cut (id INT PRIMARY KEY)"]).await;
         let io_state = "SELECT SERVICE_STATE FROM performance_schema.replication_connection_status";
@@ -225,6 +226,7 @@ fn leftovers(folder: &std::path::Path, sockets: &std::path::Path) -> Vec<String>
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn nothing_is_left_behind() {
     for fails in [false, true] {
         let places: Arc<Mutex<Option<(PathBuf, PathBuf)>>> = Arc::default();
@@ -247,6 +249,7 @@ fn nothing_is_left_behind() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn a_server_is_rebuilt_from_another() {
     support::run("rebuilt", async |stage| {
         let options = ClusterOptions { hosts: 2, semi_sync: false, ..ClusterOptions::default() };

@@ -1,7 +1,7 @@
 //! Hooks on whole clusters: a virtual IP that moves with the primary, what hooks are told, and a `pre_promote` that says no.
 
 use serde_json::json;
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless};
 use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, next_heartbeat, repository, run, wait_for};
 
 /// Nobody's of the test's hosts.
@@ -65,11 +65,10 @@ async fn reaches(cluster: &Cluster, host: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_virtual_ip_moves_with_the_primary() {
     run("virtual_ip", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, with_virtual_ip()).await;
         let cluster = &scene.cluster;
         for host in &cluster.hosts {
@@ -128,6 +127,7 @@ async fn has_logged(cluster: &Cluster, host: &str, parts: &[&str]) {
 
 /// A refusal keeps a planned switch from touching anything, and in a race the next candidate goes on.
 #[test]
+#[ignore = "needs servers"]
 fn a_hook_refuses_and_the_others_are_told() {
     run("hooks", async |stage| {
         let events_of_all = ["pre_promote", "post_promote", "post_demote", "fenced", "failover_failed"];

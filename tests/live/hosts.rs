@@ -1,7 +1,7 @@
 //! Hosts come and go by an operator's verbs.
 
 use serde_json::json;
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, says};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, says};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
 use super::rejoin::KeptRunning;
@@ -9,6 +9,7 @@ use super::rejoin::KeptRunning;
 /// Nothing replicates yet: `bootstrap` makes one server the primary, and only where nobody else could be meant. The others join as they
 /// replicate from it.
 #[test]
+#[ignore = "needs servers"]
 fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
     run("bootstrap", async |stage| {
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
@@ -41,6 +42,7 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
 /// The node `topology` is gone. While the primary lives it is made anew from what the agents see. Where all have come back read-only
 /// (a power cut), `bootstrap` says who is the primary: also a server whose data was replaced, and not while it lacks what others have.
 #[test]
+#[ignore = "needs servers"]
 fn a_lost_topology_is_made_anew() {
     run("lost_topology", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -92,6 +94,7 @@ fn a_lost_topology_is_made_anew() {
 /// Hosts that are gone for good are removed where nobody could count on them: in `lossless` after their accounts were dropped as well. Neither
 /// could be asked about the other, so both go at once.
 #[test]
+#[ignore = "needs servers"]
 fn dead_hosts_are_removed_where_nobody_counts_on_them() {
     run("remove", async |stage| {
         let options = ClusterOptions { hosts: 4, own_accounts: true, ..lossless().standalone() };
@@ -135,6 +138,7 @@ fn dead_hosts_are_removed_where_nobody_counts_on_them() {
 
 /// Before its host goes down the primary hands over; a replica has nothing to hand over.
 #[test]
+#[ignore = "needs servers"]
 fn handover_switches_only_where_the_primary_is() {
     run("handover", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -155,11 +159,10 @@ fn handover_switches_only_where_the_primary_is() {
 
 /// A dead host's place is taken by a new machine of the same name: it counts for nothing until it has a copy, and then it is one like all others.
 #[test]
+#[ignore = "needs root"]
 fn a_dead_host_is_replaced_under_its_name() {
     run("replaced", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, ClusterOptions { own_accounts: true, ..lossless().standalone() }).await;
         let cluster = &scene.cluster;
         let db3 = cluster.host("db3");

@@ -104,6 +104,7 @@ impl Askers {
 
 /// Through a planned switch and a failover; the JSON is that of the verbs, and the metrics count what happened.
 #[test]
+#[ignore = "needs servers"]
 fn http_follows_the_roles() {
     run("http_roles", async |stage| {
         let scene = Scene::start(&stage, patient()).await;
@@ -195,6 +196,7 @@ async fn same_as_the_verbs(cluster: &Cluster, host: &str) {
 
 /// A question that reached a frozen agent is answered when it thaws, by what is true then.
 #[test]
+#[ignore = "needs servers"]
 fn a_thawed_agent_offers_no_writes() {
     run("http_thawed", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -248,6 +250,7 @@ async fn stands_still(host: &Host) {
 /// A thousand connections, slow ones, garbage and large bodies: leases are renewed, roles stay, nobody's memory grows without
 /// bound, and whoever asks in earnest is answered.
 #[test]
+#[ignore = "needs servers"]
 fn a_flood_of_requests_delays_nothing() {
     run("http_flood", async |stage| {
         let scene = Scene::start(&stage, patient()).await;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use support::scene::{LIMIT, Scene, at_rest, cannot, lossless};
+use support::scene::{LIMIT, Scene, at_rest, lossless};
 use support::{Cluster, ClusterOptions, Host, Kind, run, wait_for};
 
 use super::crashes::votes;
@@ -40,9 +40,7 @@ async fn wait_for_promotion(cluster: &Cluster, old: &str) -> String {
 /// db2 leads the election but lacks a 30 MB transaction, which takes 6 s to transfer.
 fn leader_is_behind(name: &str, db3_priority: u32, expected: &'static str) {
     run(name, async move |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, options().set("db3", "failover.priority", db3_priority)).await;
         let cluster = &scene.cluster;
         create_table(cluster).await;
@@ -59,21 +57,22 @@ fn leader_is_behind(name: &str, db3_priority: u32, expected: &'static str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn leader_yields_to_a_voter_with_a_superset() {
     leader_is_behind("large_yield", 100, "db3");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn necessary_fetch_runs_to_completion() {
     leader_is_behind("large_fetch", 0, "db2");
 }
 
 #[test]
+#[ignore = "needs root"]
 fn partial_transaction_leaves_no_row_locks() {
     run("large_partial", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, options()).await;
         let cluster = &scene.cluster;
         create_table(cluster).await;
@@ -102,6 +101,7 @@ fn partial_transaction_leaves_no_row_locks() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn roles_change_with_50_000_gtid_intervals() {
     run("large_gtid_set", async |stage| {
         // Cargo's unoptimized agent needs several times longer to parse such a set. `MYSQL_HA_AGENT` names another.

@@ -122,6 +122,7 @@ async fn goes_on(scene: &Scene, others: &[&str], before: u64, dead: &str, step: 
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
     run("leader_dies", async |stage| {
         // Ten times an old primary comes back: it is trusted at its first answer, not a second later.

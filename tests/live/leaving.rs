@@ -11,6 +11,7 @@ const ACKNOWLEDGES: &str = "SELECT @@global.rpl_semi_sync_replica_enabled";
 /// A replica of two leaves under load: it acknowledges nothing any more, and the other alone is enough for a promotion in
 /// which nothing is lost.
 #[test]
+#[ignore = "needs servers"]
 fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
     run("leave_replica", async |stage| {
         // The primary's agent is away for as long as a verb takes: twice a second's standstill, and a lease of 3 s would be over.
@@ -72,6 +73,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
 
 /// The last server leaves, and nothing is left of the cluster.
 #[test]
+#[ignore = "needs servers"]
 fn the_last_server_leaves_nothing_behind() {
     run("leave_last", async |stage| {
         let options = ClusterOptions { hosts: 2, semi_sync: false, ..ClusterOptions::default().standalone() };

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, renewed};
+use support::scene::{LIMIT, Scene, at_rest, epoch, renewed};
 use support::{ClusterOptions, Follow, Kind, Span, Writer, WriterOptions, run, wait_for};
 
 use super::frozen::THAWED;
@@ -26,6 +26,7 @@ async fn fall_behind(scene: &Scene) {
 /// No replica has what the primary wrote last: the best is promoted all the same, and what is lost is named as a GTID set, in
 /// `history`, as an incident, in `status`, and once the old primary is back by its agent.
 #[test]
+#[ignore = "needs servers"]
 fn what_a_promotion_loses_is_named() {
     run("async_lost", async |stage| {
         let scene = Scene::start(&stage, asynchronous()).await;
@@ -78,6 +79,7 @@ fn what_a_promotion_loses_is_named() {
 /// All replicas are older than `failover.max_lag`: nobody is promoted, and `status` says why. When the old primary returns, whoever
 /// leads goes on with all that it has.
 #[test]
+#[ignore = "needs servers"]
 fn nobody_older_than_max_lag_is_promoted() {
     run("async_max_lag", async |stage| {
         let scene = Scene::start(&stage, asynchronous().set("*", "failover.max_lag", "1s")).await;
@@ -125,11 +127,10 @@ fn nobody_older_than_max_lag_is_promoted() {
 /// No commit waits for a replica here, so that an old primary that stays open acknowledges on. One whose agent has lost ZooKeeper is closed before its
 /// lease ends; one whose host stood still until another took writes, within a second of going on.
 #[test]
+#[ignore = "needs root"]
 fn an_old_primary_that_waits_for_nobody_is_closed_in_time() {
     run("async_one_writer", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, asynchronous()).await;
         let cluster = &scene.cluster;
         let db1 = cluster.host("db1");

@@ -2,28 +2,28 @@
 
 use std::time::Duration;
 
-use support::scene::{LIMIT, Scene, cannot, epoch, lossless, nothing_happened, renewed};
+use support::scene::{LIMIT, Scene, epoch, lossless, nothing_happened, renewed};
 use support::{Kind, Way, run, wait_for};
 
 use super::crashes::votes_first_with_less;
 
 /// The primary's requests to ZooKeeper are lost; the answers would come through.
 #[test]
+#[ignore = "needs root"]
 fn a3_requests_to_zookeeper_lost() {
     one_way("a3_requests_lost", Way::Out);
 }
 
 /// Its requests arrive, and are obeyed, and no answer comes back: what it takes for lost has landed.
 #[test]
+#[ignore = "needs root"]
 fn a3_answers_of_zookeeper_lost() {
     one_way("a3_answers_lost", Way::In);
 }
 
 fn one_way(name: &str, way: Way) {
     run(name, async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone()).await;
         scene.cluster.cut_zookeeper_one_way("db1", way);
         let primary = scene.failed_over_from("db1").await;
@@ -35,11 +35,10 @@ fn one_way(name: &str, way: Way) {
 
 /// a3: the primary's network to ZooKeeper comes and goes, never for as long as its lease: nothing changes, no write fails.
 #[test]
+#[ignore = "needs root"]
 fn a3_zookeeper_intermittent() {
     run("a3_intermittent", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         // Longer than the shortest, for a network that is lost for a second at a time.
         let options = lossless().set("*", "zookeeper.session_timeout", "6s");
         let scene = Scene::start(&stage, options).await;
@@ -57,11 +56,10 @@ fn a3_zookeeper_intermittent() {
 
 /// The primary and one of its two replicas cannot reach each other; both reach everything else. The other acknowledges.
 #[test]
+#[ignore = "needs root"]
 fn primary_and_one_replica_apart() {
     run("one_replica_apart", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.cut_mysql("db1", "db2", &Way::BOTH);
@@ -76,11 +74,10 @@ fn primary_and_one_replica_apart() {
 /// The primary is lost, and its two replicas cannot reach each other, but ZooKeeper. The one that leads the race lacks what the other has
 /// received and cannot fetch it: the other takes over.
 #[test]
+#[ignore = "needs root"]
 fn replicas_apart_and_the_leader_lacks_something() {
     run("replicas_apart", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         cluster.cut_mysql("db2", "db3", &Way::BOTH);
@@ -96,21 +93,21 @@ fn replicas_apart_and_the_leader_lacks_something() {
 /// The primary and all its replicas cannot reach each other, but ZooKeeper: commits wait, no role changes. A missing
 /// acknowledgement is no dead primary.
 #[test]
+#[ignore = "needs root"]
 fn primary_and_all_replicas_apart() {
     apart("all_replicas_apart", &Way::BOTH);
 }
 
 /// The same one way: the primary sends to its replicas, and their acknowledgements are lost.
 #[test]
+#[ignore = "needs root"]
 fn acknowledgements_lost() {
     apart("acknowledgements_lost", &[Way::In]);
 }
 
 fn apart(name: &str, ways: &[Way]) {
     run(name, async move |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         for replica in ["db2", "db3"] {

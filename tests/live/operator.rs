@@ -1,7 +1,7 @@
 //! What an operator does: modes, cooldown, pauses, fences, promotions by hand after a loss.
 
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, renewed, two_leases_pass};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, two_leases_pass};
 use support::{
     Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Writer, WriterOptions, next_heartbeat, run, wait_for,
 };
@@ -74,6 +74,7 @@ async fn io_runs(cluster: &Cluster, host: &str) -> bool {
 
 /// `manual`: a restarted mysqld gets its role back, a lost one keeps it until `promote NAME`, which needs the votes.
 #[test]
+#[ignore = "needs servers"]
 fn manual_promotes_only_when_told() {
     run("manual", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().set("*", "failover.mode", "manual")).await;
@@ -140,6 +141,7 @@ async fn only_asked(host: &Host) {
 /// `observe`: agents and guards on a running replica set send no statement that changes anything, write nothing but the agents' own
 /// nodes, and the agents say what they would do when the primary is lost.
 #[test]
+#[ignore = "needs servers"]
 fn observers_change_nothing() {
     run("observe", async |stage| {
         // Semi-sync as a careful operator has it: there is nothing that an agent would want to change.
@@ -184,6 +186,7 @@ fn observers_change_nothing() {
 
 /// `failover.cooldown`: the second failover waits, unfrozen, says how long, and goes on by itself.
 #[test]
+#[ignore = "needs servers"]
 fn cooldown_delays_the_second_failover() {
     run("cooldown", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().set("*", "failover.cooldown", "20s")).await;
@@ -213,6 +216,7 @@ fn cooldown_delays_the_second_failover() {
 /// `pause`: ZooKeeper is away for longer than any session lasts, the agent and mysqld are restarted: no role changes, no write fails for
 /// want of ZooKeeper. Afterwards failover is automatic again.
 #[test]
+#[ignore = "needs servers"]
 fn paused_nothing_changes_and_resumed_everything_is_as_before() {
     run("pause", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -264,12 +268,10 @@ fn paused_nothing_changes_and_resumed_everything_is_as_before() {
 /// A pause takes effect only once the primary sees it. It lasts until the primary sees the resume or is proven fenced
 /// (`docs/hazards.md#12-unseen-resume`).
 #[test]
+#[ignore = "needs root"]
 fn interleaving_12_resume_after_a_partition_has_one_writer() {
     run("resume_partition", async |stage| {
-        if !stage.can_partition() {
-            eprintln!("skipped: the network cannot be cut with loopback addresses; run as root");
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
@@ -299,6 +301,7 @@ fn interleaving_12_resume_after_a_partition_has_one_writer() {
 
 /// A pause that nobody can acknowledge is taken back, and says so.
 #[test]
+#[ignore = "needs servers"]
 fn a_pause_that_is_not_acknowledged_is_not_in_force() {
     run("pause_unheard", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().set("*", "zookeeper.session_timeout", "20s")).await;
@@ -324,6 +327,7 @@ fn a_pause_that_is_not_acknowledged_is_not_in_force() {
 
 /// `fence` on the primary: read-only at once, another takes over, it follows and is no candidate until `unfence`.
 #[test]
+#[ignore = "needs servers"]
 fn fenced_by_hand_another_takes_over() {
     run("fence", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -372,6 +376,7 @@ fn fenced_by_hand_another_takes_over() {
 
 /// Neither an agent nor ZooKeeper is needed. Nothing holds read-only up, and clients have to go all the same.
 #[test]
+#[ignore = "needs servers"]
 fn fence_works_alone() {
     run("fence_alone", async |stage| {
         let options = ClusterOptions { hosts: 1, replicate: false, semi_sync: false, ..lossless() };
@@ -392,6 +397,7 @@ fn fence_works_alone() {
 
 /// Two of three hosts are gone: refused without loss, forced with what is lost named; the epoch is marked.
 #[test]
+#[ignore = "needs servers"]
 fn a_disaster_is_answered_by_allow_data_loss_alone() {
     run("data_loss", async |stage| {
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
@@ -430,11 +436,10 @@ fn a_disaster_is_answered_by_allow_data_loss_alone() {
 /// The primary's host is lost during a pause. Its server may take writes for as long as that lasts, and nobody can prove that it does not: an
 /// operator has to say that it is off.
 #[test]
+#[ignore = "needs root"]
 fn a_host_that_is_lost_during_a_pause_is_given_up_by_hand() {
     run("lost_while_paused", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         cluster.verb("db2", &["pause", "--for", "1h"]).await.expect_code(0);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_agent::host::clock::now;
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lasting, lossless, nothing_happened, renewed, says};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lasting, lossless, nothing_happened, renewed, says};
 use support::{Cluster, ClusterOptions, Kind, Way, run};
 
 use super::guard::{closes, guarded, in_time, lease_of};
@@ -56,6 +56,7 @@ async fn is_none_of_mysql(scene: Scene, lost: impl Fn(&Cluster), back: impl Fn(&
 
 /// Every member is killed, and started again: the sessions live on in what they wrote, whoever is elected.
 #[test]
+#[ignore = "needs servers"]
 fn the_whole_ensemble_killed_and_started_again() {
     run("ensemble_killed", async |stage| {
         let scene = guarded(&stage, options()).await;
@@ -65,6 +66,7 @@ fn the_whole_ensemble_killed_and_started_again() {
 
 /// Every member stands still (a storage that hangs): what was connected stays connected.
 #[test]
+#[ignore = "needs servers"]
 fn the_whole_ensemble_frozen() {
     run("ensemble_frozen", async |stage| {
         let scene = guarded(&stage, options()).await;
@@ -77,11 +79,10 @@ fn the_whole_ensemble_frozen() {
 /// In the midst of it the replicas lose the way to the primary for a moment, just when they would stop receiving from a dead one:
 /// whoever has stopped goes on as soon as it answers, without ZooKeeper.
 #[test]
+#[ignore = "needs root"]
 fn a_moment_without_the_primary_in_an_outage_of_the_ensemble() {
     run("outage_and_a_moment", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = guarded(&stage, options().standalone()).await;
         let before = epoch(&scene.cluster).await;
         kill_ensemble(&scene.cluster);
@@ -104,11 +105,10 @@ fn a_moment_without_the_primary_in_an_outage_of_the_ensemble() {
 
 /// The ensemble lives and nobody reaches it: every session expires, and `master` with them.
 #[test]
+#[ignore = "needs root"]
 fn the_whole_ensemble_cut_off_from_all() {
     run("ensemble_cut_off", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = guarded(&stage, options().standalone()).await;
         let cut = |cluster: &Cluster| cluster.hosts.iter().for_each(|host| cluster.cut_zookeeper(&host.name));
         let heal = |cluster: &Cluster| cluster.hosts.iter().for_each(|host| cluster.heal(&host.name));
@@ -119,11 +119,10 @@ fn the_whole_ensemble_cut_off_from_all() {
 /// a3: the primary alone. The others close its server while they acknowledge: it is read-only before another opens (the probe),
 /// its mysqld lives, and it comes back without a transaction of its own.
 #[test]
+#[ignore = "needs root"]
 fn a3_the_primary_alone_is_closed_by_the_others() {
     run("a3_closed_by_others", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = guarded(&stage, options().standalone()).await;
         let db1 = scene.cluster.host("db1");
         let mysqld = db1.pid(Kind::Mysqld);
@@ -142,11 +141,10 @@ fn a3_the_primary_alone_is_closed_by_the_others() {
 /// a4: a dead host has its quorum frozen before its session ends, so that nothing is waited for on top of that; the others found
 /// that nobody is there.
 #[test]
+#[ignore = "needs root"]
 fn a4_a_dead_host_is_frozen_for_early() {
     run("a4_frozen_early", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, options()).await;
         scene.cluster.kill_host("db1");
         scene.failed_over_from("db1").await;
@@ -162,11 +160,10 @@ fn a4_a_dead_host_is_frozen_for_early() {
 
 /// Ensemble *and* replicas gone: read-only within the session timeout.
 #[test]
+#[ignore = "needs root"]
 fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
     run("all_gone", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = guarded(&stage, in_time(options().standalone())).await;
         let db1 = scene.cluster.host("db1");
         kill_ensemble(&scene.cluster);
@@ -199,6 +196,7 @@ fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
 
 /// ZooKeeper stays away, and an operator needs writes: what the documentation has for that. Nothing of what was written meanwhile is lost.
 #[test]
+#[ignore = "needs servers"]
 fn writes_by_hand_without_zookeeper() {
     run("by_hand", async |stage| {
         let scene = Scene::start(&stage, without_failsafe()).await;
@@ -225,6 +223,7 @@ fn writes_by_hand_without_zookeeper() {
 
 /// `failover.failsafe: false`, or `async`: as without it, read-only at the end of the lease.
 #[test]
+#[ignore = "needs servers"]
 fn without_the_failsafe_an_outage_of_the_ensemble_closes_the_primary() {
     run("no_failsafe", async |stage| {
         let scene = Scene::start(&stage, without_failsafe()).await;

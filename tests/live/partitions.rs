@@ -1,15 +1,14 @@
 //! Networks that fail. All need namespaces; with loopback addresses they say so and pass over.
 
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, nothing_happened, renewed};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed};
 use support::{Kind, next_heartbeat, run, wait_for};
 
 /// a3: the primary's agent loses ZooKeeper. Its server is read-only before another takes writes, and follows later.
 #[test]
+#[ignore = "needs root"]
 fn a3_zookeeper_traffic_of_the_primary_dropped() {
     run("a3_zookeeper_dropped", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone()).await;
         scene.cluster.cut_zookeeper("db1");
         let primary = scene.failed_over_from("db1").await;
@@ -22,11 +21,10 @@ fn a3_zookeeper_traffic_of_the_primary_dropped() {
 /// m3: the primary's host is cut off from everything. Its agent's heartbeat waits for an acknowledgement when the fence comes, so that mysqld is
 /// killed, and commits it as it starts again. It is back by itself all the same.
 #[test]
+#[ignore = "needs root"]
 fn m3_host_cut_off() {
     run("m3_host_cut_off", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless()).await;
         let primary = db1_dies_with_a_heartbeat(&scene).await;
         at_rest(&scene.cluster, &primary).await;
@@ -37,11 +35,10 @@ fn m3_host_cut_off() {
 /// The same where db1 is the only replica that the new primary could have, and commits wait without end for one (`degrade.allow_times: 0`): the
 /// heartbeat that db1 alone holds waits among them, and db1 follows all the same.
 #[test]
+#[ignore = "needs root"]
 fn m3_host_cut_off_whose_server_is_the_only_replica() {
     run("m3_only_replica", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
         scene.cluster.host("db3").kill(Kind::Mysqld);
         let left = |topology: &serde_json::Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
@@ -83,11 +80,10 @@ async fn db1_dies_with_a_heartbeat(scene: &Scene) -> String {
 
 /// The ZooKeeper member that the primary's agent uses goes silent: no role changes, no write fails.
 #[test]
+#[ignore = "needs root"]
 fn silent_zookeeper_member() {
     run("silent_member", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless()).await;
         let before = epoch(&scene.cluster).await;
         for member in scene.cluster.members_used_by("db1").await {
@@ -101,6 +97,7 @@ fn silent_zookeeper_member() {
 
 /// The ensemble's leader is killed: no role changes, no write fails, and `check` tells that a member is missing.
 #[test]
+#[ignore = "needs servers"]
 fn zookeeper_leader_killed() {
     run("leader_killed", async |stage| {
         // Longer than an election takes, as it has to be in production.

@@ -45,6 +45,7 @@ async fn a_hostile_server_costs_one_connection() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn hostile_members_and_records_stop_no_agent() {
     run("hostile_peers", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().default_timing()).await;
@@ -129,6 +130,7 @@ async fn corrupt_records(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn authentication_is_enabled_one_agent_at_a_time() {
     run("rolling_authentication", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().default_timing()).await;

@@ -29,6 +29,7 @@ async fn reconciled(cluster: &Cluster, replica: &str, primary: &str) {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn errant_no_ops_are_reconciled_and_block_no_promotion() {
     run("errant_no_ops", async |stage| {
         let scene = Scene::start(&stage, with_options(&["--binlog-transaction-compression=ON"])).await;
@@ -61,6 +62,7 @@ fn errant_no_ops_are_reconciled_and_block_no_promotion() {
 
 /// The errant transactions predate the agents and are in older binary log files.
 #[test]
+#[ignore = "needs servers"]
 fn old_no_ops_are_reconciled_but_data_changes_stay_errant() {
     run("errant_mixed", async |stage| {
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
@@ -89,6 +91,7 @@ fn old_no_ops_are_reconciled_but_data_changes_stay_errant() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn identical_filters_allow_switchover_and_failover() {
     run("identical_filters", async |stage| {
         let filters = ["--replicate-ignore-db=scratch", "--replicate-wild-ignore-table=app.tmp%"];
@@ -107,6 +110,7 @@ fn identical_filters_allow_switchover_and_failover() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn check_names_settings_that_spoil_a_failover() {
     run("readiness_check", async |stage| {
         let options = with_options(&[
@@ -142,6 +146,7 @@ fn check_names_settings_that_spoil_a_failover() {
 
 /// The cluster may not degrade, so writes resume only if a replica attaches to the new primary.
 #[test]
+#[ignore = "needs servers"]
 fn failover_succeeds_after_the_agents_password_expired() {
     run("expired_password", async |stage| {
         let options = with_options(&["--default-password-lifetime=90"]).set("*", "degrade.allow_times", 0);

@@ -114,6 +114,7 @@ async fn has_accounts(host: &Host, users: &str, count: u8) {
 
 /// A replica set that runs without us, and under writes, is taken over as it stands, looked at and switched; and in the end there is a disaster.
 #[test]
+#[ignore = "needs servers"]
 fn a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it() {
     run("readme_running", async |stage| {
         // Nothing has loaded semi-sync's plugins there, and no mysqld is restarted for them.
@@ -231,6 +232,7 @@ async fn db3_is_promoted_all_the_same(cluster: &Cluster) {
 
 /// Servers that know nothing of each other, nor of any account of ours. Three become a lossless cluster; then hosts come and go.
 #[test]
+#[ignore = "needs servers"]
 fn bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it() {
     run("readme_bare", async |stage| {
         let options = ClusterOptions { hosts: 4, replicate: false, ..lossless().standalone() };

@@ -96,6 +96,7 @@ async fn is_as_the_primary(cluster: &Cluster, primary: &str) {
 
 /// By hand: refused where it may not be, then the old primary comes back, from a replica, and acknowledges again.
 #[test]
+#[ignore = "needs servers"]
 fn a_diverged_old_primary_is_rebuilt_by_hand() {
     run("rejoin_by_hand", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -138,6 +139,7 @@ fn a_diverged_old_primary_is_rebuilt_by_hand() {
 
 /// By `rejoin.policy: clone` nobody has to ask.
 #[test]
+#[ignore = "needs servers"]
 fn a_diverged_old_primary_is_rebuilt_by_policy() {
     run("rejoin_policy", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().set("*", "rejoin.policy", "clone")).await;
@@ -154,6 +156,7 @@ fn a_diverged_old_primary_is_rebuilt_by_policy() {
 /// A healthy member of the sync set is rebuilt: it is out of the set before anything is dropped. Its agent is killed in the midst, its
 /// donor too, and then its own mysqld; each is said, and it is tried again, from the other server where there is one.
 #[test]
+#[ignore = "needs servers"]
 fn a_copy_that_breaks_is_tried_again() {
     run("rejoin_breaks", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -222,6 +225,7 @@ fn a_copy_that_breaks_is_tried_again() {
 
 /// `rejoin.policy: manual`: a replica whose mysqld was restarted is left alone until `rejoin`, and keeps its data.
 #[test]
+#[ignore = "needs servers"]
 fn manual_waits_for_rejoin() {
     run("rejoin_manual", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().set("*", "rejoin.policy", "manual")).await;

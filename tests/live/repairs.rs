@@ -36,6 +36,7 @@ async fn mended(cluster: &Cluster, host: &str, source: &str, part: &str) {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn a_stopped_thread_is_started_and_a_wrong_source_is_put_right() {
     run("repairs", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -69,6 +70,7 @@ fn a_stopped_thread_is_started_and_a_wrong_source_is_put_right() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn a_primary_that_is_read_only_by_hand_stays_so_and_another_can_be_promoted() {
     run("read_only_by_hand", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;

@@ -1,7 +1,7 @@
 //! Replicas that are behind, broken or gone when the primary is lost.
 
 use serde_json::json;
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, renewed, says};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, says};
 use support::{Cluster, ClusterOptions, Kind, Stage, Way, next_heartbeat, run, wait_for};
 
 use super::accounts::kill_agents_connections;
@@ -16,6 +16,7 @@ fn db3_degrades_soon() -> ClusterOptions {
 /// A replica that stopped long ago is not promoted, although it is the last one alive; `status` says why. Once one that
 /// holds what was acknowledged since is back, the cluster goes on.
 #[test]
+#[ignore = "needs servers"]
 fn a_replica_that_stopped_long_ago_is_not_promoted() {
     run("stopped_long_ago", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -45,11 +46,10 @@ fn a_replica_that_stopped_long_ago_is_not_promoted() {
 /// db2 has been rotated often: its binary log has a far larger file number than anybody's. By name, too, it would come first. It has received less all
 /// the same, and GTID sets alone decide.
 #[test]
+#[ignore = "needs root"]
 fn a_larger_file_number_wins_nothing() {
     run("file_numbers", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         cluster.host("db2").execute(&["FLUSH BINARY LOGS"; 40]).await;
@@ -72,6 +72,7 @@ fn a_larger_file_number_wins_nothing() {
 /// The new primary dies as soon as it takes writes, before anything is at rest. When both servers are back, one of
 /// the three is the primary and has everything.
 #[test]
+#[ignore = "needs servers"]
 fn the_new_primary_is_killed_at_once() {
     run("new_primary_killed", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -106,6 +107,7 @@ fn the_new_primary_is_killed_at_once() {
 
 /// A replica that has received everything and applies nothing is no obstacle, and none that loses anything.
 #[test]
+#[ignore = "needs servers"]
 fn a_replica_whose_applier_was_stopped() {
     run("applier_stopped", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -158,6 +160,7 @@ async fn names_the_table(cluster: &Cluster, host: &str) {
 
 /// It is named with the applier's own words, gives way to another, and what it has received is counted.
 #[test]
+#[ignore = "needs servers"]
 fn a_replica_whose_applier_is_broken_is_not_promoted() {
     run("applier_broken", async |stage| {
         let scene = db2_lacks_a_row(&stage).await;
@@ -206,6 +209,7 @@ async fn db2_alone_receives(scene: &Scene, change: &str) {
 /// What was acknowledged last is in the relay logs of such a replica alone. Nobody is promoted without it, and it is not thrown away: once
 /// the row is there again it is applied, and the cluster goes on.
 #[test]
+#[ignore = "needs servers"]
 fn what_a_broken_applier_alone_has_received_is_waited_for() {
     run("applier_alone", async |stage| {
         let scene = db2_lacks_a_row(&stage).await;
@@ -228,6 +232,7 @@ fn what_a_broken_applier_alone_has_received_is_waited_for() {
 
 /// The same behind a delay of an hour: what it has received is applied at once, and another takes over.
 #[test]
+#[ignore = "needs servers"]
 fn what_a_delayed_replica_alone_has_received_is_not_waited_for() {
     run("delayed_alone", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -252,6 +257,7 @@ async fn change_privileges(cluster: &Cluster, host: &str, statement: &str) {
 /// db2 wins the race and cannot be made writable: its agent has lost a privilege that it needs for nothing else by then. It gives the role up,
 /// and db3 goes on (row P7). In between db3's agent stands still, so that the moment can be looked at.
 #[test]
+#[ignore = "needs servers"]
 fn a_failover_that_cannot_finish_is_undone_and_the_next_candidate_goes_on() {
     run("cannot_open", async |stage| {
         // Its session outlives that: nobody gives up a role that no other could take.
@@ -303,6 +309,7 @@ async fn purge_binary_logs(cluster: &Cluster, host: &str) {
 /// since they were cloned themselves. It says that it has to be rebuilt, it lives anew, it leaves the sync set, and when it leads the
 /// race nevertheless it gives way to who has everything (found by chaos).
 #[test]
+#[ignore = "needs servers"]
 fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
     run("broken_copy", async |stage| {
         let scene = Scene::start(&stage, db3_degrades_soon()).await;
@@ -358,11 +365,10 @@ fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
 /// sync set, so the next failover does not wait for it (`docs/hazards.md#4-ack-after-vote`). The disk for the copy of
 /// those transactions is full, which is reported and has no other effect.
 #[test]
+#[ignore = "needs root"]
 fn a_replica_with_transactions_of_its_own_leaves_the_sync_set() {
     run("own_transactions", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let cluster = Cluster::start(&stage, db3_degrades_soon()).await;
         cluster.mount_state_disk("db2");
         let scene = Scene::of(cluster).await;
@@ -411,6 +417,7 @@ fn a_replica_with_transactions_of_its_own_leaves_the_sync_set() {
 /// The same on a set that the agents take over: one that was written to long ago is not counted on from the first moment on. With empty transactions
 /// of the same numbers on the primary it is like any other.
 #[test]
+#[ignore = "needs servers"]
 fn a_replica_that_was_written_to_before_the_agents_came_is_named() {
     run("written_before", async |stage| {
         let cluster = Cluster::start(&stage, lossless().standalone()).await;

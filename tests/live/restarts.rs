@@ -1,12 +1,13 @@
 //! Agents that stop and start again.
 
 use mysql_ha_agent::zookeeper::archive::KEPT_INCIDENTS;
-use support::scene::{LIMIT, Scene, at_rest, cannot, epoch, lossless, nothing_happened, renewed, two_leases_pass};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed, two_leases_pass};
 use support::{Cluster, Kind, run, wait_for};
 use zookeeper_client::{Acls, CreateMode};
 
 /// a1: an agent that is killed and started again in time takes its own lease over: nothing changes, no write fails.
 #[test]
+#[ignore = "needs servers"]
 fn a1_agent_killed_and_back_in_time() {
     run("agent_restarted", async |stage| {
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
@@ -30,6 +31,7 @@ fn a1_agent_killed_and_back_in_time() {
 
 /// The same with an orderly stop (SIGTERM), which leaves the lease behind. Whoever starts removes the oldest incidents.
 #[test]
+#[ignore = "needs servers"]
 fn agent_stopped_and_started_in_time() {
     run("agent_stopped", async |stage| {
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
@@ -70,6 +72,7 @@ async fn many_incidents(cluster: &Cluster) {
 
 /// The agents are restarted one by one, as in an upgrade, while a replica is down: nothing changes, no write fails.
 #[test]
+#[ignore = "needs servers"]
 fn agents_restarted_one_by_one_while_a_replica_is_down() {
     run("agents_one_by_one", async |stage| {
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
@@ -105,6 +108,7 @@ async fn instance_of(cluster: &Cluster, node: &str) -> String {
 /// The primary's agent is restarted with another session timeout, whose renewals come less often than the old lease lasts, then with another
 /// `state_dir`, which knows nothing of it, and then with a password that its server refuses: none is a reason for a change of roles.
 #[test]
+#[ignore = "needs servers"]
 fn the_primarys_agent_is_restarted_with_another_file() {
     run("another_file", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -132,11 +136,10 @@ fn the_primarys_agent_is_restarted_with_another_file() {
 /// Such an agent has never read what its server is. When the lease that it has taken over ends, it closes the server all the same: there is no
 /// guard, and nobody reaches that host over the network.
 #[test]
+#[ignore = "needs root"]
 fn an_agent_that_is_not_let_in_fences_at_the_leases_end() {
     run("not_let_in", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let db1 = scene.cluster.host("db1");
         db1.configure("mysql.password", "wrong");
@@ -168,6 +171,7 @@ fn an_agent_that_is_not_let_in_fences_at_the_leases_end() {
 
 /// mysqld of a primary is stopped as systemd does it with the drop-in: another takes over in a planned switch, and it ends as a replica does.
 #[test]
+#[ignore = "needs servers"]
 fn a_primary_that_is_stopped_hands_over_first() {
     run("hands_over_first", async |stage| {
         // The target is judged by what it publishes a heartbeat after the request: later than all else that is waited for comes (1.3 s).
@@ -194,6 +198,7 @@ fn a_primary_that_is_stopped_hands_over_first() {
 /// The same where a mysqld that ends is expected back, so that nobody hands over: every OK is earned, another takes over at once, and the
 /// old one comes back as a replica like any other, with no marker to be lifted.
 #[test]
+#[ignore = "needs servers"]
 fn interleaving_08_a_busy_primary_is_stopped_in_an_orderly_way() {
     run("orderly_stop", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().set("*", "heartbeat.exit_grace", "1ms")).await;

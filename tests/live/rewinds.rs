@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use mysql_async::prelude::Queryable;
 use rustix::process::Signal;
-use support::scene::{LIMIT, Scene, at_rest, cannot, lossless};
+use support::scene::{LIMIT, Scene, at_rest, lossless};
 use support::{Cluster, ClusterOptions, Host, Kind, Way, Writer, WriterOptions, run, wait_for};
 
 /// Ids that the writing client does not use.
@@ -84,11 +84,10 @@ async fn taken_back(cluster: &Cluster, host: &str) {
 /// With `prestart`, the old primary rejoins automatically, without a clone or errant transactions. The next primary
 /// crashes in the same way but starts without `prestart`. It has errant transactions, stays out and is reported.
 #[test]
+#[ignore = "needs root"]
 fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
     run("rewind", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
         let cluster = &scene.cluster;
         let running = cluster.verb("db1", &["prestart"]).await.expect_code(5);
@@ -168,11 +167,10 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
 
 /// Two old primaries, both killed with commits in flight, come back in the same moment: none waits for the other to follow first, in vain.
 #[test]
+#[ignore = "needs root"]
 fn two_old_primaries_return_at_once() {
     run("two_return", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
         let cluster = &scene.cluster;
         let second = dies_with_commits_in_flight(&scene, "db1").await;
@@ -193,11 +191,10 @@ fn two_old_primaries_return_at_once() {
 /// Agent and mysqld die together, as in one container, and are started again at once: nobody has given the lease up, so the others take over only
 /// when it has run out. mysqld waits for that, though nobody has taken over yet when it is to start.
 #[test]
+#[ignore = "needs root"]
 fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
     run("both_die", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         // Longer than one look of `prestart`.
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
         let scene = Scene::start(&stage, options).await;
@@ -223,11 +220,10 @@ fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
 /// mysqld is told to end without `prestop`, which answers the commits that wait, and is killed before it is through: nothing is taken back that a
 /// client may have been told of.
 #[test]
+#[ignore = "needs root"]
 fn interleaving_11_an_orderly_end_that_was_cut_short_takes_nothing_back() {
     run("end_cut_short", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let scene = Scene::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
         let cluster = &scene.cluster;
         let db1 = cluster.host("db1");
@@ -257,6 +253,7 @@ fn kills() -> usize {
 /// A busy writer, and the primary's mysqld dies again and again; its service manager does what the shipped drop-in says: `prestart`,
 /// whatever comes of it, then the server. Each time it is back as a replica by itself: nobody decides anything, nothing is cloned.
 #[test]
+#[ignore = "needs servers"]
 fn killed_again_and_again_under_a_busy_writer_it_is_back_by_itself() {
     run("kills", async |stage| {
         let mut scene = Scene::start(&stage, lossless().standalone()).await;

@@ -12,6 +12,7 @@ fn in_rooms(hosts: u8, rooms: &[(&str, &str)]) -> ClusterOptions {
 /// Three rooms, 2 + 2 + 1 hosts, each with a ZooKeeper member; the primary's room loses its power. One acknowledgement is
 /// waited for, and the replica beside the primary would be the first to give it: it is not in the sync set.
 #[test]
+#[ignore = "needs servers"]
 fn m4_the_room_of_the_primary_dies() {
     run("m4_room", async |stage| {
         let rooms = [("db1", "a"), ("db2", "a"), ("db3", "b"), ("db4", "b"), ("db5", "c")];
@@ -35,6 +36,7 @@ fn m4_the_room_of_the_primary_dies() {
 /// The only replica outside the primary's room dies: the one inside joins the sync set, so that commits go on, and leaves it
 /// again when the other is back. Nobody is promoted, nothing degrades.
 #[test]
+#[ignore = "needs servers"]
 fn the_primarys_room_steps_in_while_nobody_elsewhere_acknowledges() {
     run("room_steps_in", async |stage| {
         let options = in_rooms(3, &[("db1", "a"), ("db2", "a"), ("db3", "b")]);

@@ -66,6 +66,7 @@ async fn assert_all_is_encrypted(cluster: &Cluster) {
 
 /// What is copied goes over TLS, too: in the test below.
 #[test]
+#[ignore = "needs servers"]
 fn failover_and_planned_switch_over_tls() {
     run("over_tls", async |stage| {
         let scene = Scene::start(&stage, secure()).await;
@@ -160,6 +161,7 @@ fn command_lines() -> String {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn secrets_stand_nowhere() {
     run("secrets", async |stage| {
         let scene = Scene::start(&stage, in_three_forms(&stage)).await;
@@ -222,6 +224,7 @@ fn secrets_stand_nowhere() {
 
 /// With a slip in its password an agent may not write in ZooKeeper: its log says so, and `check`. (Over TLS its certificate would let it.)
 #[test]
+#[ignore = "needs servers"]
 fn a_wrong_password_for_zookeeper_is_named() {
     run("zookeeper_password", async |stage| {
         let scene = Scene::start(&stage, with_password(lossless().standalone())).await;

@@ -23,6 +23,7 @@ fn sync(expected: Value) -> impl Fn(&Value) -> bool {
 /// db3's host dies; the sync set is db2 alone. Then db1's mysqld dies: db2 takes over, though nobody knows what db3 has. db3 counts
 /// for db2 again until it is shut out there too; when its host is back it follows, and joins again.
 #[test]
+#[ignore = "needs servers"]
 fn interleaving_06_a_dead_host_leaves_the_sync_set_and_the_other_alone_can_take_over() {
     run("shut_out", async |stage| {
         let scene = Scene::start(&stage, own_accounts()).await;
@@ -60,6 +61,7 @@ fn interleaving_06_a_dead_host_leaves_the_sync_set_and_the_other_alone_can_take_
 
 /// All replicate by one account: it cannot be locked. The dead one stays in the sync set, `status` and `check` say what that costs.
 #[test]
+#[ignore = "needs servers"]
 fn interleaving_06_a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
     run("shut_out_shared", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;

@@ -4,6 +4,7 @@ use support::scene::{LIMIT, Scene, at_rest, lossless, says};
 use support::{Kind, run, wait_for};
 
 #[test]
+#[ignore = "needs servers"]
 fn writes_are_enabled_only_once_a_restarted_agent_would_know() {
     run("opened_state", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().default_timing()).await;

@@ -1,6 +1,6 @@
 //! Disks that fill up, and disks that hang.
 
-use support::scene::{Scene, cannot, epoch, lossless, renewed};
+use support::scene::{Scene, epoch, lossless, renewed};
 use support::{Cluster, ClusterOptions, Kind, Unread, run};
 
 use super::accounts::publishes_against;
@@ -9,11 +9,10 @@ use super::unfit::both_warn;
 /// m1: the disk under the primary's data directory is full. Its server is fenced (at the last killed), another takes
 /// over, and it comes back as a replica once there is room.
 #[test]
+#[ignore = "needs root"]
 fn m1_disk_full() {
     run("m1_disk_full", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
         let scene = Scene::start(&stage, options).await;
         scene.cluster.fill_disk("db1");
@@ -27,11 +26,10 @@ fn m1_disk_full() {
 /// m1: the disk under the primary's data hangs, and with it its agent's `state_dir`. Its server is killed and cannot be gone before the disk
 /// answers: another takes over meanwhile, and it follows afterwards.
 #[test]
+#[ignore = "needs root"]
 fn m1_disk_hangs() {
     run("m1_disk_hangs", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         put_on_one_disk(&cluster, "db1").await;
         let scene = Scene::of(cluster).await;
@@ -68,11 +66,10 @@ async fn put_on_one_disk(cluster: &Cluster, name: &str) {
 
 /// The one that would be promoted first has a disk that is nearly full: that is said, and another leads.
 #[test]
+#[ignore = "needs root"]
 fn a_nearly_full_disk_leaves_the_role_to_another() {
     run("disk_nearly_full", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
         let scene = Scene::start(&stage, options.set("db2", "failover.priority", 200)).await;
         scene.cluster.nearly_fill_disk("db2", 50);
@@ -87,11 +84,10 @@ fn a_nearly_full_disk_leaves_the_role_to_another() {
 /// The disk under every agent's `state_dir` is full, the primary's first of all, and then that one is read-only: no role changes for that,
 /// the primary's agent can be restarted, and a failover goes its way.
 #[test]
+#[ignore = "needs root"]
 fn state_dir_full() {
     run("state_dir_full", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         cluster.hosts.iter().for_each(|host| cluster.mount_state_disk(&host.name));
         let scene = Scene::of(cluster).await;
@@ -117,11 +113,10 @@ fn state_dir_full() {
 /// The disk under every agent's `state_dir` hangs: leases are renewed, the primary that loses ZooKeeper is fenced in time, and another
 /// takes over. The old one follows once it goes on.
 #[test]
+#[ignore = "needs root"]
 fn state_dir_hangs() {
     run("state_dir_hangs", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         cluster.hosts.iter().for_each(|host| cluster.mount_state_file_system(&host.name));
         let scene = Scene::of(cluster).await;
@@ -140,11 +135,10 @@ fn state_dir_hangs() {
 /// The reader of every agent's log hangs, as the journal does when its disk hangs: leases are renewed, a primary that loses ZooKeeper is
 /// fenced in time, another takes over, and the old one follows.
 #[test]
+#[ignore = "needs root"]
 fn nobody_reads_the_log() {
     run("log_unread", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         let _unread: Vec<Unread> = cluster.hosts.iter().map(|host| Unread::at(&host.log(Kind::Agent))).collect();
         let scene = Scene::of(cluster).await;

@@ -24,6 +24,7 @@ pub(super) async fn sees_its_end(mut client: Conn) {
 
 /// The old primary alone can acknowledge to the new one. To and fro, each time as soon as writes go on.
 #[test]
+#[ignore = "needs servers"]
 fn planned_switches_in_a_set_of_two() {
     run("switch_of_two", async |stage| {
         let scene = Scene::start(&stage, ClusterOptions { hosts: 2, ..lossless().standalone() }).await;
@@ -37,6 +38,7 @@ fn planned_switches_in_a_set_of_two() {
 
 /// To db2 and back, by name and by choice, under a writer.
 #[test]
+#[ignore = "needs servers"]
 fn planned_switch_to_and_fro() {
     run("switch_to_and_fro", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -97,6 +99,7 @@ fn planned_switch_to_and_fro() {
 
 /// The target is behind: nothing is touched, the old primary takes writes all the while.
 #[test]
+#[ignore = "needs servers"]
 fn planned_switch_whose_target_is_behind() {
     run("switch_target_behind", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -118,6 +121,7 @@ fn planned_switch_whose_target_is_behind() {
 /// Somebody sits on a lock that read-only would have to wait for: named, nothing is touched, nobody's writes are held up; and once the
 /// lock is given back the switch goes on, however long that took.
 #[test]
+#[ignore = "needs servers"]
 fn planned_switch_waits_for_a_lock_on_the_primary_and_names_its_holder() {
     run("switch_blocked", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -174,6 +178,7 @@ fn planned_switch_waits_for_a_lock_on_the_primary_and_names_its_holder() {
 /// A read lock holds the heartbeat up, so that the target looks as if it were behind: who holds the lock is named, by `promote` and by
 /// `check`, and not the target.
 #[test]
+#[ignore = "needs servers"]
 fn planned_switch_under_a_read_lock_names_its_holder() {
     run("switch_read_lock", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;

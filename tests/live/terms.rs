@@ -39,6 +39,7 @@ fn k(count: u64) -> impl Fn(&Value) -> bool {
 
 /// 1 → 2 → 1 under load. With 2, the primary and a replica die at one stroke, and the other replica alone has everything.
 #[test]
+#[ignore = "needs servers"]
 fn sync_replicas_are_raised_and_lowered_while_clients_write() {
     run("terms_k", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
@@ -79,6 +80,7 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
 
 /// `lossless` is given up once nobody's file asks for it, and comes back as it was.
 #[test]
+#[ignore = "needs servers"]
 fn lossless_becomes_async_and_lossless_again_while_clients_write() {
     run("terms_mode", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;

@@ -93,6 +93,7 @@ async fn start_with_another_uuid(cluster: &Cluster, host: &str) {
 /// third when it is mended, but then runs a newer version than the others, until that is meant. All follow it then, and the delay stays.
 /// In the end the old primary, a good replica meanwhile, has another `server_uuid` than before, and the filter is taken away.
 #[test]
+#[ignore = "needs servers"]
 fn replicas_that_are_not_to_be_trusted_are_not_promoted() {
     run("unfit", async |stage| {
         let scene = Scene::start(&stage, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
@@ -166,6 +167,7 @@ fn replicas_that_are_not_to_be_trusted_are_not_promoted() {
 /// One replica is never to be promoted, and one keeps no binary log of what it applies, so that nobody could follow it: with the primary lost
 /// nobody takes over until that is back.
 #[test]
+#[ignore = "needs servers"]
 fn who_is_never_to_lead_and_who_could_not_be_followed_are_not_promoted() {
     run("unfit_settings", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone().set("db2", "failover.priority", 0)).await;

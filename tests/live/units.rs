@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use support::scene::{LIMIT, Scene, at_rest, cannot, lossless};
+use support::scene::{LIMIT, Scene, at_rest, lossless};
 use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, Stage, Systemd, next_heartbeat, run, wait_for};
 
 use super::rewinds::{commits_wait, nothing_beyond};
@@ -58,11 +58,10 @@ async fn check_names_what_is_missing(cluster: &Cluster) {
 
 /// `mysql.service_unit`: a mysqld that a fence has killed is started again by its unit, one that was ended otherwise is not.
 #[test]
+#[ignore = "needs root"]
 fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
     run("service_unit", async |stage| {
-        if !Systemd::can_run() {
-            return;
-        }
+        Systemd::require();
         let options = lossless().standalone().set("db1", "mysql.service_unit", Systemd::UNIT);
         let (scene, systemd) = under_systemd(&stage, options, &["mysql-ha-stop.conf"]).await;
         let cluster = &scene.cluster;
@@ -106,11 +105,11 @@ fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
 /// asked: started it would commit them and need a rebuild. The shipped drop-in keeps it down, past systemd's limit of starts, until the
 /// others can be asked; then `prestart` takes them back and it follows.
 #[test]
+#[ignore = "needs root"]
 fn a_fenced_primary_that_nobody_can_be_asked_about_is_kept_down_until_it_can() {
     run("kept_down", async |stage| {
-        if cannot(&stage) || !Systemd::can_run() {
-            return;
-        }
+        stage.require_namespaces();
+        Systemd::require();
         let options = lossless().standalone().set("*", "degrade.allow_times", 0);
         let drop_ins = ["mysql-ha-start.conf", "mysql-ha-stop.conf"];
         let (scene, systemd) = under_systemd(&stage, options, &drop_ins).await;

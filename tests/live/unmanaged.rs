@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use support::scene::{LIMIT, Scene, cannot, lossless, renewed};
+use support::scene::{LIMIT, Scene, lossless, renewed};
 use support::{Cluster, ClusterOptions, Host, Kind, Way, ask, run, wait_for};
 
 const ACK_COUNT: &str = "SELECT @@global.rpl_semi_sync_source_wait_for_replica_count";
@@ -18,11 +18,10 @@ async fn ack_count_becomes(primary: &Host, expected: u32, cause: &str) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
     run("unmanaged", async |stage| {
-        if cannot(&stage) {
-            return;
-        }
+        stage.require_namespaces();
         let options = ClusterOptions { hosts: 5, ..lossless().standalone().default_timing() };
         let mut cluster = Cluster::start(&stage, options.set("*", "degrade.allow_times", 0)).await;
         let unmanaged = cluster.hosts.split_off(3);

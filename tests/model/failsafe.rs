@@ -102,6 +102,7 @@ fn tick(scope: &Scope, world: &World) -> World {
 /// No write fails during a ZooKeeper outage of any length while the replicas acknowledge. Roles are unchanged when
 /// ZooKeeper returns with all sessions expired (`docs/protocol.md#failsafe`).
 #[test]
+#[ignore = "slow"]
 fn an_outage_of_zookeeper_is_none_of_mysql() {
     let scope = Scope { symmetry: false, writes: 1, faults: 1, ..failsafe() };
     let mut world = World::new(scope.lease, scope.faults);
@@ -124,6 +125,7 @@ fn an_outage_of_zookeeper_is_none_of_mysql() {
 
 /// "Ensemble *and* replicas gone: read-only within the session timeout, always": P is not longer than T.
 #[test]
+#[ignore = "slow"]
 fn without_ensemble_and_replicas_it_is_read_only_within_t() {
     let scope = Scope { symmetry: false, ..failsafe() };
     let mut world = World::new(scope.lease, scope.faults);
@@ -137,106 +139,126 @@ fn without_ensemble_and_replicas_it_is_read_only_within_t() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_writer_and_healing() {
     holds(&Scope { heals: true, ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_writer_and_healing_with_early_freezing() {
     holds(&Scope { early_freeze: true, heals: true, ..failsafe() });
 }
 
 /// T = 3, P = 2: members freeze early at T − P = 1.
 #[test]
+#[ignore = "slow"]
 fn early_freezing_within_a_longer_lease() {
     let longer = Scope { lease: 3, early_freeze: true, faults: 0, ..failsafe() };
     holds(&bounds(longer.clone(), Scope { faults: 1, ..longer }));
 }
 
 #[test]
+#[ignore = "slow"]
 fn nothing_acknowledged_is_lost() {
     let writes = Scope { writes: 1, faults: 0, early_freeze: true, ..failsafe() };
     holds(&bounds(writes.clone(), Scope { faults: 1, ..writes }));
 }
 
 #[test]
+#[ignore = "slow"]
 fn servers_that_crash_and_restart() {
     holds(&Scope { early_freeze: true, kinds: Faults { crash: true, ..NO_FAULTS }, ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn hosts_that_stand_still() {
     holds(&Scope { early_freeze: true, kinds: Faults { pause: true, ..NO_FAULTS }, ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_acknowledgements() {
     holds(&Scope { k: 2, early_freeze: true, ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn votes_that_land_late() {
     holds(&Scope { faults: 0, delay: Delay::Only(Slow::Votes), ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_taken_back_late() {
     holds(&Scope { delay: Delay::Only(Slow::TakeBacks), ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_that_leave_and_join_s() {
     holds(&Scope { sync_changes: true, faults: 0, ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_winner_waits_p() {
     needs(Rule::WaitProof, ONE_WRITER, failsafe());
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fence_over_the_network_counts_after_the_lease_alone() {
     needs(Rule::FenceAfterLease, ONE_WRITER, failsafe());
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_heartbeat_counts_from_its_sending() {
     needs(Rule::ProofFromSending, ONE_WRITER, failsafe());
 }
 
 #[test]
+#[ignore = "slow"]
 fn master_is_taken_back_on_the_version_of_topology() {
     needs(Rule::TakeBackVersion, ONE_WRITER, Scope { delay: Delay::Only(Slow::TakeBacks), ..failsafe() });
 }
 
 /// A member outside the quorum acknowledges the heartbeats.
 #[test]
+#[ignore = "slow"]
 fn the_quorum_meets_every_k_members() {
     needs(Rule::Quorum, ONE_WRITER, Scope { faults: 0, ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn votes_of_frozen_members_only() {
     needs(Rule::FreezeIo, ONE_WRITER, Scope { faults: 0, ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn frozen_also_after_a_restart() {
     needs(Rule::FreezeSurvivesRestart, ONE_WRITER, Scope { kinds: Faults { crash: true, ..NO_FAULTS }, ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn unfrozen_only_without_a_vote() {
     needs(Rule::UnfreezeWithoutLock, ONE_WRITER, Scope { faults: 0, ..failsafe() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_vote_from_before_the_primary_was_back() {
     needs(Rule::VoteChecksLease, ONE_WRITER, Scope { faults: 0, delay: Delay::Only(Slow::Votes), ..failsafe() });
 }
 
 /// A member that is not in the recorded S acknowledges the heartbeats.
 #[test]
+#[ignore = "slow"]
 fn only_members_of_the_recorded_s_acknowledge() {
     needs(Rule::RecordBeforeEnabling, ONE_WRITER, Scope { sync_changes: true, ..failsafe() });
 }

@@ -10,8 +10,8 @@
 //! - `unmanaged.rs`: a fourth, unmanaged semi-sync replica.
 //! - `failsafe.rs`: the verdict on "acknowledgements as a lease", with the rule that passes.
 //!
-//! `EXHAUSTIVE=full` takes the larger bounds (some minutes more, and a few GB); `cargo test --test model -- --nocapture`
-//! prints the number of states and the time of each search.
+//! `EXHAUSTIVE=full` takes the larger bounds (some minutes more, and a few GB);
+//! `cargo test --test model -- --ignored --nocapture` prints the number of states and the time of each search.
 //!
 //! # Bounds
 //!

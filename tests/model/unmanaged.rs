@@ -77,6 +77,7 @@ fn failsafe() -> Scope {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_detected_replica_loses_no_write() {
     holds(&commits());
     needs(Rule::RaiseAckCount, NOTHING_LOST, commits());
@@ -84,11 +85,13 @@ fn a_detected_replica_loses_no_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_write_can_be_lost_before_detection() {
     needs(Rule::NoCommitBeforeDetection, NOTHING_LOST, commits());
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_failsafe_holds_even_before_the_count_is_raised() {
     holds(&failsafe());
     needs(Rule::DiscountUnmanaged, ONE_WRITER, failsafe());

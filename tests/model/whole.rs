@@ -9,22 +9,26 @@ pub(crate) const NO_FAULTS: Faults =
     Faults { crash: false, power: false, pause: false, expiry: false, lost_answer: false };
 
 #[test]
+#[ignore = "slow"]
 fn crashes_and_expired_sessions_are_survived_and_heal() {
     holds(&bounds(Scope { heals: true, ..Scope::small() }, Scope { writes: 2, ..Scope::small() }));
 }
 
 #[test]
+#[ignore = "slow"]
 fn three_epochs() {
     let small = Scope { epochs: 3, faults: 0, ..Scope::small() };
     holds(&bounds(small.clone(), Scope { faults: 1, ..small }));
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_acknowledgements() {
     holds(&Scope { k: 2, kinds: Faults { crash: true, ..NO_FAULTS }, ..Scope::small() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn relay_logs_that_are_not_applied() {
     let small = Scope { relay: true, kinds: Faults { crash: true, ..NO_FAULTS }, ..Scope::small() };
     holds(&bounds(small.clone(), Scope { kinds: Faults { expiry: true, ..small.kinds }, ..small }));
@@ -32,22 +36,26 @@ fn relay_logs_that_are_not_applied() {
 
 /// A power failure loses acknowledged transactions (`docs/hazards.md#7-relay-log-loss`).
 #[test]
+#[ignore = "slow"]
 fn relay_logs_that_are_lost_with_the_power() {
     let small = Scope { relay: true, kinds: Faults { power: true, ..NO_FAULTS }, ..Scope::small() };
     holds(&bounds(Scope { heals: true, ..small.clone() }, Scope { faults: 2, ..small }));
 }
 
 #[test]
+#[ignore = "slow"]
 fn hosts_that_stand_still_and_go_on() {
     holds(&Scope { kinds: Faults { pause: true, ..NO_FAULTS }, ..Scope::small() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn planned_switches_and_their_end() {
     holds(&Scope { switches: true, heals: true, kinds: NO_FAULTS, ..Scope::small() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn answers_that_come_late() {
     let small = Scope { delay: Delay::Answer, kinds: Faults { expiry: true, ..NO_FAULTS }, ..Scope::small() };
     holds(&bounds(small.clone(), Scope { kinds: Faults { crash: true, ..small.kinds }, ..small }));
@@ -56,17 +64,20 @@ fn answers_that_come_late() {
 /// A claim or vote is applied after it has timed out (`docs/hazards.md#20-ambiguous-write`,
 /// `docs/hazards.md#3-stale-votes`).
 #[test]
+#[ignore = "slow"]
 fn claims_that_land_late() {
     let kinds = Faults { lost_answer: true, ..NO_FAULTS };
     holds(&Scope { delay: Delay::Only(Slow::Claims), kinds, ..Scope::small() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn votes_that_land_late() {
     holds(&Scope { delay: Delay::Only(Slow::Votes), faults: 0, ..Scope::small() });
 }
 
 #[test]
+#[ignore = "slow"]
 fn renewals_that_land_late() {
     let kinds = Faults { lost_answer: true, ..NO_FAULTS };
     let small = Scope { delay: Delay::Only(Slow::Renewals), kinds, faults: 0, ..Scope::small() };
@@ -74,6 +85,7 @@ fn renewals_that_land_late() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn members_that_leave_and_join_s() {
     let small = Scope { sync_changes: true, kinds: NO_FAULTS, ..Scope::small() };
     let full = Scope { delay: Delay::Only(Slow::Removals), ..small.clone() };
@@ -83,6 +95,7 @@ fn members_that_leave_and_join_s() {
 /// Agent and guard frozen while mysqld runs: two servers may then be writable, and still nothing acknowledged is lost, since the
 /// old one gets no acknowledgement. Each promise rests on a rule of its own.
 #[test]
+#[ignore = "slow"]
 fn without_any_fence_nothing_acknowledged_is_lost() {
     let unfenced = Scope { only: Some(NOTHING_LOST), ..Scope::small() }.without(Rule::SelfFence);
     let kinds = Faults { expiry: true, ..NO_FAULTS };

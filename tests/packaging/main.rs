@@ -84,11 +84,9 @@ const FOR_OTHERS: [&str; 12] = [
 
 // More threads than one: the client writes while a package manager is waited for.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
 async fn installed_upgraded_under_writes_and_removed() {
-    if !rustix::process::geteuid().is_root() {
-        eprintln!("skipped: a machine of its own can be booted by root alone");
-        return;
-    }
+    assert!(rustix::process::geteuid().is_root(), "this test needs root");
     let machine = Machine::boot();
     let zookeeper = zookeeper::Server::start().await;
     let mysql = Mysqld::install(&machine, "mysql", "", "");

@@ -1,7 +1,7 @@
 //! Faults of whole hosts and of the network between them. Faults of one process: [`Host`].
 //!
 //! All but [`Cluster::kill_host`] and [`Cluster::start_host`] need namespaces and panic with loopback addresses; a test
-//! asks `Stage::can_partition` first.
+//! calls `Stage::require_namespaces` first.
 
 use std::path::Path;
 
@@ -14,10 +14,7 @@ impl Cluster {
     fn namespace(&self, host: &str) -> &Namespace {
         let host: &Host = self.host(host);
         host.namespace.as_ref().unwrap_or_else(|| {
-            panic!(
-                "the network of {} cannot be cut with loopback addresses: run as root, or ask Stage::can_partition",
-                host.name
-            )
+            panic!("the network of {} cannot be cut with loopback addresses: run as root", host.name)
         })
     }
 

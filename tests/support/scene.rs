@@ -98,14 +98,6 @@ impl Scene {
     }
 }
 
-/// Whether the network cannot be cut here; says so.
-pub fn cannot(stage: &Stage) -> bool {
-    if !stage.can_partition() {
-        eprintln!("skipped: the network cannot be cut with loopback addresses; run as root");
-    }
-    !stage.can_partition()
-}
-
 /// For what is to be tried while time passes: two leases, longer than any session lasts.
 pub async fn two_leases_pass() {
     let since = Instant::now();

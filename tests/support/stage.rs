@@ -95,6 +95,11 @@ impl Stage {
         matches!(self.0.network, Network::Namespaces(_))
     }
 
+    /// Panics unless each host has its own network and mount namespaces.
+    pub fn require_namespaces(&self) {
+        assert!(self.can_partition(), "this test needs namespaces: run it as root, without MYSQL_HA_NET=loopback");
+    }
+
     pub(super) fn network(&self) -> &Network {
         &self.0.network
     }

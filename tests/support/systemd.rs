@@ -38,13 +38,10 @@ impl Systemd {
     /// mysqld's unit.
     pub const UNIT: &str = "mysql.service";
 
-    /// Whether one can be started here; says so where not.
-    pub fn can_run() -> bool {
+    /// Panics unless this machine can run a nested systemd.
+    pub fn require() {
         let able = rustix::process::geteuid().is_root() && Path::new(SYSTEMD).exists() && groups().is_some();
-        if !able {
-            eprintln!("skipped: a systemd of its own needs root, {SYSTEMD} and control groups of version 2");
-        }
-        able
+        assert!(able, "this test needs root, {SYSTEMD} and cgroup v2");
     }
 
     /// Starts one on `host` with mysqld's unit, which is not started. `systemctl` in `folder` asks it, from wherever it is run.

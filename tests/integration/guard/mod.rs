@@ -21,6 +21,7 @@ const LEASE: Duration = Duration::from_secs(3);
 /// 1 and 2: nothing happens while the lease is renewed; after its last renewal the server is closed between `until − budget` and
 /// `until`.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn fenced_at_the_end_of_the_lease_and_not_before() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
@@ -44,6 +45,7 @@ async fn fenced_at_the_end_of_the_lease_and_not_before() {
 
 /// 4: what the guard has closed counts as its own until it sees the server open again; a later read-only is somebody else's.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_fence_is_told_until_the_server_is_seen_open() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
@@ -62,6 +64,7 @@ async fn a_fence_is_told_until_the_server_is_seen_open() {
 
 /// 20: who reads its log stands still, and so does systemd: it fences in time.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn fenced_in_time_though_nobody_listens_to_the_guard() {
     let bench = Bench::managed().await;
     let until = now() + LEASE;
@@ -73,6 +76,7 @@ async fn fenced_in_time_though_nobody_listens_to_the_guard() {
 
 /// 3: a guard that was frozen over the lease's end fences within a second of thawing.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn frozen_over_the_end_and_thawed() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
@@ -92,6 +96,7 @@ async fn frozen_over_the_end_and_thawed() {
 
 /// 5: the guard fences every time writes are enabled again (`docs/hazards.md#14-late-write-enable`).
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_14_reopened_and_fenced_again() {
     let bench = Bench::managed().await;
     bench.lease_file().write(None).unwrap();
@@ -108,6 +113,7 @@ async fn interleaving_14_reopened_and_fenced_again() {
 
 /// 5: and a new lease ends that.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_new_lease_lets_it_be_opened() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
@@ -123,6 +129,7 @@ async fn a_new_lease_lets_it_be_opened() {
 
 /// 8: no file at all; a file of another boot.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_managed_server_without_a_lease_of_this_boot_is_fenced() {
     let bench = Bench::managed().await;
     let guard = bench.guard();
@@ -139,6 +146,7 @@ async fn a_managed_server_without_a_lease_of_this_boot_is_fenced() {
 
 /// 9: a lease that was granted is granted, whatever becomes of the file; and not for longer.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn the_file_breaks_and_goes() {
     let bench = Bench::managed().await;
     let until = now() + LEASE;
@@ -154,6 +162,7 @@ async fn the_file_breaks_and_goes() {
 
 /// 21: the lease of whoever has the same `state_dir` counts, and to its end, whatever name it stands under.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn the_agent_goes_by_another_name() {
     let bench = Bench::managed().await;
     let path = bench.lease_path().with_file_name("c-renamed.lease");
@@ -170,6 +179,7 @@ async fn the_agent_goes_by_another_name() {
 
 /// 11: a new process is found again. This one comes up writable, which a managed server does not.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn mysqld_restarts() {
     let mut bench = Bench::managed().await;
     bench.lease_file().write(None).unwrap();
@@ -184,6 +194,7 @@ async fn mysqld_restarts() {
 
 /// 12: a server that hangs when its lease ends is killed by then; one that hangs without a lease is nobody's business.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_hanging_server_is_killed_only_after_a_lease() {
     let mut bench = Bench::managed().await;
     let mut lease = bench.lease_file();
@@ -217,6 +228,7 @@ async fn a_hanging_server_is_killed_only_after_a_lease() {
 
 /// 13: rotated while the guard holds connections, with a reload, and its old connections killed.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn the_password_is_rotated() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
@@ -240,6 +252,7 @@ async fn the_password_is_rotated() {
 
 /// 14: no marker; the marker of another server; `observe`.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_server_that_is_not_under_our_care_is_left_alone() {
     for (uuid, mode, row) in
         [(None, "automatic", "G4"), (Some("another"), "automatic", "G5"), (Some(""), "observe", "G1")]
@@ -263,6 +276,7 @@ async fn a_server_that_is_not_under_our_care_is_left_alone() {
 /// 16: the guard leaves a read-only server alone, and even a fence keeps replica-side semi-sync enabled
 /// (`docs/hazards.md#6-incomplete-eviction`).
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_06_a_replica_keeps_its_semi_sync() {
     let bench = Bench::managed().await;
     bench.server.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "SET GLOBAL super_read_only=ON"]).await;
@@ -278,6 +292,7 @@ async fn interleaving_06_a_replica_keeps_its_semi_sync() {
 /// When the guard fences, a commit that waits for an acknowledgement never succeeds
 /// (`docs/hazards.md#10-released-commits`).
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_10_a_waiting_commit_never_returns_ok() {
     let bench = Bench::managed().await;
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
@@ -296,6 +311,7 @@ async fn interleaving_10_a_waiting_commit_never_returns_ok() {
 
 /// 17: one at a time; and what a killed guard held is free.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_second_guard_is_refused() {
     let bench = Bench::managed().await;
     bench.lease_file().write(Some(now() + Duration::from_secs(600))).unwrap();
@@ -312,6 +328,7 @@ async fn a_second_guard_is_refused() {
 
 /// It sees whether an agent lives by the lock on the lease file; the test holds it like one.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn it_says_when_the_agent_comes_and_goes() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
@@ -327,7 +344,9 @@ async fn it_says_when_the_agent_comes_and_goes() {
 /// What it takes at rest and after a fence: less than at its start, of which it gives back what it does not need; and what it
 /// has needed since is locked. The figures are printed; those of the release build stand in the documentation, and are held to what is wanted there.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn resident_memory() {
+    assert!(rustix::process::geteuid().is_root(), "this test needs root, to lock memory beyond RLIMIT_MEMLOCK");
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();

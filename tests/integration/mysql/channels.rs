@@ -12,6 +12,7 @@ use super::control::{executed, follow, settings, status};
 const APPLIER_STOPPED: &str = "(SELECT SERVICE_STATE = 'OFF' FROM performance_schema.replication_applier_status)";
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_fetch_keeps_options_and_leaves_other_channels_alone() {
     let (source, server) = tokio::join!(Server::start(), Server::start());
     let channel = "CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.2', SOURCE_SSL=1, SOURCE_DELAY=9, \
@@ -36,6 +37,7 @@ async fn a_fetch_keeps_options_and_leaves_other_channels_alone() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn damaged_relay_logs_are_reset_only_if_the_primary_has_their_transactions() {
     let (primary, replica, empty) = tokio::join!(Server::start(), Server::start(), Server::start());
     follow(&replica, &primary).await.unwrap();

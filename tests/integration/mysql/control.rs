@@ -93,6 +93,7 @@ pub(crate) async fn held_back(primary: &Server, replica: &Server, rows: u32) -> 
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn the_io_thread_stops_and_the_applier_starts_and_both_can_be_repeated() {
     let (primary, replica) = pair().await;
     for _ in 0..2 {
@@ -110,6 +111,7 @@ async fn the_io_thread_stops_and_the_applier_starts_and_both_can_be_repeated() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn waiting_for_the_applier_ends_by_success_limit_or_its_error() {
     let (primary, replica) = pair().await;
     let lock = held_back(&primary, &replica, 2).await;
@@ -132,6 +134,7 @@ async fn waiting_for_the_applier_ends_by_success_limit_or_its_error() {
 
 /// Nothing of the relay logs is lost by that, though both threads stand still while the delay is changed. Following goes on as before.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_delayed_replica_applies_at_once_what_it_has_received() {
     let (primary, replica) = pair().await;
     let delay = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600";
@@ -152,6 +155,7 @@ async fn a_delayed_replica_applies_at_once_what_it_has_received() {
 
 /// What was received and not applied survives re-pointing, even where the old source is gone for good.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_15_repointing_keeps_what_was_received() {
     let (mut old, replica) = pair().await;
     let new = Server::start().await;
@@ -174,6 +178,7 @@ async fn interleaving_15_repointing_keeps_what_was_received() {
 
 /// The same where the applier has to be started for it and fails at its first transaction: by then both threads would stand still.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_15_repointing_waits_for_an_applier_that_fails() {
     let (mut old, replica) = pair().await;
     let new = Server::start().await;
@@ -199,6 +204,7 @@ async fn interleaving_15_repointing_waits_for_an_applier_that_fails() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_new_server_follows_the_one_that_is_meant_unless_it_holds_more() {
     let (primary, fresh) = tokio::join!(server(), Server::start());
     fresh.root_runs(&["SET GLOBAL offline_mode=ON"]).await;
@@ -230,6 +236,7 @@ async fn a_new_server_follows_the_one_that_is_meant_unless_it_holds_more() {
 /// A lower lock that has received less gets the rest from another candidate, and is frozen again afterwards. That one was fenced and lets
 /// only administrators in, and the fetching one was a primary whose commits had to wait for acknowledgements.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn what_another_candidate_has_received_more_is_fetched() {
     let (mut primary, ahead) = pair().await;
     let behind = Server::start().await;
@@ -255,6 +262,7 @@ async fn what_another_candidate_has_received_more_is_fetched() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn opening_is_refused_while_something_received_is_not_applied_and_then_ends_replication() {
     let (primary, replica) = pair().await;
     let lock = held_back(&primary, &replica, 1).await;
@@ -286,6 +294,7 @@ async fn opening_is_refused_while_something_received_is_not_applied_and_then_end
 
 /// The lease had ended when the server got the statement.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_14_a_lease_that_has_ended_opens_nothing() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
@@ -296,6 +305,7 @@ async fn interleaving_14_a_lease_that_has_ended_opens_nothing() {
 
 /// The agent was paused between composing the statement and sending it: the server itself sees that it comes late.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_14_a_statement_that_arrives_late_leaves_the_server_read_only() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
@@ -309,6 +319,7 @@ async fn interleaving_14_a_statement_that_arrives_late_leaves_the_server_read_on
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_14_a_server_that_thaws_after_the_leases_end_stays_read_only() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
@@ -332,6 +343,7 @@ async fn interleaving_14_a_server_that_thaws_after_the_leases_end_stays_read_onl
 /// On a replica an event that is off on the primary looks like any other. One that goes on and off again is noted anew. Enabling one must
 /// change neither whose rights it has nor how its statement is read.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn events_that_were_disabled_on_the_primary_stay_so_and_the_others_run_as_before() {
     let (primary, replica) = pair().await;
     act(&primary, MysqlAction::CreateHeartbeatTable).await.unwrap();
@@ -373,6 +385,7 @@ async fn events_that_were_disabled_on_the_primary_stay_so_and_the_others_run_as_
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn closing_waits_for_nobody_longer_than_its_limit_and_then_leaves_the_server_writable() {
     let server = Server::start().await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
@@ -402,6 +415,7 @@ async fn closing_waits_for_nobody_longer_than_its_limit_and_then_leaves_the_serv
 
 /// Whoever sits on a lock is named before anything is tried: trying would hold up everybody's writes for the length of the limit.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn closing_is_not_tried_while_somebody_sits_on_a_lock() {
     let server = server().await;
     server.root_runs(&["CREATE TABLE app.y (id INT PRIMARY KEY)"]).await;
@@ -426,6 +440,7 @@ async fn closing_is_not_tried_while_somebody_sits_on_a_lock() {
 
 /// A role's privileges count where the role is active, and only there.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn what_an_account_may_do_by_its_roles_is_read_alike() {
     let server = Server::start().await;
     server
@@ -459,6 +474,7 @@ async fn what_an_account_may_do_by_its_roles_is_read_alike() {
 
 /// The failsafe looks whether a primary's host is there at all: no login, since one may hang.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_host_is_reached_by_whoever_may_log_in_there_or_not() {
     let server = Server::start().await;
     let reach = |address: String| MysqlAction::Reach { address, limit: LONG };
@@ -470,6 +486,7 @@ async fn a_host_is_reached_by_whoever_may_log_in_there_or_not() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn an_old_primary_is_fenced_over_the_network_and_keeps_the_mark_of_it() {
     let (primary, winner) = tokio::join!(server(), Server::start());
     let uuid = primary.uuid().await;
@@ -505,6 +522,7 @@ async fn an_old_primary_is_fenced_over_the_network_and_keeps_the_mark_of_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_restarted_server_comes_up_read_only_and_does_not_replicate() {
     let (primary, mut replica) = pair().await;
     for _ in 0..2 {
@@ -521,6 +539,7 @@ async fn a_restarted_server_comes_up_read_only_and_does_not_replicate() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn the_heartbeat_table_is_made_once_and_costs_no_transaction_afterwards() {
     let server = Server::start().await;
     act(&server, MysqlAction::CreateHeartbeatTable).await.unwrap();
@@ -532,6 +551,7 @@ async fn the_heartbeat_table_is_made_once_and_costs_no_transaction_afterwards() 
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_04_a_restart_never_acknowledges_by_itself() {
     let (_primary, replica) = pair().await;
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
@@ -547,6 +567,7 @@ async fn interleaving_04_a_restart_never_acknowledges_by_itself() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_04_a_frozen_replica_acknowledges_nothing_when_somebody_starts_its_io_thread() {
     let (_primary, replica) = pair().await;
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
@@ -558,6 +579,7 @@ async fn interleaving_04_a_frozen_replica_acknowledges_nothing_when_somebody_sta
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_long_binary_log_file_is_ended_before_others_follow_and_a_short_one_is_kept() {
     let server = Server::start().await;
     let file = async || server.row("SHOW BINARY LOG STATUS").await;
@@ -575,6 +597,7 @@ async fn a_long_binary_log_file_is_ended_before_others_follow_and_a_short_one_is
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn clients_are_ended_and_replicas_spared_accounts_and_later_readers_are_not() {
     let (primary, replica) = pair().await;
     let mut client = hold(&primary.app(), &["SELECT 1"]).await;

@@ -49,6 +49,7 @@ async fn tells_its_progress(line: &mut Line) {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn whether_anything_was_dropped_is_told() {
     let (donor, mut server) = tokio::join!(Server::start(), Server::start());
     let [plugin, table, read_only] = OF_ITS_OWN;

@@ -148,6 +148,7 @@ fn read(copy: &Path) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn what_a_killed_primary_held_in_flight_is_kept_and_cannot_have_been_acknowledged() {
     let mut bed = Bed::new().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (70)", "INSERT INTO app.x VALUES (71) /* tagged */"]).await;
@@ -184,6 +185,7 @@ async fn what_a_killed_primary_held_in_flight_is_kept_and_cannot_have_been_ackno
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn what_was_written_otherwise_may_have_been_acknowledged() {
     // An orderly end answers what waits.
     let mut bed = Bed::new().await;
@@ -213,6 +215,7 @@ async fn what_was_written_otherwise_may_have_been_acknowledged() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_binary_log_without_checksums_is_copied_too() {
     let mut bed = Bed::new().await;
     let by_hand = "INSERT INTO app.x VALUES (70)";
@@ -223,6 +226,7 @@ async fn a_binary_log_without_checksums_is_copied_too() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_large_errant_transaction_is_saved_in_full() {
     let mut bed = Bed::new().await;
     let statements = [
@@ -238,6 +242,7 @@ async fn a_large_errant_transaction_is_saved_in_full() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn what_cannot_be_copied_is_named() {
     let mut bed = Bed::new().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (70)"]).await;
@@ -282,6 +287,7 @@ impl Bed {
 
 /// mysqld alone has the key, and its client tool reads them through it: of most files no more than how they begin.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn an_encrypted_binary_log_is_copied_and_judged_alike() {
     let mut server = Server::start_with(encrypted).await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
@@ -346,6 +352,7 @@ impl Bed {
 
 /// The first heartbeat that a server has ever written: its row is nowhere else, and what it writes there next is to find it on every replica.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_heartbeat_in_flight_is_given_to_the_primary_and_its_server_follows() {
     let (mut bed, primary) = Bed::with_another().await;
     bed.in_flight(&[HEARTBEAT]).await;
@@ -373,6 +380,7 @@ async fn a_heartbeat_in_flight_is_given_to_the_primary_and_its_server_follows() 
 
 /// Statements in a compressed log are what these settings make of all that clients write.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_heartbeat_in_flight_is_known_whatever_the_format_of_the_log() {
     let mut bed = Bed::with_heartbeats(server().await).await;
     bed.server.root_runs(&["SET GLOBAL binlog_format=STATEMENT, GLOBAL binlog_transaction_compression=ON"]).await;
@@ -389,6 +397,7 @@ async fn a_heartbeat_in_flight_is_known_whatever_the_format_of_the_log() {
 
 /// The primary's commits wait for the very server that holds it. It stands in the primary's binary log then, and that server acknowledges it.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_heartbeat_is_given_to_a_primary_that_waits_for_its_server() {
     let (mut bed, primary) = Bed::with_another().await;
     bed.in_flight(&[HEARTBEAT]).await;
@@ -410,6 +419,7 @@ async fn a_heartbeat_is_given_to_a_primary_that_waits_for_its_server() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn what_a_client_has_written_is_no_heartbeat() {
     let both = "UPDATE app.x, mysql_ha.heartbeat SET app.x.id = app.x.id + 10, name = 'db9'";
     let definition = "CREATE TABLE mysql_ha.more (id INT PRIMARY KEY)";

@@ -58,6 +58,7 @@ async fn assert_read_only(server: &Server, report: &Report, rung: Rung) {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn an_idle_server_is_closed_at_once_and_a_read_only_one_is_left_alone() {
     let server = server().await;
     // A fence whose connections were killed meanwhile opens new ones.
@@ -81,6 +82,7 @@ async fn an_idle_server_is_closed_at_once_and_a_read_only_one_is_left_alone() {
 
 /// A client goes with all others, an administrator when sessions are killed. His global read lock need not be in the way at all.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn who_holds_locks_does_not_keep_it_writable() {
     let server = server().await;
     let (app, root) = (server.app(), server.root());
@@ -109,6 +111,7 @@ async fn who_holds_locks_does_not_keep_it_writable() {
 /// Read-only alone does not stop the commit of a branch that was prepared before, or this test shows nothing: after a fence no client is
 /// left who could send it, whomever the operator spares.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn what_was_prepared_before_a_fence_is_not_committed_after_it() {
     let server = server().await;
     for fenced in [false, true] {
@@ -129,6 +132,7 @@ async fn what_was_prepared_before_a_fence_is_not_committed_after_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn whom_the_operator_spares_stays_connected_until_he_is_in_the_way() {
     let server = server().await;
     server.root_runs(&["CREATE USER spared@localhost"]).await;
@@ -162,6 +166,7 @@ async fn whom_the_operator_spares_stays_connected_until_he_is_in_the_way() {
 
 /// The commit must not succeed, whichever fencing step is needed (`docs/hazards.md#10-released-commits`).
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_10_a_commit_that_waits_for_an_acknowledgement_never_returns_ok() {
     let server = server().await;
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
@@ -180,6 +185,7 @@ async fn interleaving_10_a_commit_that_waits_for_an_acknowledgement_never_return
 /// The usual fence: clients commit all the while and a replica acknowledges. Whatever cuts the replica off while a commit is
 /// under way leaves that commit waiting for ever, and the process to be killed for it.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
     let (server, replica) = tokio::join!(server(), Server::start());
     replica.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON"]).await;
@@ -216,6 +222,7 @@ async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
 /// What another has begun and left hanging is finished, not believed: an agent that froze in the midst of its ladder, or an operator,
 /// in whatever words, whichever of the two variables is the one that waits. The session with the lock goes on writing meanwhile.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_read_only_that_still_waits_is_not_taken_for_done() {
     let server = server().await;
     server.root_runs(&["CREATE TABLE app.locked (id INT PRIMARY KEY)"]).await;
@@ -246,6 +253,7 @@ async fn a_read_only_that_still_waits_is_not_taken_for_done() {
 
 /// The same where nothing but the end of the process helps.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_read_only_that_waits_for_a_commit_without_acknowledgement_is_not_taken_for_done() {
     let server = server().await;
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
@@ -259,6 +267,7 @@ async fn a_read_only_that_waits_for_a_commit_without_acknowledgement_is_not_take
 
 /// A lease that was renewed in the midst of the fence: nothing is killed, and nothing of the fence closes the server later.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_fence_that_is_not_needed_any_more_kills_nothing() {
     let server = server().await;
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
@@ -274,6 +283,7 @@ async fn a_fence_that_is_not_needed_any_more_kills_nothing() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_frozen_server_is_killed_and_one_that_has_exited_is_dead() {
     let server = Server::start().await;
     let (mut fence, mut next) = (fence_of(&server, true).await, fence_of(&server, true).await);
@@ -289,6 +299,7 @@ async fn a_frozen_server_is_killed_and_one_that_has_exited_is_dead() {
 
 /// Its next life may stand where the watch on the process does not look, or has not looked yet.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_server_that_takes_writes_is_closed_though_the_process_that_is_known_has_exited() {
     let mut server = server().await;
     let mut fence = fence_of(&server, true).await;
@@ -301,6 +312,7 @@ async fn a_server_that_takes_writes_is_closed_though_the_process_that_is_known_h
 
 /// The watch on the process does not move either.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_reload_changes_the_account_and_not_the_server() {
     let server = Server::start().await;
     let mut fence = fence_of(&server, true).await;
@@ -312,6 +324,7 @@ async fn a_reload_changes_the_account_and_not_the_server() {
 
 /// `fencing.command` comes first, and what it should have done is done all the same where it fails, hangs, or only says that it did.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
     let told = "fencing.command";
     for (script, rung, said) in [
@@ -334,6 +347,7 @@ async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
 
 /// Nobody sees it end, and the word of a command is not enough.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_frozen_server_whose_process_is_not_known_is_not_called_fenced() {
     let server = Server::start().await;
     let words = ["sh", "-c", "exit 0"].map(str::to_owned);

@@ -62,6 +62,7 @@ async fn fence_within_the_budget(server: &Server, what: &str) -> (Instant, Insta
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn tables_locked_by_an_administrator() {
     let server = server().await;
     let _admin = session(&server.root(), &["LOCK TABLES app.x WRITE"]).await;
@@ -69,6 +70,7 @@ async fn tables_locked_by_an_administrator() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_global_read_lock() {
     let server = server().await;
     let _admin = session(&server.root(), &["FLUSH TABLES WITH READ LOCK"]).await;
@@ -76,6 +78,7 @@ async fn a_global_read_lock() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn an_alter_that_runs() {
     let server = server().await;
     let rows = "INSERT INTO app.big SELECT n, REPEAT('x', 200) FROM (WITH RECURSIVE c AS (SELECT 1 AS n UNION ALL \
@@ -90,6 +93,7 @@ async fn an_alter_that_runs() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_commit_that_waits_for_its_acknowledgement() {
     let server = server().await;
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
@@ -117,6 +121,7 @@ async fn hammer(target: Target, since: Instant, id: Arc<AtomicU64>, last: Arc<At
 
 /// 90 applications, and 10 administrators that `offline_mode` does not stop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn a_hundred_clients_that_reconnect() {
     let server = server().await;
     // Who has just gone still has his place for a moment, and a hundred that come again would leave the fence none.

@@ -37,6 +37,7 @@ async fn commits(server: &Server, id: u32) {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_04_switched_off_alone_it_goes_on_acknowledging() {
     let (primary, replica) = acknowledging_pair().await;
     replica.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=OFF"]).await;
@@ -49,6 +50,7 @@ async fn interleaving_04_switched_off_alone_it_goes_on_acknowledging() {
 
 /// Why a member leaves S only when its own agent has confirmed, or after all three in this order.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_06_a_locked_account_or_an_ended_dump_thread_alone_stops_no_acknowledgement() {
     let (primary, replica) = acknowledging_pair().await;
     let end_dump = async || {
@@ -71,6 +73,7 @@ async fn interleaving_06_a_locked_account_or_an_ended_dump_thread_alone_stops_no
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_07_relay_log_recovery_throws_away_what_was_acknowledged() {
     let (mut primary, mut replica) = acknowledging_pair().await;
     // So that it neither applies nor asks for anything after its starts.
@@ -89,6 +92,7 @@ async fn interleaving_07_relay_log_recovery_throws_away_what_was_acknowledged() 
 
 /// In which life a server counts on keeping what it has received, and whether a crash of its host loses commits.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_07_what_a_restart_may_lose_is_known() {
     let mut server = server().await;
     let facts = async |server: &Server| match reading(server).await {
@@ -115,6 +119,7 @@ fn interleaving_07_the_shipped_settings_keep_relay_logs() {
 /// What an orderly shutdown does to a commit that nobody has acknowledged, and what the ladder does to the same commit of an
 /// administrator, whom `offline_mode` does not cut.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_08_a_shutdown_answers_ok_and_the_ladder_does_not() {
     for fenced in [false, true] {
         let server = server().await;
@@ -131,6 +136,7 @@ async fn interleaving_08_a_shutdown_answers_ok_and_the_ladder_does_not() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_09_semi_sync_gives_up_by_itself_unless_it_is_told_not_to() {
     let server = server().await;
     let semi_sync = async || {
@@ -156,6 +162,7 @@ async fn interleaving_09_semi_sync_gives_up_by_itself_unless_it_is_told_not_to()
 
 /// With both threads stopped even a change of a retry setting empties the relay log; with the applier running it is kept.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_15_a_change_with_both_threads_stopped_purges() {
     let (primary, replica) = pair().await;
     let received = async || {
@@ -187,6 +194,7 @@ async fn interleaving_15_a_change_with_both_threads_stopped_purges() {
 
 /// It has received the commit before it was told to acknowledge: that one alone it never acknowledges.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_16_a_replica_enabled_late_acknowledges_with_the_next_commit() {
     let (primary, replica) = pair().await;
     act(&primary, MysqlAction::CreateHeartbeatTable).await.unwrap();
@@ -238,6 +246,7 @@ async fn seen_while_an_account_statement_waits(server: &Server) -> Outcome {
 
 /// Sessions with an active role have their privileges with them.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_16_sessions_with_an_active_role_see_the_account_statement_that_waits() {
     let shown = seen_while_an_account_statement_waits(&primary().await).await;
     assert!(matches!(&shown, Outcome::Blocked { by } if by.contains("lets nobody log in")), "{shown:?}");
@@ -245,6 +254,7 @@ async fn interleaving_16_sessions_with_an_active_role_see_the_account_statement_
 
 /// Others hang in most statements too: the probes see a stalled server.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_16_an_account_statement_that_waits_lets_nobody_in_until_mysqld_is_killed() {
     let server = primary().await;
     let mut root = Connection::open(&server.root(), LONG).await.unwrap();
@@ -263,6 +273,7 @@ async fn interleaving_16_an_account_statement_that_waits_lets_nobody_in_until_my
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_17_after_a_crash_executed_holds_what_nobody_acknowledged() {
     let mut server = primary().await;
     let mut prober = prober(&server);

@@ -25,6 +25,7 @@ async fn connect_3000(server: &Server) -> Vec<Connection> {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn thousands_of_clients_are_disconnected_and_mysqld_survives() {
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
@@ -50,6 +51,7 @@ async fn thousands_of_clients_are_disconnected_and_mysqld_survives() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn global_query_limits_do_not_hide_sessions() {
     let server = Server::start().await;
     let _clients = [session(&server.app(), &[]).await, session(&server.app(), &[]).await];
@@ -72,6 +74,7 @@ async fn truncating_proxy(source: String) -> u16 {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn progress_is_visible_within_a_transaction_and_a_partial_one_is_discarded() {
     let (primary, replica) = (server().await, Server::start().await);
     primary.root_runs(&["CREATE TABLE app.big (v LONGBLOB)"]).await;

@@ -70,6 +70,7 @@ async fn fencing_task(
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_panic_in_another_thread_makes_the_server_read_only() {
     let server = Server::start().await;
     assert_eq!(server.value("@@global.super_read_only").await, "0");
@@ -84,6 +85,7 @@ async fn a_panic_in_another_thread_makes_the_server_read_only() {
 
 /// The verb `fence` was faster than its agent, and runs no hook itself. An order that comes again after its fence tells nothing new.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn hooks_are_told_once_of_what_the_verb_has_closed() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
@@ -103,6 +105,7 @@ async fn hooks_are_told_once_of_what_the_verb_has_closed() {
 
 /// An account is spared, so that read-only alone would do. The next process would take that for an operator's.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_fence_that_cannot_be_noted_is_told_by_the_server() {
     let server = Server::start().await;
     let folder = tempfile::tempdir().unwrap();

@@ -18,6 +18,7 @@ async fn refused(server: &Server, action: MysqlAction) -> String {
 
 /// No mysqld is restarted for it. The replica is to acknowledge from its first moment, and follows though it cannot yet.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn they_are_loaded_while_the_servers_run() {
     let without = |_: &Path| vec!["--plugin-load=clone=mysql_clone.so".to_owned()];
     let (primary, replica) = tokio::join!(Server::start_with(without), Server::start_with(without));

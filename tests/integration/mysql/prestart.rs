@@ -202,6 +202,7 @@ const THREE: [&str; 3] =
 
 /// Killed, and not gone yet: waited for, since whoever starts the next one does not wait either.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_mysqld_that_is_going_is_waited_for() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
@@ -216,7 +217,9 @@ async fn a_mysqld_that_is_going_is_waited_for() {
 
 /// The victim is a valid copy of the binlog, such as a backup, so only the path checks protect it.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn paths_that_the_mysql_user_controls_are_not_followed() {
+    assert!(rustix::process::geteuid().is_root(), "this test needs root");
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     bed.server.kill();
@@ -246,10 +249,8 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
         refused(path, &|| fifo(path), "not a regular file");
     }
     refused(&data.join("auto.cnf"), &|| fifo(&data.join("auto.cnf")), "is of another");
-    if rustix::process::geteuid().is_root() {
-        for path in [&binlog, &data.join("ibdata1")] {
-            refused(path, &|| fs::copy(&victim, path).and_then(|_| chown(path, Some(12_345), None)), "uid 12345");
-        }
+    for path in [&binlog, &data.join("ibdata1")] {
+        refused(path, &|| fs::copy(&victim, path).and_then(|_| chown(path, Some(12_345), None)), "uid 12345");
     }
 
     // A symlinked data directory works, and replacing the file after the checks has no effect.
@@ -267,6 +268,7 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
 
 /// Without the verb the same death gives three rows that nobody else has.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_a_start_commits_what_was_in_flight() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
@@ -277,6 +279,7 @@ async fn interleaving_11_a_start_commits_what_was_in_flight() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_three_inserts_in_flight_are_taken_back() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
@@ -299,6 +302,7 @@ async fn interleaving_11_three_inserts_in_flight_are_taken_back() {
 
 /// Many at once, so that groups are committed together, and the file ends within another one.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_many_waiters_and_a_torn_end() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&["INSERT INTO app.x VALUES (10)"]).await;
@@ -322,6 +326,7 @@ async fn interleaving_11_many_waiters_and_a_torn_end() {
 
 /// Definitions that the engine carries, many in flight at once. Each can be made again afterwards, as replication will.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_definitions_are_taken_back() {
     // Of its own for each that changes one, so that none waits for another's lock.
     let tables = ["altered", "indexed", "dropped", "emptied", "renamed"];
@@ -356,6 +361,7 @@ async fn interleaving_11_definitions_are_taken_back() {
 
 /// What leaves traces outside of the engine's transaction. All are in flight at once; each in its turn is the first that the new primary lacks.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_other_definitions_and_engines_are_left() {
     let mut bed = Bed::with(&[
         "CREATE DATABASE dropped",
@@ -390,6 +396,7 @@ async fn interleaving_11_other_definitions_and_engines_are_left() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_xa_prepare_is_taken_back_and_xa_commit_is_left() {
     let branch = |name: &str, row: u8| {
         [format!("XA START '{name}'"), format!("INSERT INTO app.x VALUES ({row})"), format!("XA END '{name}'")]
@@ -413,6 +420,7 @@ async fn interleaving_11_xa_prepare_is_taken_back_and_xa_commit_is_left() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_compressed_transactions_are_rewound() {
     let mut bed = Bed::with(&[
         "SET PERSIST binlog_transaction_compression=ON",
@@ -444,6 +452,7 @@ async fn interleaving_11_compressed_transactions_are_rewound() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_encrypted_files_are_left() {
     let server = Server::start_with(encrypted).await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
@@ -453,6 +462,7 @@ async fn interleaving_11_encrypted_files_are_left() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_gtids_with_a_tag_are_left() {
     let mut bed = Bed::with(&[]).await;
     bed.waits(&["SET gtid_next='AUTOMATIC:tag'"], "INSERT INTO app.x VALUES (11)").await;
@@ -465,6 +475,7 @@ async fn interleaving_11_gtids_with_a_tag_are_left() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_without_checksums_nothing_is_taken_back() {
     let mut bed = Bed::with(&["SET GLOBAL binlog_checksum=NONE"]).await;
     bed.in_flight(&THREE).await;
@@ -473,6 +484,7 @@ async fn interleaving_11_without_checksums_nothing_is_taken_back() {
 
 /// In the new file stands what is in flight; a rotation that waits for it leaves the old one as it was.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_a_file_just_begun_and_one_about_to_be_closed() {
     let mut bed = Bed::with(&["FLUSH LOCAL BINARY LOGS"]).await;
     bed.in_flight(&THREE).await;
@@ -485,6 +497,7 @@ async fn interleaving_11_a_file_just_begun_and_one_about_to_be_closed() {
 
 /// All that differs is what the agent has noted last.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_unsynced_degraded_or_not_waiting_is_left() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
@@ -507,6 +520,7 @@ async fn interleaving_11_unsynced_degraded_or_not_waiting_is_left() {
 
 /// A running server, a frozen one and one that has just been told to end.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_a_mysqld_that_runs_is_left() {
     let mut bed = Bed::with(&[]).await;
     for signal in ["CONT", "STOP"] {
@@ -522,6 +536,7 @@ async fn interleaving_11_a_mysqld_that_runs_is_left() {
 
 /// Whoever waited has been told OK, and a start keeps it.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_what_an_orderly_end_has_answered_is_left() {
     let mut bed = Bed::with(&[]).await;
     let waits = hanging(&bed.server, &bed.server.root(), THREE[0], "Waiting for semi-sync ACK").await;
@@ -533,6 +548,7 @@ async fn interleaving_11_what_an_orderly_end_has_answered_is_left() {
 
 /// While it works, a start of mysqld waits.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_mysqld_waits_for_prestart() {
     let mut bed = Bed::with(&[]).await;
     bed.server.kill();
@@ -551,6 +567,7 @@ async fn interleaving_11_mysqld_waits_for_prestart() {
 /// A start that dies while it recovers may have committed, with or without `prestart` ahead of it. The engine has made its temporary
 /// tablespace anew by then, or this fails.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_after_a_start_that_died_nothing_is_taken_back() {
     for ahead in [false, true] {
         let leave = died_while_it_recovered(ahead).await.prestart(false).unwrap_err();
@@ -591,6 +608,7 @@ async fn died_while_it_recovered(ahead: bool) -> Bed {
 /// What the engine has committed is in its own table of executed GTIDs: a cut that should not have been shows after the start, and
 /// the agent names it.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_11_a_committed_transaction_without_its_event_is_found_again() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;

@@ -89,6 +89,7 @@ async fn sessions_of_the_agent(server: &Server) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_17_the_watermark_lies_before_the_heartbeat_that_proves_it() {
     let server = primary().await;
     let mut prober = prober(&server);
@@ -110,6 +111,7 @@ async fn interleaving_17_the_watermark_lies_before_the_heartbeat_that_proves_it(
 /// A completed heartbeat reports whether it waited for acknowledgements. The failsafe relies on this
 /// (`docs/hazards.md#9-semi-sync-fallback`).
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn missing_acknowledgements_are_no_failure_and_end_by_themselves() {
     let server = primary().await;
     let mut prober = prober(&server);
@@ -151,6 +153,7 @@ async fn missing_acknowledgements_are_no_failure_and_end_by_themselves() {
 
 /// Each reading of the server looks at the heartbeat's table, too, and would wait like the write.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn locks_of_others_are_no_failure() {
     let server = primary().await;
     let mut prober = prober(&server);
@@ -185,6 +188,7 @@ async fn locks_of_others_are_no_failure() {
 
 /// Killed ones are opened again, what is refused is reported.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn killed_and_refused_connections_are_no_failure() {
     let server = primary().await;
     let mut killed = prober(&server);
@@ -225,6 +229,7 @@ async fn killed_and_refused_connections_are_no_failure() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_server_that_hangs_or_is_gone_is_a_failure() {
     let mut server = primary().await;
     let mut probes = prober(&server);
@@ -262,6 +267,7 @@ pub(crate) async fn reading(server: &Server) -> Reading {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn facts_of_a_primary_and_of_its_replica() {
     let (primary, replica) = tokio::join!(primary(), Server::start());
     replica.replicate_from(&primary).await;
@@ -300,6 +306,7 @@ async fn no_lag_is_hidden_by_a_heartbeat_from_the_future(primary: &Server, repli
 
 /// By one reader that knows the plugins' names from before: what changes is seen, also that a plugin is gone.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn semi_sync_is_read_as_it_is_now() {
     let server = primary().await;
     let mut control = Control::new(server.agent(), settings());
@@ -336,6 +343,7 @@ async fn semi_sync_is_read_as_it_is_now() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn settings_that_keep_a_server_out_of_a_cluster_are_read() {
     let mut server = Server::start().await;
     let found = async |server: &Server| {
@@ -379,6 +387,7 @@ async fn facts_of(server: &Server) -> ServerFacts {
 
 /// As `SHOW REPLICA STATUS` has them, however they were set.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_delay_and_filters_of_a_replica_are_read() {
     // Nothing of it depends on a source that answers.
     let mut replica = Server::start().await;

@@ -7,6 +7,7 @@ use mysql_ha_agent::mysql::events;
 use support::mysqld::{LONG, Server};
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn events_are_enabled_unchanged_in_any_character_set() {
     let (server, replica) = tokio::join!(Server::start(), Server::start());
     let mut root = Conn::new(OptsBuilder::default().user(Some("root")).socket(server.socket().to_str())).await.unwrap();

@@ -22,6 +22,7 @@ async fn hand_over(from: &Server, to: &Server) {
 
 /// Enabled where the role is, disabled everywhere else: also on the way back, where the event was made.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn an_event_runs_where_the_role_is_and_nowhere_else() {
     let (first, second) = pair().await;
     first.root_runs(&["CREATE EVENT app.e ON SCHEDULE EVERY 1 DAY DO INSERT INTO app.x VALUES (1)"]).await;
@@ -61,6 +62,7 @@ async fn an_event_runs_where_the_role_is_and_nowhere_else() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn transactions_with_tags_are_followed_and_compared_like_all_others() {
     let (source, replica) = pair().await;
     let tagged = |id: u32| ["SET gtid_next='AUTOMATIC:moved'".to_owned(), format!("INSERT INTO app.x VALUES ({id})")];
@@ -88,6 +90,7 @@ async fn transactions_with_tags_are_followed_and_compared_like_all_others() {
 
 /// Whatever it waits for: a server that becomes read-only meanwhile gets no transaction by it.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn the_heartbeat_is_no_transaction_of_a_server_that_has_become_read_only() {
     let server = primary().await;
     let mut prober = prober(&server);

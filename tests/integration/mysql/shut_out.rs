@@ -32,6 +32,7 @@ async fn let_in(server: &Server, member: &str) {
 /// It is done while a commit could not be acknowledged by anybody else, waits for nothing and logs nothing. Let in, the
 /// replica acknowledges what waits with the next commit.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_06_a_connected_replica_acknowledges_nothing_more_and_is_let_in_again() {
     let (primary, replica) = acknowledging_pair().await;
     act(&primary, MysqlAction::CreateHeartbeatTable).await.unwrap();
@@ -78,6 +79,7 @@ async fn is_sent(server: &Server) {
 
 /// The replica's host stands still while it is shut out, and goes on afterwards with all that its connection had in store.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_06_a_replica_that_was_frozen_acknowledges_nothing_when_it_thaws() {
     let (primary, replica) = acknowledging_pair().await;
     replica.signal("STOP");
@@ -94,6 +96,7 @@ async fn interleaving_06_a_replica_that_was_frozen_acknowledges_nothing_when_it_
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn what_was_locked_by_hand_stays_so() {
     let server = Server::start().await;
     server
@@ -115,6 +118,7 @@ async fn what_was_locked_by_hand_stays_so() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn what_cannot_be_made_certain_fails() {
     let server = Server::start().await;
     // Who has no account cannot come in, unless an anonymous one lets everybody in.
@@ -133,6 +137,7 @@ async fn what_cannot_be_made_certain_fails() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn what_is_under_way_while_an_account_is_locked_is_waited_for() {
     let server = Server::start().await;
     // An earlier change, sent by a process of ours that is dead: it is not overtaken.
@@ -161,6 +166,7 @@ async fn what_is_under_way_while_an_account_is_locked_is_waited_for() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_replica_connects_by_an_account_that_lets_it_in() {
     let (primary, replica) = pair().await;
     // The file names another one than the channel uses: taken where it is let in, and nothing is touched where it is not.

@@ -47,6 +47,7 @@ fn said(output: &Output) -> String {
 /// A client that `offline_mode` cuts, and an administrator whom it spares, both with a commit that nobody acknowledges. A plain stop
 /// answers OK to at least one of them, or this test shows nothing; after the verb neither gets one.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_08_a_stop_answers_ok_and_prestop_ahead_of_it_does_not() {
     for ahead in [false, true] {
         let server = server().await;
@@ -73,6 +74,7 @@ async fn interleaving_08_a_stop_answers_ok_and_prestop_ahead_of_it_does_not() {
 
 /// A primary whose replica acknowledges, busy until the end: every OK is earned, mysqld ends cleanly, and its next start knows of nothing.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_08_without_waiting_commits_mysqld_ends_cleanly() {
     let mut server = server().await;
     let mut client = session(&server.app(), &["INSERT INTO app.x VALUES (1)"]).await;
@@ -89,6 +91,7 @@ async fn interleaving_08_without_waiting_commits_mysqld_ends_cleanly() {
 
 /// Its clients stay until mysqld itself ends.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_08_a_replica_is_left_as_it_is() {
     let (_primary, mut replica) = pair().await;
     let mut reader = session(&replica.app(), &["SELECT 1"]).await;
@@ -102,6 +105,7 @@ async fn interleaving_08_a_replica_is_left_as_it_is() {
 
 /// Nobody can look: a server that is silent may have waiting commits, one that refuses us is left alone and that is said.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn interleaving_08_who_cannot_look_kills_only_what_is_silent() {
     let mut server = server().await;
     let refused = said(&prestop(&server, "wrong").await);

@@ -66,6 +66,7 @@ async fn said(target: Target, expected: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
     let folder = tempfile::tempdir().unwrap();
     let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));
@@ -111,6 +112,7 @@ async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
 
 /// A server without TLS is told from one that is gone.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_server_that_has_no_tls_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start_with(|_| vec!["--tls-version=".into()]).await;
@@ -126,6 +128,7 @@ async fn follow(replica: &Server, primary: &Server, files: Option<Files>) -> Res
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_replica_checks_the_certificate_of_its_source() {
     let folder = tempfile::tempdir().unwrap();
     let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));
@@ -165,6 +168,7 @@ async fn a_replica_checks_the_certificate_of_its_source() {
 
 /// All data, accounts and all, come from a server whose certificate the recipient's own mysqld has checked.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_copy_comes_over_tls_and_from_nobody_else() {
     let folder = tempfile::tempdir().unwrap();
     let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));

@@ -17,6 +17,7 @@ async fn branch(server: &Server, name: &str, row: u8) -> Connection {
 
 /// What is committed late stands in the final set, or is not committed.
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn they_end_before_the_final_set_is_read() {
     let server = Server::start().await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
@@ -37,6 +38,7 @@ async fn they_end_before_the_final_set_is_read() {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn one_that_nobody_ends_keeps_the_role_where_it_is() {
     let server = Server::start().await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;

@@ -75,6 +75,7 @@ fn assert_renewed(renewal: &Renewal) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn the_view_follows_what_others_write() {
     let server = Server::start().await;
     let a = Agent::ready(&server, "db1").await;
@@ -106,6 +107,7 @@ async fn the_view_follows_what_others_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn the_view_contains_an_own_write_once_it_was_refreshed() {
     let server = Server::start().await;
     let a = Agent::ready(&server, "db1").await;
@@ -127,6 +129,7 @@ async fn the_view_contains_an_own_write_once_it_was_refreshed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn of_two_claims_on_the_same_state_one_wins() {
     let server = Server::start().await;
     let first = Agent::ready(&server, "db0").await;
@@ -158,6 +161,7 @@ async fn dethroned(server: &Server) -> (Agent, Agent) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn interleaving_01_a_dethroned_primary_cannot_renew() {
     let server = Server::start().await;
     let (a, b) = dethroned(&server).await;
@@ -172,6 +176,7 @@ async fn interleaving_01_a_dethroned_primary_cannot_renew() {
 
 /// The same without the exact version of the lease: it goes through, which is why the test above can fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn interleaving_01_a_check_of_master_alone_lets_it_through() {
     let server = Server::start().await;
     let (a, b) = dethroned(&server).await;
@@ -184,6 +189,7 @@ async fn interleaving_01_a_check_of_master_alone_lets_it_through() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn a_renewal_carries_the_observation_and_makes_its_node_anew() {
     let server = Server::start().await;
     let mut a = Agent::ready(&server, "db1").await;
@@ -201,6 +207,7 @@ async fn a_renewal_carries_the_observation_and_makes_its_node_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn a_release_takes_the_version_of_the_renewals_since_and_ends_the_hold() {
     let server = Server::start().await;
     let a = Agent::ready(&server, "db1").await;
@@ -226,6 +233,7 @@ async fn a_release_takes_the_version_of_the_renewals_since_and_ends_the_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn interleaving_20_what_became_of_a_call_without_an_answer_is_found_out() {
     let server = Server::start().await;
     let mut a = Agent::ready(&server, "db1").await;
@@ -293,6 +301,7 @@ async fn claimed_in_vain() -> (Server, Agent, Moment) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn interleaving_20_a_claim_given_up_in_mid_call_is_renewed() {
     let (_server, a, _) = claimed_in_vain().await;
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
@@ -300,6 +309,7 @@ async fn interleaving_20_a_claim_given_up_in_mid_call_is_renewed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn interleaving_20_a_claim_given_up_in_mid_call_holds_from_before_it_was_sent() {
     let (_server, a, gave_up) = claimed_in_vain().await;
     let next = a.keeper.commit(&claim("db1", 2, &*a.look().await)).await;
@@ -309,6 +319,7 @@ async fn interleaving_20_a_claim_given_up_in_mid_call_holds_from_before_it_was_s
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn interleaving_20_a_renewal_given_up_in_mid_call_is_not_forgotten() {
     let (server, mut a) = patient_holder().await;
     server.freeze();
@@ -323,6 +334,7 @@ async fn interleaving_20_a_renewal_given_up_in_mid_call_is_not_forgotten() {
 /// The lease lasts as long as the pause. The holder stops relying on it as soon as it sends a shorter one
 /// (`docs/hazards.md#12-unseen-resume`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn interleaving_12_a_paused_lease_is_long_and_shortened_from_sending_on() {
     let (server, mut a) = patient_holder().await;
     let record = a.record();
@@ -351,6 +363,7 @@ async fn interleaving_12_a_paused_lease_is_long_and_shortened_from_sending_on() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn a_server_killed_and_started_again_costs_neither_session_nor_view() {
     let mut server = Server::start().await;
     let mut a = Agent::ready(&server, "db1").await;
@@ -375,6 +388,7 @@ async fn a_server_killed_and_started_again_costs_neither_session_nor_view() {
 /// The crate finds the way back by itself, and sets no recursive watch again. Nobody of ours sees the break: our tasks stand still meanwhile, and the
 /// connection and the gate have runtimes of their own.
 #[test]
+#[ignore = "needs servers"]
 fn a_break_that_nobody_has_seen_leaves_no_view_blind() {
     let outside = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let own = runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -426,6 +440,7 @@ async fn expired(server: &Server) -> (Agent, Gate) {
 
 /// Nothing of ours is pending that would be settled, and nothing can be renewed: the lease itself has to be looked at.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn a_lease_that_another_took_while_the_session_was_lost_is_known_to_be_lost() {
     let server = Server::start().await;
     let (mut a, _gate) = expired(&server).await;
@@ -442,6 +457,7 @@ async fn a_lease_that_another_took_while_the_session_was_lost_is_known_to_be_los
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn after_an_expired_session_there_is_a_new_one_and_master_must_be_made_anew() {
     let server = Server::start().await;
     let (mut a, _gate) = expired(&server).await;
@@ -462,6 +478,7 @@ async fn after_an_expired_session_there_is_a_new_one_and_master_must_be_made_ane
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn a_name_is_taken_over_from_the_dead_and_refused_to_a_second_agent() {
     let server = Server::start().await;
     let mut options = server.options();
@@ -506,6 +523,7 @@ async fn a_name_is_taken_over_from_the_dead_and_refused_to_a_second_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn the_lists_are_bounded() {
     let server = Server::start().await;
     let a = Agent::ready(&server, "db1").await;
@@ -531,6 +549,7 @@ async fn the_lists_are_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn with_authentication_others_read_topology_and_no_more() {
     let server = Server::start().await;
     let mut options = server.options();
@@ -565,6 +584,7 @@ async fn with_authentication_others_read_topology_and_no_more() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn without_a_server_the_link_says_what_to_look_at() {
     let server = Server::start().await;
     let mut options = server.options();
@@ -585,6 +605,7 @@ async fn without_a_server_the_link_says_what_to_look_at() {
 
 /// The failsafe: from sending a smaller P on nobody relies on more; until a holder has opened its record keeps the larger one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn p_shrinks_from_sending_on_and_only_once_its_holder_has_opened() {
     let (server, mut a) = patient().await;
     let mut claim = adopt("db1");

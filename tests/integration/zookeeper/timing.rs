@@ -47,6 +47,7 @@ fn grants(server: &mut Server, milliseconds: u32) {
 }
 
 #[tokio::test]
+#[ignore = "needs servers"]
 async fn a_granted_timeout_that_is_too_short_ends_a_start_and_is_named_after_a_reconnection() {
     const SUM: [&str; 2] = ["= 5.64s > T 2s", "raise zookeeper.session_timeout to 5800ms"];
     let mut server = Server::start().await;

@@ -71,6 +71,7 @@ fn files(folder: &FilePath, authority: &Authority, own: Option<&Signed>) -> File
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_is_used() {
     let folder = tempfile::tempdir().unwrap();
     let (first, second) = (Authority::new("first"), Authority::new("second"));
@@ -124,6 +125,7 @@ async fn said(options: Options, expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
 async fn each_fault_is_named_with_its_mend() {
     let folder = tempfile::tempdir().unwrap();
     let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));

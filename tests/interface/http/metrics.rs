@@ -96,6 +96,7 @@ fn every_metric_of_the_contract_is_there_and_no_other() {
 }
 
 #[test]
+#[ignore = "needs servers"]
 fn promtool_finds_nothing_wrong() {
     let mut empty = Asked::of(primary());
     empty.sight = None;

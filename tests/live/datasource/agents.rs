@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use support::applications::Applications;
 use support::manual_topology::LIMIT;
-use support::scene::{Scene, cannot, lossless};
+use support::scene::{Scene, lossless};
 use support::{Cluster, ClusterOptions, Kind, Stage, wait_for};
 
 use super::packaged::Example;
@@ -12,6 +12,7 @@ use super::reads;
 
 /// mysqld of the primary is killed, the next one gives its role away, the host of the third is lost.
 pub(crate) async fn no_error_reaches_who_waits(stage: Stage) {
+    stage.require_namespaces();
     let scene = Scene::start(&stage, ClusterOptions { hosts: 4, ..lossless() }).await;
     let cluster: &Cluster = &scene.cluster;
     reads::readers_are_spread_over_who_does_not_lag(cluster).await;
@@ -30,11 +31,9 @@ pub(crate) async fn no_error_reaches_who_waits(stage: Stage) {
     nothing_stays_behind(cluster, &second, &third).await;
     applications.go_on().await;
     example.goes_on(cluster.host(&third)).await;
-    if !cannot(&stage) {
-        cluster.kill_host(&third);
-        scene.failed_over_from(&third).await;
-        applications.go_on().await;
-    }
+    cluster.kill_host(&third);
+    scene.failed_over_from(&third).await;
+    applications.go_on().await;
     drop(example);
     let written = applications.stop().await;
     let (cluster, _) = scene.end().await;

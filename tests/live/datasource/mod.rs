@@ -14,6 +14,7 @@ use support::run;
 
 /// All that needs no agent, one after the other on the same two servers.
 #[test]
+#[ignore = "needs servers"]
 fn data_sources_follow_the_topology() {
     run("datasource", async |stage| {
         let hand = Hand::start(&stage).await;
@@ -54,6 +55,7 @@ fn data_sources_follow_the_topology() {
 
 /// Applications that write all the while, through the library and through the router.
 #[test]
+#[ignore = "needs root"]
 fn applications_outlast_role_changes() {
     run("applications", agents::no_error_reaches_who_waits);
 }
