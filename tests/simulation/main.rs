@@ -4,6 +4,8 @@
 //! with guards or without, `manual` here and there, an operator who pauses, fences and promotes, also with
 //! `--allow-data-loss`; and the faults that come (`faults.rs`). What must never be seen in any of them is in `promises.rs`.
 //!
+//! By default each test runs its regression seeds and a small sample. `SIM_SEEDS=standard` runs 3,700 seeds in total.
+//!
 //! `SIM_SEEDS=N` runs N seeds from 0 on, `SIM_FIRST=S` from S on, so that a long run can be cut into pieces; `SIM_SEED=S` runs one
 //! and prints what happened in it (`SIM_PLAIN=1`: in the plain world of the first seeds).
 
@@ -73,21 +75,18 @@ const KEPT_ABSENT: &[u64] = &[105_412, 114_791];
 /// (the others).
 const KEPT_CALM: &[u64] = &[504_397, 21_007_386, 21_007_567, 21_007_663, 21_009_841];
 
-/// How many of those are run by default.
-const POWER: u64 = 500;
-
-/// How many seeds are run where nothing else is asked for.
+// The number of seeds per test with `SIM_SEEDS=standard`.
 const SEEDS: u64 = 2_000;
+const POWER: u64 = 500;
+const CALM: u64 = 300;
+const ROOMS: u64 = 300;
+const ABSENT: u64 = 600;
+
+/// Divides the standard counts when `SIM_SEEDS` is not set, to keep an unoptimised `cargo test` short.
+const SAMPLE_DIVISOR: u64 = 25;
 
 /// How many lines of a failed run are printed.
 const LINES: usize = 200;
-
-/// The same of calm worlds by default, and of worlds with rooms.
-const CALM: u64 = 300;
-const ROOMS: u64 = 300;
-
-/// The same of worlds in which somebody is away for long.
-const ABSENT: u64 = 600;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Run {
@@ -129,7 +128,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// The seed that is named; else those that are kept, and a range.
-fn run_all(story: Story, kept: &[(Story, &[u64])], default: u64) {
+fn run_all(story: Story, kept: &[(Story, &[u64])], standard: u64) {
     if let Some(seed) = number("SIM_SEED") {
         let story = if number("SIM_PLAIN").is_some() { Story::Plain } else { story };
         match (Run { seed, story }).run() {
@@ -139,7 +138,11 @@ fn run_all(story: Story, kept: &[(Story, &[u64])], default: u64) {
         return;
     }
     let first = number("SIM_FIRST").unwrap_or(0);
-    let range = first..first + number("SIM_SEEDS").unwrap_or(default);
+    let count = match std::env::var("SIM_SEEDS").as_deref() {
+        Ok("standard") => standard,
+        _ => number("SIM_SEEDS").unwrap_or(standard / SAMPLE_DIVISOR),
+    };
+    let range = first..first + count;
     let kept = kept.iter().flat_map(|(story, seeds)| seeds.iter().map(|seed| Run { seed: *seed, story: *story }));
     let kept = kept.filter(|run| run.story != story || !range.contains(&run.seed));
     all_hold(&kept.chain(range.clone().map(|seed| Run { seed, story })).collect::<Vec<_>>());
