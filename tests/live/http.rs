@@ -170,7 +170,7 @@ async fn same_as_the_verbs(cluster: &Cluster, host: &str) {
     .await;
     wait_for("the history is read again", LIMIT, async || {
         let over_http = ask(of_host, "/history").await?.json();
-        let of_verb = cluster.answer_of(host, &["history", "--json"]).await.expect_code(0).json();
+        let of_verb = cluster.verb(host, &["history", "--json"]).await.expect_code(0).json();
         if over_http == of_verb && of_verb.as_array().is_some_and(|list| !list.is_empty()) {
             return Ok(());
         }

@@ -85,13 +85,6 @@ async fn as_printed(host: &Arc<Host>, lines: &str) {
     }
 }
 
-/// The same for lines that only look, again until none of them finds anything wrong: on a busy machine a heartbeat may take half a second, which is
-/// told as a write that does not finish.
-async fn looks_well(host: &Arc<Host>, lines: &str) {
-    std::fs::write(host.folder.join("looks.sh"), lines).expect("it can be written");
-    as_printed(host, "timeout 60 sh -c 'until sh -e looks.sh; do sleep 0.2; done'").await;
-}
-
 /// The agents' files name the accounts that the documentation makes.
 fn with_printed_accounts(mut options: ClusterOptions) -> ClusterOptions {
     for host in ["db1", "db2", "db3", "db4"] {
@@ -143,7 +136,7 @@ fn a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it() {
         at_rest(&cluster, "db1").await;
         let (_, failed, unknown) = client.stop().await.counts();
         assert_eq!((failed, unknown), (0, 0), "the adoption refused writes");
-        looks_well(db3, looks).await;
+        as_printed(db3, looks).await;
         a_calm_day(&cluster).await;
         let written = db3_alone_is_left(&cluster, writer).await;
         db3_is_promoted_all_the_same(&cluster).await;
@@ -156,7 +149,7 @@ async fn a_calm_day(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     // 1: a test's server lacks some of `mysql-ha.cnf`, of which a monitor is warned.
     let looks = block_with(&["check --nagios"]).replace("--nagios ", "--nagios || test $? = 1 ");
-    looks_well(db3, &looks).await;
+    as_printed(db3, &looks).await;
     let looks_twice = "timeout 60 mysql-ha-agent status --watch | grep --max-count=2 --count '^cluster '";
     as_printed(db3, &format!("test $({looks_twice}) = 2")).await;
     two_keys_are_enough(cluster).await;
@@ -260,7 +253,7 @@ fn bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it() {
             writer.get_or_insert_with(|| Writer::start(&cluster, WriterOptions::default()));
         }
         db4_is_added(&cluster).await;
-        looks_well(cluster.host("db3"), looks).await;
+        as_printed(cluster.host("db3"), looks).await;
         as_printed(cluster.host("db3"), &block_with(&["--allow-newer"])).await;
         at_rest(&cluster, "db2").await;
         db4_leaves_and_is_back(&cluster).await;

@@ -189,7 +189,7 @@ fn a_primary_that_is_stopped_hands_over_first() {
         assert!(primary != "db1" && said.starts_with(&format!("{primary} is the primary now\n")), "{said}: {topology}");
         assert!(db1.stop(Kind::Mysqld).await.success(), "it was killed");
         scene.returns("db1", &primary).await;
-        let history = scene.cluster.answer_of("db1", &["history", "--json"]).await.expect_code(0).stdout;
+        let history = scene.cluster.verb("db1", &["history", "--json"]).await.expect_code(0).stdout;
         assert!(history.contains("prestop by") && !history.contains("mysql_down"), "{history}");
         scene.end().await;
     });

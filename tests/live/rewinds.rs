@@ -96,7 +96,7 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
         let primary = dies_with_commits_in_flight(&scene, "db1").await;
         // As if the new primary's host stood still: that is said in time, and not that the time was over.
         cluster.cut_mysql("db1", &primary, &Way::BOTH);
-        let silent = cluster.answer_of("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(4).json();
+        let silent = cluster.verb("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(4).json();
         assert!(silent["cut"] == false && silent["row"] == "C7", "{silent}");
         cluster.heal("db1");
         let would = cluster.verb("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(0).json();

@@ -186,7 +186,7 @@ fn secrets_stand_nowhere() {
                 &["history", "--json"],
                 &["promote", "--dry-run"],
             ] {
-                let said = cluster.answer_of(name, words).await;
+                let said = cluster.verb(name, words).await;
                 assert!([0, 1].contains(&said.code), "{name} {words:?}: {said:?}");
                 nothing_secret(&format!("{words:?} on {name}"), &format!("{}\n{}", said.stdout, said.stderr));
             }

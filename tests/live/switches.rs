@@ -60,7 +60,7 @@ fn planned_switch_to_and_fro() {
         scene.cluster.verb("db1", &["promote", "db1"]).await.expect_code(0);
         at_rest(&scene.cluster, "db1").await;
         assert_eq!(epoch(&scene.cluster).await, before + 2);
-        let history = scene.cluster.answer_of("db2", &["history", "--json"]).await.expect_code(0).json();
+        let history = scene.cluster.verb("db2", &["history", "--json"]).await.expect_code(0).json();
         let causes: Vec<&str> =
             history.as_array().expect("a list").iter().filter_map(|record| record["cause"].as_str()).collect();
         assert_eq!(causes, ["switchover", "switchover"]);

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::checks::wait_for;
 use super::cluster::Cluster;
 use super::network::Namespace;
 
@@ -74,17 +73,5 @@ impl Cluster {
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
             stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
         }
-    }
-
-    /// The same of a verb that only reads. Asked again while ZooKeeper does not answer it (exit code 3): one that stands still for half a second is
-    /// given up for that.
-    pub async fn answer_of(&self, host: &str, words: &[&str]) -> VerbOutput {
-        wait_for(&format!("{words:?} is answered"), Duration::from_secs(30), async || {
-            match self.verb(host, words).await {
-                silent if silent.code == 3 => Err(silent.stdout + &silent.stderr),
-                answer => Ok(answer),
-            }
-        })
-        .await
     }
 }
