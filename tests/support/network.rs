@@ -6,6 +6,7 @@
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -16,7 +17,7 @@ use super::process::{Bond, Process, command};
 pub(crate) enum Network {
     /// The hub's holder: the bridges stand in its namespace, and so do the test's own sockets.
     Namespaces(Process),
-    /// The second and third byte of all addresses, by the process id: 127.x.y.z.
+    /// The second and third byte of all addresses, different for each test: 127.x.y.z.
     Loopback(u8, u8),
 }
 
@@ -38,8 +39,10 @@ impl Network {
                 .output()
                 .is_ok_and(|o| o.status.success());
         if asked || !able {
-            let pid = std::process::id();
-            return Self::Loopback((pid >> 8) as u8 | 0x80, pid as u8);
+            static NEXT: AtomicU32 = AtomicU32::new(0);
+            // The factor separates the ranges of processes with adjacent ids.
+            let subnet = std::process::id().wrapping_mul(613).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
+            return Self::Loopback((subnet >> 8) as u8 | 0x80, subnet as u8);
         }
         let hub = holder(bond);
         within(hub.pid(), &["ip", "link", "set", "lo", "up"]);
