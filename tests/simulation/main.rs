@@ -83,7 +83,10 @@ const ROOMS: u64 = 300;
 const ABSENT: u64 = 600;
 
 /// Divides the standard counts when `SIM_SEEDS` is not set, to keep an unoptimised `cargo test` short.
-const SAMPLE_DIVISOR: u64 = 25;
+const SAMPLE_DIVISOR: u64 = 50;
+
+/// A smaller sample contains too few failovers for the final check in `all_hold`.
+const MIN_SAMPLE: u64 = 20;
 
 /// How many lines of a failed run are printed.
 const LINES: usize = 200;
@@ -140,7 +143,7 @@ fn run_all(story: Story, kept: &[(Story, &[u64])], standard: u64) {
     let first = number("SIM_FIRST").unwrap_or(0);
     let count = match std::env::var("SIM_SEEDS").as_deref() {
         Ok("standard") => standard,
-        _ => number("SIM_SEEDS").unwrap_or(standard / SAMPLE_DIVISOR),
+        _ => number("SIM_SEEDS").unwrap_or((standard / SAMPLE_DIVISOR).max(MIN_SAMPLE)),
     };
     let range = first..first + count;
     let kept = kept.iter().flat_map(|(story, seeds)| seeds.iter().map(|seed| Run { seed: *seed, story: *story }));
