@@ -307,7 +307,7 @@ impl Run<'_> {
             let (reason, detail) = (&agent["reason"], &agent["detail"]);
             // Transactions of its own; or the host that it was being copied from was struck meanwhile, and it has nothing.
             let words = detail.as_str().unwrap_or_default();
-            if (*reason == "diverged" || words.contains("copy that was not completed")) && *name != primary {
+            if (*reason == "diverged" || words.contains("has purged binlogs")) && *name != primary {
                 self.struck.unwatched(host, self.cluster.rebuild(name, &primary)).await?;
                 self.tell(format!("  {name} was rebuilt from {primary}: {detail}"));
                 self.figures.rebuilt += 1;
@@ -398,11 +398,15 @@ impl Run<'_> {
     /// In the end every server has everything.
     async fn everywhere(&mut self) {
         for host in &self.cluster.hosts {
-            support::wait_for(&format!("{} has every acknowledged write", host.name), HEALED, async || {
-                match missing(host, &self.acknowledged).await?.len() {
-                    0 => Ok(()),
-                    count => Err(format!("{count} are missing")),
-                }
+            support::wait_for(&format!("{} has every acknowledged write", host.name), HEALED, async || match missing(
+                host,
+                &self.acknowledged,
+            )
+            .await?
+            .len()
+            {
+                0 => Ok(()),
+                count => Err(format!("{count} are missing")),
             })
             .await;
         }

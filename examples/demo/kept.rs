@@ -54,7 +54,7 @@ fn start_keeper(output: PipeWriter, terminal: bool) -> Child {
     // Both outputs into the pipe: a keeper that held the caller's own would keep `tests/demo --keep | tee log` from ending.
     command.stdin(Stdio::piped()).stdout(output).stderr(errors).process_group(0);
     command.env(KEEPER, if terminal { "terminal" } else { "lines" });
-    command.spawn().unwrap_or_else(|error| panic!("cannot start the keeper: {error}"))
+    command.spawn().unwrap_or_else(|error| panic!("cannot start the background process: {error}"))
 }
 
 /// Shows what the keeper prints, until it says that it stays (true) or ends (false).
@@ -133,23 +133,23 @@ fn commands(folder: &Path) -> String {
     let at = folder.display();
     format!(
         "
-The cluster is left running. For every host there is a command that runs mysql-ha-agent on it:
+The cluster is still running. Each host has a wrapper script that runs mysql-ha-agent there:
 
-  {at}/db1 status                      who is primary, and why
-  {at}/db1 status --watch              the same, live
-  {at}/db1 promote db2 --dry-run       what a planned switch would do
-  {at}/db1 promote db2                 a planned switch
-  {at}/db1 history                     past role changes with their phases
+  {at}/db1 status                      show roles and problems
+  {at}/db1 status --watch              refresh until Ctrl-C
+  {at}/db1 promote db2 --dry-run       preview a switchover
+  {at}/db1 promote db2                 switch over to db2
+  {at}/db1 history                     show past role changes
   kill -9 $(cat {at}/demo/db1/mysqld.pid)
-                                       an unplanned one, if db1 is the primary; started again after {restart} s
+                                       crash db1; mysqld restarts after {restart} s
   {at}/db1-mysql -e 'SELECT COUNT(*) FROM app.t'
-                                       a MySQL client as root
-  tail -f {at}/demo/db1/agent.log      what its agent says (also mysqld.log, zookeeper.log)
+                                       run a query as root
+  tail -f {at}/demo/db1/agent.log      follow the log (also mysqld.log, zookeeper.log)
 
-The demo's client has stopped. What a server had not yet answered when it was killed (a heartbeat of its agent, say) it may
-bring back as a transaction that no other server has: `status` then names it, and keeps that server out of everything.
+The demo's client has stopped. A killed primary may restart with an unacknowledged commit, such as
+a heartbeat. `status` reports it as an errant transaction, and the server does not rejoin.
 
-End it, with everything that belongs to it:
+To stop and delete the cluster:
 
   kill {pid}
 ",

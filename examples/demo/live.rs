@@ -29,7 +29,7 @@ pub(crate) async fn show(screen: &Screen, cluster: &Cluster, writer: &OnceLock<W
             let running = host.is_running(Kind::Mysqld);
             lines.push(server_line(&host.name, running, &topology, &agent, written.as_ref()));
         }
-        lines.push(written.as_ref().map_or_else(|| "  client  not yet".into(), client_line));
+        lines.push(written.as_ref().map_or_else(|| "  client  not started".into(), client_line));
         screen.draw(lines);
     }
 }
@@ -76,7 +76,7 @@ fn client_line(written: &Written) -> String {
     }
     let silent = last.map_or(0.0, |at| now.saturating_duration_since(at).as_secs_f64());
     format!(
-        "  client  {count} writes acknowledged, {recent} in the last second, the newest {silent:.2} s ago; longest gap {:.0} ms",
+        "  client  {count} writes acknowledged, {recent}/s, latest {silent:.2} s ago; longest gap {:.0} ms",
         written.longest_gap().length().as_secs_f64() * 1000.0
     )
 }

@@ -25,7 +25,7 @@ fn main() {
         [] => false,
         [option] if option == "--keep" => true,
         other => {
-            eprintln!("unknown: {}. Usage: tests/demo [--keep]", other.join(" "));
+            eprintln!("unknown option: {}\nUsage: tests/demo [--keep]", other.join(" "));
             std::process::exit(2);
         }
     };
@@ -55,7 +55,7 @@ fn perform(interrupt: &Interrupt, screen: Screen, staying: Option<Arc<AtomicBool
                 code = demo(screen, &stage, staying) => code,
                 code = interrupt.raised() => {
                     screen.leave_table();
-                    screen.print("\ninterrupted: ending everything\n");
+                    screen.print("\ninterrupted: stopping the cluster\n");
                     code
                 }
             }
@@ -73,7 +73,7 @@ async fn demo(screen: &Screen, stage: &Stage, staying: Option<&AtomicBool>) -> i
     let verdicts = story::play(screen, &cluster).await;
     screen.print(&format!("\n{}\n", verdicts.text()));
     if !verdicts.all_held() {
-        screen.print("Not everything held: see above.\n");
+        screen.print("Some checks failed: see above.\n");
         return 1;
     }
     if let Some(staying) = staying {
@@ -84,8 +84,9 @@ async fn demo(screen: &Screen, stage: &Stage, staying: Option<&AtomicBool>) -> i
 }
 
 const INTRODUCTION: &str = "
-A MySQL primary with two replicas, each under an agent. The primary's mysqld is killed while a client writes;
-another server takes over; the old primary returns as a replica; a planned switch gives the role back.
+This demo runs a MySQL primary and two replicas, each with an agent. It kills the primary while a
+client writes. After the failover, the old primary rejoins as a replica, and a switchover makes it
+the primary again.
 
 ";
 
@@ -99,7 +100,7 @@ fn report_panics(interrupt: Interrupt, screen: Screen) {
         screen.leave_table();
         let payload = panic.payload();
         let text = payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref::<&str>().copied());
-        eprintln!("\nThe demo failed: {}", text.unwrap_or("for an unknown reason"));
+        eprintln!("\nThe demo failed: {}", text.unwrap_or("unknown error"));
     }));
 }
 

@@ -44,7 +44,7 @@ impl RoleChange<'_> {
         let record = self.record;
         let word = |key: &str| record[key].as_str().unwrap_or("?");
         let mut text = format!(
-            "\n  epoch {}, cause {}: {} gives the role to {}\n\n",
+            "\n  epoch {}, cause {}: primary changed from {} to {}\n\n",
             record["epoch"],
             word("cause"),
             word("from"),
@@ -72,8 +72,8 @@ impl RoleChange<'_> {
         // `at` is the end of the last phase; the first one begins when the winner's agent notices.
         let noticed = self.at_of_record() - total;
         let (first, what) = match planned {
-            true => ("released", format!("{from} is read-only and has given its lease to {to}")),
-            false => ("noticed", format!("{to}'s agent knows that {from} takes no writes any more")),
+            true => ("released", format!("{from} is read-only and released its lease to {to}")),
+            false => ("noticed", format!("{to} detected the failure of {from}")),
         };
         let mut rows = vec![Row { phase: first, took: noticed, at: noticed, what }];
         for name in PHASES {
@@ -93,7 +93,7 @@ impl RoleChange<'_> {
             // It watches `topology` as the winner does, and may be the first to see it.
             took: (gap_over - published).max(0.0),
             at: gap_over,
-            what: "the end of the client's longest gap: a write is acknowledged again".into(),
+            what: "the client's writes succeed again".into(),
         });
         rows
     }
@@ -118,13 +118,13 @@ const PHASES: [&str; 6] = ["raced", "caught_up", "claimed", "waited", "promoted"
 
 fn explain(phase: &str, planned: bool, to: &str) -> String {
     match phase {
-        "raced" if planned => format!("{to} alone was named and leads at once"),
-        "raced" => format!("the replicas stop receiving and say what they have; {to} leads"),
-        "caught_up" => format!("{to} has applied all that was received"),
-        "claimed" => format!("{to} holds the new epoch in ZooKeeper"),
-        "waited" => "the old primary's lease cannot be in use any more".into(),
-        "promoted" => format!("{to} takes writes"),
-        _ => "clients are told, in ZooKeeper's topology".into(),
+        "raced" if planned => format!("{to} is the only candidate"),
+        "raced" => format!("the replicas stopped their IO threads and elected {to}"),
+        "caught_up" => format!("{to} applied all received transactions"),
+        "claimed" => format!("{to} recorded the new epoch in ZooKeeper"),
+        "waited" => "the old primary's lease expired or was released".into(),
+        "promoted" => format!("{to} is writable"),
+        _ => "the new topology is visible to clients".into(),
     }
 }
 

@@ -48,7 +48,7 @@ impl Verdicts {
 /// Starts the three hosts; replication from db1 runs, and no agent yet.
 pub(crate) async fn set_up(screen: &Screen, stage: &Stage) -> Cluster {
     let kind = if stage.can_partition() { "network namespaces" } else { "loopback addresses" };
-    screen.say(&format!("starting three hosts ({kind}), each with mysqld and a ZooKeeper member"));
+    screen.say(&format!("starting three hosts ({kind}), each with mysqld and a ZooKeeper server"));
     let options = ClusterOptions { name: "demo".into(), ..ClusterOptions::default() };
     let cluster = Cluster::start(stage, options.set("*", "failover.durability", "lossless")).await;
     for host in &cluster.hosts {
@@ -90,10 +90,10 @@ async fn changes(
     screen.say("starting an agent on every host");
     cluster.start_agents();
     at_rest(cluster, "db1").await;
-    screen.say("the agents have adopted the replica set as it stood: db1 is the primary, db2 and db3 follow");
+    screen.say("the agents adopted the replica set: db1 is the primary, db2 and db3 are replicas");
     let probe = ReadOnlyProbe::start(cluster);
     let writer = writer.get_or_init(|| Writer::start(cluster, WriterOptions::default()));
-    screen.say("a client writes 200 rows a second; every server is asked 100 times a second whether it takes writes");
+    screen.say("a client writes 200 rows/s; a probe checks every 10 ms which servers are writable");
     writer.wait_for_acknowledged(A_WHILE).await;
 
     let primary = failover(screen, cluster, writer, verdicts).await;
@@ -118,12 +118,12 @@ async fn failover(screen: &Screen, cluster: &Cluster, writer: &Writer, verdicts:
     drop(paused);
     screen.say("kill -9 of mysqld on db1, the primary (between two commits)");
     let topology = cluster
-        .wait_for_topology("another server takes writes", LIMIT, |topology| {
+        .wait_for_topology("another server is writable", LIMIT, |topology| {
             topology["primary"].is_string() && topology["primary"] != "db1"
         })
         .await;
     let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
-    screen.say(&format!("{primary} takes writes"));
+    screen.say(&format!("{primary} is writable"));
     writer.wait_for_acknowledged(A_WHILE).await;
     let figures = Figures { screen, cluster, writer, title: "failover", from_what: "the kill", begin, before };
     figures.show(&topology, verdicts).await;
@@ -132,32 +132,32 @@ async fn failover(screen: &Screen, cluster: &Cluster, writer: &Writer, verdicts:
 
 /// Restarts the old primary.
 async fn come_back(screen: &Screen, cluster: &Cluster, primary: &str, verdicts: &mut Verdicts) {
-    screen.say("starting mysqld on db1 again");
+    screen.say("restarting mysqld on db1");
     cluster.start_mysqld("db1").await;
     at_rest(cluster, primary).await;
     cluster.wait_for_replica("db1", primary).await;
     let read_only = cluster.host("db1").is_writable().await == Ok(false);
-    screen.say(&format!("db1 is back: read-only, a replica of {primary}"));
-    verdicts.add(format!("the old primary db1, restarted, is read-only and follows {primary}"), read_only);
+    screen.say(&format!("db1 rejoined as a read-only replica of {primary}"));
+    verdicts.add(format!("the old primary db1 is read-only and replicates from {primary}"), read_only);
 }
 
 /// A planned switch back to db1.
 async fn switch_back(screen: &Screen, cluster: &Cluster, writer: &Writer, primary: &str, verdicts: &mut Verdicts) {
     let before = Instant::now();
     writer.wait_for_acknowledged(20).await;
-    screen.say("planned switch: mysql-ha-agent promote db1");
+    screen.say("switchover: mysql-ha-agent promote db1");
     let begin = Mark::now();
     let answer = cluster.verb(primary, &["promote", "db1"]).await;
     let words = format!("{}{}", answer.stdout, answer.stderr);
     screen.say(&format!("exit code {}: {}", answer.code, words.trim()));
-    verdicts.add("promote ended with exit code 0", answer.code == 0);
+    verdicts.add("promote exited with code 0", answer.code == 0);
     if answer.code != 0 {
         return;
     }
     at_rest(cluster, "db1").await;
     writer.wait_for_acknowledged(A_WHILE).await;
-    let topology = cluster.wait_for_topology("db1 takes writes", LIMIT, |topology| topology["primary"] == "db1").await;
-    let figures = Figures { screen, cluster, writer, title: "planned switch", from_what: "the command", begin, before };
+    let topology = cluster.wait_for_topology("db1 is writable", LIMIT, |topology| topology["primary"] == "db1").await;
+    let figures = Figures { screen, cluster, writer, title: "switchover", from_what: "the command", begin, before };
     figures.show(&topology, verdicts).await;
 }
 
@@ -199,7 +199,7 @@ impl Figures<'_> {
     /// The record of an epoch, which is written a moment after clients are told.
     async fn record(&self, epoch: u64) -> Value {
         wait_for(&format!("history/{epoch} is written"), LIMIT, async || {
-            self.cluster.tree.get(&format!("history/{epoch}")).await?.ok_or_else(|| "it is not there".to_owned())
+            self.cluster.tree.get(&format!("history/{epoch}")).await?.ok_or_else(|| "no such znode".to_owned())
         })
         .await
     }
@@ -217,8 +217,8 @@ async fn close(cluster: &Cluster, writer: OnceLock<Writer>, probe: ReadOnlyProbe
     let answers: usize = cluster.hosts.iter().map(|host| probed.answers(&host.name)).sum();
     let all_answered = cluster.hosts.iter().all(|host| probed.answers(&host.name) > 0);
     let what = match probed.overlap() {
-        None => format!("one writer at a time, as far as {answers} looks at the servers can tell"),
-        Some((one, other, _)) => format!("one writer at a time: {one} and {other} took writes at once"),
+        None => format!("at most one writable server ({answers} probes)"),
+        Some((one, other, _)) => format!("split brain: {one} and {other} were writable at the same time"),
     };
     verdicts.add(what, probed.overlap().is_none() && all_answered);
     for host in &cluster.hosts {

@@ -52,10 +52,10 @@ pub async fn acquaint(config: Config, mut ensemble: watch::Receiver<Arc<Ensemble
                 Err(fault @ Fault::RefusedPassword { .. }) => {
                     if refused.insert(other.clone()) {
                         warn!(event = "replication_account", server = %other, %fault,
-                            "this server could not replicate from {other}: its replication account is refused there");
+                            "{other} rejects this server's replication account");
                     }
                 }
-                Err(fault) => debug!(%fault, "the replication account was not tried"),
+                Err(fault) => debug!(%fault, "cannot test the replication account"),
             }
         }
     }

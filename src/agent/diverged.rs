@@ -80,7 +80,7 @@ impl Examining {
     async fn clear(&self) {
         let state_dir = self.state_dir.clone();
         if let Ok(Err(error)) = spawn_blocking(move || decrypted::clear(&state_dir)).await {
-            warn!(event = "diverged", %error, "what an earlier process has decrypted stays in state_dir");
+            warn!(event = "diverged", %error, "cannot remove leftover decrypted binlogs from state_dir");
         }
     }
 
@@ -97,8 +97,8 @@ impl Examining {
         }
         let text = examined.text();
         match &examined.fault {
-            None => info!(event = "diverged", %extra, "transactions that this server alone holds: {text}"),
-            Some(_) => warn!(event = "diverged", %extra, "transactions that this server alone holds: {text}"),
+            None => info!(event = "diverged", %extra, "found errant transactions: {text}"),
+            Some(_) => warn!(event = "diverged", %extra, "found errant transactions: {text}"),
         }
     }
 }
@@ -142,7 +142,7 @@ pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, cli
     // Until the copy is made: it is taken from there.
     let decrypted = Decrypted::new(state_dir, client);
     let scene =
-        match files.as_ref().ok_or_else(|| "its variables do not tell where the server keeps its files".to_owned()) {
+        match files.as_ref().ok_or_else(|| "cannot locate the data files from the server's variables".to_owned()) {
             Ok(files) => {
                 let owner = rewind::last_seen(state_dir).ok().flatten().and_then(|seen| seen.files.owner);
                 Scene::read(&ServerFiles { owner, ..files.clone() }, server_uuid, extra, schema, &decrypted, budget)
@@ -152,7 +152,7 @@ pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, cli
     let scene = match scene {
         Ok(scene) => scene,
         Err(why) => {
-            let verdict = Verdict { unacknowledged: GtidSet::new(), why: "its binary log cannot be read".to_owned() };
+            let verdict = Verdict { unacknowledged: GtidSet::new(), why: "the binlog is unreadable".to_owned() };
             return Examined {
                 extra: extra.clone(),
                 verdict,
@@ -183,7 +183,7 @@ pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, cli
         Ok((path, about)) => kept(extra, &path, about),
         Err(error) => {
             let fault = format!(
-                "it cannot be written below {}: {error}; make room there, it is tried again every {} s",
+                "cannot write to {}: {error} (retrying every {} s); hint: free disk space there",
                 state_dir.join("diverged").display(),
                 AGAIN.as_secs()
             );
@@ -246,8 +246,8 @@ impl Scene {
         // Another server's files may lie there: ours can be in a container, or be reached over the network.
         if datadir::server_uuid(datadir).as_deref() != Some(server_uuid) {
             return Err(format!(
-                "the agent does not find this server's files in {0}: it must run on the same host, and may have to be allowed to \
-                 read {0} (as packaging/mysql-ha-agent.service does)",
+                "cannot find this server's files in {0}; \
+                 hint: run the agent on the same host as mysqld, with read access to {0}",
                 datadir.display()
             ));
         }
@@ -318,22 +318,22 @@ fn buffered(path: &Path, opened: io::Result<File>) -> Result<(BufReader<File>, u
 
 fn readable(path: &Path, error: &dyn std::fmt::Display) -> String {
     format!(
-        "the agent cannot read {}: {error}; let it run as root with CAP_DAC_OVERRIDE (as in packaging/mysql-ha-agent.service) or as \
-         mysqld's user",
+        "cannot read {}: {error}; hint: run the agent as root with CAP_DAC_OVERRIDE, or as mysqld's user",
         path.display()
     )
 }
 
 fn unreadable(path: &Path, fault: &dyn std::fmt::Display) -> String {
-    format!("{} cannot be used: {fault}; read it with mysqlbinlog, by GTID", path.display())
+    format!("cannot parse {}: {fault}; hint: read the file with mysqlbinlog --include-gtids", path.display())
 }
 
 /// mysqld alone has the key. It is asked from the oldest file on in which they may stand.
 fn by_hand(oldest: &Path, extra: &GtidSet, why: &str) -> String {
     let oldest = oldest.file_name().unwrap_or_default().to_string_lossy();
     format!(
-        "its binary log is encrypted (binlog_encryption) and could not be read through the server ({why}); by hand: mysqlbinlog --read-from-remote-server --user=root \
-         --password --verbose --include-gtids='{extra}' --to-last-log {oldest}"
+        "cannot read the encrypted binlog (binlog_encryption) through the server: {why}; \
+         hint: mysqlbinlog --read-from-remote-server --user=root --password --verbose --include-gtids='{extra}' \
+         --to-last-log {oldest}"
     )
 }
 
@@ -365,11 +365,12 @@ fn parts(logs: &[Log], extra: &GtidSet, budget: u64) -> (Vec<Part>, Option<Strin
     let missing = extra.subtract(&copied);
     let cut = (!missing.is_empty()).then(|| match full {
         true => format!(
-            "it is cut after {copied_count} transactions, as one copy holds {MOST} and {} MiB at the most: {missing} are not in it",
+            "the copy is truncated after {copied_count} transactions (limit: {MOST} transactions or {} MiB) and \
+             lacks {missing}",
             budget >> 20,
             copied_count = copied.count()
         ),
-        false => format!("{missing} are not in it, since they stand in no binary log file of this server (purged, or not applied yet)"),
+        false => format!("the copy lacks {missing}: not in this server's binlogs (purged or not yet applied)"),
     });
     (parts, cut)
 }

@@ -98,10 +98,7 @@ impl Fencer {
             self.fence_now(reason).await;
             if self.panic.raised.load(Ordering::Acquire) {
                 self.shared.server.settle().await;
-                error!(
-                    event = "panic",
-                    "a part of the agent has failed; the server was made read-only (unless only observed), the agent ends"
-                );
+                error!(event = "panic", "exiting after a panic; fencing was attempted unless failover.mode is observe");
                 return;
             }
             while self.orders.try_recv().is_ok() {}
@@ -116,7 +113,7 @@ impl Fencer {
         let started = now();
         let until = self.deadline.get();
         let budget = time_for(self.shared.own.borrow().fencing_budget, until, started);
-        warn!(event = "fencing", %reason, "makes the server read-only");
+        warn!(event = "fencing", %reason, "fencing: making the server read-only");
         // Its first rungs are ours, also where it turns out not to be needed.
         self.shared.server.change(|server| server.fence_begins_for(reason, started));
         // By itself, for the lease's end: needed until the lease is renewed. By order: whatever the lease says.
@@ -126,7 +123,12 @@ impl Fencer {
         let report = self.fence.climb(budget, needed).await;
         let rung = report.rung.map_or(NO_RUNG, Rung::code);
         if !report.trouble.is_empty() {
-            warn!(event = "fence_slow", rung, trouble = report.trouble.join("; "), "read-only did not come at once");
+            warn!(
+                event = "fence_slow",
+                rung,
+                trouble = report.trouble.join("; "),
+                "the server did not become read-only immediately"
+            );
         }
         self.last = Some(now());
         let ms = in_ms(now().since(started));
@@ -137,9 +139,12 @@ impl Fencer {
                 warn!(event = "fenced", %reason, ms, "mysqld did not become read-only in time and was killed")
             }
             Fenced::Failed(why) => {
-                error!(event = "fence_failed", %reason, ms, %why, "the server could not be made read-only")
+                error!(event = "fence_failed", %reason, ms, %why, "cannot make the server read-only")
             }
-            Fenced::Withdrawn => info!(event = "fence_withdrawn", %reason, ms, "the lease was renewed: fences no more"),
+            Fenced::Withdrawn => info!(
+                event = "fence_withdrawn", %reason, ms,
+                "fencing cancelled: the lease was renewed"
+            ),
         }
         if let Some(life) = &report.killed {
             self.killed.note_beside(now());
@@ -170,7 +175,7 @@ async fn keep_open(shared: &Shared, fence: &mut Fence, deadline: &Deadline) {
     if let Some(limit) = limit_of_use(time_before_fence(shared, deadline), 2)
         && let Err(fault) = fence.keep_open(limit).await
     {
-        debug!(%fault, "the fence's connections are not open");
+        debug!(%fault, "cannot open the fencing connections");
     }
 }
 

@@ -132,8 +132,8 @@ impl Follower {
     fn queue(&self, job: Job) {
         if let Err(error) = self.jobs.try_send(job) {
             let (call, asked) = error.into_inner();
-            warn!(event = "hook_dropped", hook = call.event.name(), "too many hooks wait: this one does not run");
-            answer(&self.shared, asked, Err("too many hooks wait".to_owned()));
+            warn!(event = "hook_dropped", hook = call.event.name(), "skipping a hook: the hook queue is full");
+            answer(&self.shared, asked, Err("the hook queue is full".to_owned()));
         }
     }
 }
@@ -193,7 +193,7 @@ impl Runner {
         };
         let ops = vec![Op::Create(Path::NewIncident, Record::Incident(incident))];
         if self.notes.try_send(Write { purpose: Purpose::Incident, ops }).is_err() {
-            warn!(event = "hook_failed", "too many notes wait for ZooKeeper: the failed hook stands in this log alone");
+            warn!(event = "hook_failed", "cannot record the hook failure: the ZooKeeper write queue is full");
         }
     }
 }

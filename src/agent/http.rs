@@ -53,11 +53,11 @@ pub fn start(
     let thread = std::thread::Builder::new().name(HTTP_THREAD.to_owned()).spawn(move || {
         match tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build() {
             Ok(runtime) => runtime.block_on(serve(address, who, limits, handler)),
-            Err(error) => error!(event = "http_failed", %error, "HTTP is not answered: no runtime for it"),
+            Err(error) => error!(event = "http_failed", %error, "cannot start the HTTP server's runtime"),
         }
     });
     if let Err(error) = thread {
-        error!(event = "http_failed", %error, "HTTP is not answered: no thread for it");
+        error!(event = "http_failed", %error, "cannot start the HTTP server's thread");
     }
     listen
 }
@@ -118,7 +118,7 @@ async fn keep_history(
         let epoch = opened(&ensemble.borrow_and_update());
         match writer.history(HISTORY).await {
             Ok(records) => drop(keep.send_replace(Some(Arc::new(records)))),
-            Err(why) => debug!(why, "the history could not be read"),
+            Err(why) => debug!(why, "cannot read the history"),
         }
         // The record of a role change is written a moment after the change is seen.
         sleep(Duration::from_secs(1)).await;

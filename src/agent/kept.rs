@@ -33,13 +33,16 @@ pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
                 // Compared with the view itself, so that whatever stands there otherwise is put right at the next look; and
                 // changed only then, since a change costs two copies of the view.
                 if server.is_fenced_by_hand() != there {
-                    info!(event = "fence_marker", there, "fenced by hand, or released from it");
+                    info!(event = "fence_marker", there, "the manual fence was set or cleared");
                     server.change(|server| server.fenced_by_hand = there);
                 }
             }
             Err(error) if !complained => {
                 complained = true;
-                warn!(event = "marker_unreadable", %error, marker = %marker.display(), "the marker of 'fence' cannot be looked for; what was known counts");
+                warn!(
+                    event = "marker_unreadable", %error, marker = %marker.display(),
+                    "cannot check for a manual fence; keeping the last known state"
+                );
             }
             Err(_) => {}
         }
@@ -74,7 +77,12 @@ fn keep_marker_by<E: Display + Send + 'static>(
                 continue;
             };
             if !std::mem::replace(&mut complained, true) {
-                warn!(event = "not_marked", %error, "cannot mark this server as managed, tries again: until then its guard leaves it alone, and a start without ZooKeeper would not fence it");
+                warn!(
+                    event = "not_marked", %error,
+                    "cannot mark this server as managed, retrying; until then, neither the guard nor an agent \
+                     started without ZooKeeper will fence it; \
+                     hint: make state_dir writable"
+                );
             }
             sleep(rest).await;
             wants.mark_changed();

@@ -83,7 +83,7 @@ impl ZookeeperLane {
             Outcome::Done { .. } => {
                 // What is written and why has been told with the decision.
                 if took >= SLOW {
-                    info!(event = "written", ?purpose, ms, "wrote to ZooKeeper, slowly");
+                    info!(event = "written", ?purpose, ms, "ZooKeeper write completed slowly");
                 } else {
                     debug!(event = "written", ?purpose, ms, "wrote to ZooKeeper");
                 }
@@ -92,7 +92,10 @@ impl ZookeeperLane {
             }
             Outcome::Rejected { path, why, .. } => {
                 // Somebody was faster: the next step sees what stands there now.
-                info!(event = "rejected", ?purpose, ?path, %why, "ZooKeeper refused a write; looking again");
+                info!(
+                    event = "rejected", ?purpose, ?path, %why,
+                    "ZooKeeper rejected a write; refreshing the cluster state"
+                );
                 let _ = self.viewer.refresh_all().await;
                 let refused = self.refused.fetch_add(1, Ordering::Relaxed).saturating_add(1);
                 if refused.is_multiple_of(DOUBTED_AFTER) {
@@ -103,11 +106,14 @@ impl ZookeeperLane {
             Outcome::Unknown { why } => {
                 // The write may have been applied, or may still be. Read everything again before deciding
                 // (`docs/hazards.md#20-ambiguous-write`).
-                warn!(event = "unknown", ?purpose, %why, "no answer to a write to ZooKeeper; reading back");
+                warn!(
+                    event = "unknown", ?purpose, %why,
+                    "no response to a ZooKeeper write; refreshing the cluster state"
+                );
                 let _ = self.viewer.refresh_all().await;
             }
             Outcome::NotDone { why } => {
-                info!(event = "not_done", ?purpose, %why, "a write to ZooKeeper was not done");
+                info!(event = "not_done", ?purpose, %why, "a ZooKeeper write was not applied");
                 tokio::time::sleep(Duration::from_millis(50)).await; // no connection: the next step would ask again at once
             }
         }
@@ -122,11 +128,17 @@ pub async fn write_notes(writer: Writer, mut notes: mpsc::Receiver<Write>) {
             match writer.commit(&note).await {
                 Outcome::Done { .. } => break,
                 Outcome::Rejected { why, .. } => {
-                    info!(event = "note_refused", %why, purpose = ?note.purpose, "a note was refused");
+                    info!(
+                        event = "note_refused", %why, purpose = ?note.purpose,
+                        "ZooKeeper rejected an incident or history record"
+                    );
                     break;
                 }
                 Outcome::Unknown { why } | Outcome::NotDone { why } if attempt == NOTE_TRIES => {
-                    warn!(event = "note_dropped", %why, purpose = ?note.purpose, "a note could not be written and is given up");
+                    warn!(
+                        event = "note_dropped", %why, purpose = ?note.purpose,
+                        "giving up on writing an incident or history record"
+                    );
                 }
                 Outcome::Unknown { .. } | Outcome::NotDone { .. } => tokio::time::sleep(Duration::from_secs(1)).await,
             }
@@ -278,15 +290,15 @@ impl MysqlLane {
         match result {
             // Who finds transactions of our own waits for the primary's commits first, each time anew.
             Ok(done) if took >= SLOW && !matches!(done, Done::Diverged { .. }) => {
-                info!(event = "done", action = ?kind, peer, ms, "on MySQL, slowly")
+                info!(event = "done", action = ?kind, peer, ms, "MySQL action completed slowly")
             }
             // No decision has named these, or one that waited for something else: their success is the last word on an old primary.
-            Ok(_) if TOLD.contains(&kind) => info!(event = "done", action = ?kind, peer, ms, "on MySQL"),
-            Ok(_) => debug!(event = "done", action = ?kind, peer, ms, "on MySQL"),
+            Ok(_) if TOLD.contains(&kind) => info!(event = "done", action = ?kind, peer, ms, "MySQL action completed"),
+            Ok(_) => debug!(event = "done", action = ?kind, peer, ms, "MySQL action completed"),
             Err(error) if self.shared.server.look(|server| fails_again(server, kind)) => {
-                debug!(event = "failed", action = ?kind, peer, ms, %error, "on MySQL, again")
+                debug!(event = "failed", action = ?kind, peer, ms, %error, "MySQL action failed again")
             }
-            Err(error) => warn!(event = "failed", action = ?kind, peer, ms, %error, "on MySQL"),
+            Err(error) => warn!(event = "failed", action = ?kind, peer, ms, %error, "MySQL action failed"),
         }
     }
 
@@ -302,9 +314,12 @@ impl MysqlLane {
         let why = match tokio::time::timeout(DISK, forgotten).await {
             Ok(Ok(Ok(()))) => return,
             Ok(Ok(Err(error))) => error.to_string(),
-            _ => "the disk does not answer".to_owned(),
+            _ => "disk I/O timed out".to_owned(),
         };
-        warn!(event = "auto_cnf", %why, "auto.cnf in the data directory cannot be removed (ReadWritePaths= of mysql-ha-agent.service)");
+        warn!(
+            event = "auto_cnf", %why,
+            "cannot remove auto.cnf; hint: add the data directory to ReadWritePaths= in mysql-ha-agent.service"
+        );
     }
 
     /// Whether `prestop` has closed this life of mysqld, which is about to be told to end.
@@ -317,7 +332,7 @@ impl MysqlLane {
         match action.kind() {
             MysqlKind::Clone => {}
             MysqlKind::Open if !self.opened_note.recoverable_within(PERSIST_OPENED).await => {
-                let why = "cannot persist the `opened` state in state_dir or run_dir; make state_dir writable";
+                let why = "cannot persist the `opened` state in state_dir or run_dir; hint: make state_dir writable";
                 return Err(ControlError::NotInForce(why.to_owned()));
             }
             MysqlKind::Open if self.is_being_stopped(&hands.life()).await => return Err(ControlError::BeingStopped),

@@ -94,7 +94,7 @@ impl Noting {
 }
 
 fn not_noted(error: &dyn std::fmt::Display) {
-    warn!(event = "not_noted", %error, "this server cannot be noted: 'prestart' would leave commits in flight as they are");
+    warn!(event = "not_noted", %error, "cannot record the server's state; 'prestart' will not rewind after a crash");
 }
 
 /// Closing it is the first step of an orderly end, ahead of any connection's. A frozen server keeps it.

@@ -13,10 +13,13 @@ use systemd_journal_logger::{JournalLog, connected_to_journal};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
+use tracing_subscriber::field::{RecordFields, VisitOutput};
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::{DefaultVisitor, FormatFields, Writer};
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
+use crate::host::hint;
 use crate::host::queue::Queue;
 
 /// So many lines wait for a reader that is slow; what comes beyond them is dropped.
@@ -73,12 +76,12 @@ pub fn start(level: LevelFilter, cluster: &str, name: &str) -> Log {
     let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
     let writer = Lines(lines.clone());
     let layer = tracing_subscriber::fmt::layer().with_writer(move || writer.clone()).with_ansi(ansi).with_target(false);
-    tracing_subscriber::registry().with(layer.with_filter(heard(level))).init();
+    tracing_subscriber::registry().with(layer.fmt_fields(HintsLast).with_filter(heard(level))).init();
     Log::Stderr(lines)
 }
 
 fn were_dropped(count: u64) -> String {
-    format!("{count} lines of this log were dropped here: nobody took them")
+    format!("{count} log lines were dropped: the log destination was slow or unavailable")
 }
 
 fn to_stderr(line: Vec<u8>, dropped: u64) {
@@ -119,6 +122,41 @@ fn send(journal: &JournalLog, entry: &Entry) -> std::io::Result<()> {
     let mut builder = log::Record::builder();
     builder.level(entry.level).target(entry.target).key_values(&entry.fields);
     journal.journal_send(&builder.args(format_args!("{text}")).build())
+}
+
+/// Formats an event for stderr: the message and all fields on the first line, then one line per hint.
+struct HintsLast;
+
+impl<'w> FormatFields<'w> for HintsLast {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> std::fmt::Result {
+        let mut hints = String::new();
+        let mut visitor = HintCollector { line: DefaultVisitor::new(writer.by_ref(), true), hints: &mut hints };
+        fields.record(&mut visitor);
+        visitor.line.finish()?;
+        // Hints bypass the default visitor, which escapes terminal control sequences.
+        writer.write_str(&hint::on_own_line(&hints.replace(char::is_control, " ")))
+    }
+}
+
+/// Writes values without their hints, and collects the hints.
+struct HintCollector<'w, 'h> {
+    line: DefaultVisitor<'w>,
+    hints: &'h mut String,
+}
+
+impl Visit for HintCollector<'_, '_> {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        let (problem, hints) = hint::split(value);
+        self.line.record_str(field, problem);
+        self.hints.push_str(hints);
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
+        let value = format!("{value:?}");
+        let (problem, hints) = hint::split(&value);
+        self.line.record_debug(field, &format_args!("{problem}"));
+        self.hints.push_str(hints);
+    }
 }
 
 /// Takes whole lines, as `tracing_subscriber` writes them.
@@ -170,12 +208,16 @@ struct Fields {
 }
 
 impl Fields {
-    /// The message with its fields behind it: `journalctl` shows the message alone by default.
+    /// Returns the message, its fields and then any hints. By default `journalctl` shows no separate fields.
     fn text(&self) -> String {
-        let mut text = self.message.clone();
+        let (problem, hints) = hint::split(&self.message);
+        let (mut text, mut hints) = (problem.to_owned(), hints.to_owned());
         for (name, value) in &self.pairs {
+            let (value, more) = hint::split(value);
             let _ = write!(text, " {name}={value}");
+            hints.push_str(more);
         }
+        text.push_str(&hint::on_own_line(&hints));
         text
     }
 }
@@ -207,6 +249,24 @@ impl log::kv::Source for Fields {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hints_follow_the_fields_on_stderr() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let layer = tracing_subscriber::fmt::layer().with_writer(file.reopen().unwrap()).with_ansi(false);
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(layer.fmt_fields(HintsLast)), || {
+            tracing::warn!(event = "failed", error = %"full; hint: b", epoch = 2, "cannot write; hint: a");
+        });
+        let log = std::fs::read_to_string(file.path()).unwrap();
+        assert!(log.ends_with("cannot write event=\"failed\" error=full epoch=2\nhint: a\nhint: b\n"), "{log}");
+    }
+
+    #[test]
+    fn hints_follow_the_fields_in_the_journal() {
+        let pairs = vec![("error", "full; hint: b".to_owned()), ("epoch", "2".to_owned())];
+        let fields = Fields { message: "cannot write; hint: a".into(), pairs, epoch: 0 };
+        assert_eq!(fields.text(), "cannot write error=full epoch=2\nhint: a\nhint: b");
+    }
 
     #[test]
     fn other_crates_are_heard_less() {

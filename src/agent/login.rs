@@ -29,9 +29,9 @@ pub async fn watch_login(server: ServerCell, target: Target, replication: Option
         if server.look(|server| server.login_refused != refused) {
             match &refused {
                 Some(why) => {
-                    warn!(event = "login_refused", %why, "the server lets the agent in no more; its open sessions last")
+                    warn!(event = "login_refused", %why, "MySQL rejects new logins; existing connections still work")
                 }
-                None => info!(event = "login_accepted", "the server lets the agent in again"),
+                None => info!(event = "login_accepted", "MySQL accepts logins again"),
             }
             server.change(|server| server.login_refused = refused);
         }
@@ -44,8 +44,8 @@ async fn expired_password(replication: Option<&Target>) -> Option<String> {
     let target = replication?;
     match Connection::open(target, LIMIT).await {
         Err(Fault::RefusedPassword { message, .. }) if message.contains("expired") => Some(format!(
-            "the password of the replication account '{}' has expired; set it again on the primary with \
-             ALTER USER … IDENTIFIED BY … PASSWORD EXPIRE NEVER",
+            "the password of the replication account '{}' has expired; \
+             hint: on the primary, run ALTER USER … IDENTIFIED BY … PASSWORD EXPIRE NEVER",
             target.user()
         )),
         _ => None,

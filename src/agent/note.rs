@@ -232,7 +232,7 @@ async fn store_updates(
         let sequence = update.0;
         let Ok(result) = spawn_blocking(move || store(update)).await else { return };
         if let Some(error) = result.as_ref().err().filter(|_| !failing) {
-            tracing::warn!(event = "not_noted", %error, "cannot write a state file, retrying; repair state_dir");
+            tracing::warn!(event = "not_noted", %error, "cannot write a state file, retrying; hint: repair state_dir");
         }
         failing = result.is_err();
         progress.send_modify(|progress| {

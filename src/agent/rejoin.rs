@@ -31,7 +31,10 @@ const DISK: Duration = Duration::from_secs(5);
 /// What an earlier process left. A note that cannot be read says that a copy was begun all the same.
 pub fn found(state_dir: &Path, server: &ServerCell) {
     let copy = state_dir::copy(state_dir).unwrap_or_else(|error| {
-        warn!(event = "note_unreadable", %error, "the note of a copy cannot be read: this server's data counts for nothing");
+        warn!(
+            event = "note_unreadable", %error,
+            "cannot read the clone state file; treating this server's data as incomplete"
+        );
         Some(Copy::unknown())
     });
     server.change(|server| server.copy = copy);
@@ -72,10 +75,10 @@ impl Rejoins {
         let wish = match on_disk(move || state_dir::wish(&folder)).await {
             Ok(wish) => wish,
             // What was known counts.
-            Err(why) => return tracing::debug!(%why, "no look at the wish to rejoin"),
+            Err(why) => return tracing::debug!(%why, "cannot read the rejoin request"),
         };
         if self.shared.server.look(|server| server.rejoin != wish) {
-            info!(event = "rejoin", ?wish, "what is asked for");
+            info!(event = "rejoin", ?wish, "the rejoin request changed");
             self.shared.server.change(|server| {
                 // Do not wait for the request to end. That needs a primary, whose election may need this vote.
                 if wish.as_ref().is_some_and(|wish| wish.data_complete)
@@ -111,7 +114,7 @@ impl Rejoins {
             state_dir::set_copy(&folder, None)
         });
         if let Err(why) = cleared.await {
-            return warn!(event = "note_kept", %why, "what 'rejoin' has asked for has ended, and the disk does not let go of it; tried again");
+            return warn!(event = "note_kept", %why, "cannot remove the state files of a finished rejoin, retrying");
         }
         info!(event = "rejoined", done = ended.done, operation = ended.operation, "{}", ended.detail);
         self.shared.server.change(|server| {
@@ -184,8 +187,8 @@ pub async fn note_copied(state_dir: &Path, server: &ServerCell, operation: &str)
     if server.look(keeps_uuid) {
         warn!(
             event = "uuid_kept",
-            "this server came back from the copy with the server_uuid that it had: a server that is away at this moment may hold one of the \
-             transactions that were dropped here, so rebuild that one, too, when it is back"
+            "the server kept its server_uuid after the clone and may reuse discarded GTIDs; \
+             hint: rebuild any member that is offline now, as it may still have those transactions"
         );
     }
     server.change(|server| {
@@ -211,6 +214,6 @@ async fn on_disk<T: Send + 'static>(
     match timeout(DISK, tokio::task::spawn_blocking(work)).await {
         Ok(Ok(done)) => done.map_err(|error| error.to_string()),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("the disk of state_dir did not answer within {} s", DISK.as_secs())),
+        Err(_) => Err(format!("disk I/O in state_dir timed out after {} s", DISK.as_secs())),
     }
 }

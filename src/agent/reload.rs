@@ -21,8 +21,13 @@ pub fn reloads(path: PathBuf) -> mpsc::Receiver<Config> {
             let path = path.clone();
             match tokio::task::spawn_blocking(move || config::load(&path)).await {
                 Ok(Ok(next)) => drop(sender.send(next).await),
-                Ok(Err(faults)) => error!(event = "reload_failed", "the configuration stays as it was: {faults}"),
-                Err(error) => error!(event = "reload_failed", %error, "the configuration stays as it was"),
+                Ok(Err(faults)) => {
+                    error!(event = "reload_failed", "reload failed, keeping the current configuration: {faults}")
+                }
+                Err(error) => error!(
+                    event = "reload_failed", %error,
+                    "reload failed, keeping the current configuration"
+                ),
             }
         }
     });

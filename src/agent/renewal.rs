@@ -118,7 +118,7 @@ impl Renewals {
     /// Without its name an agent decides nothing, and nothing else says why.
     fn tell_nameless(&mut self, why: String) {
         if self.nameless.as_ref() != Some(&why) {
-            warn!(event = "nameless", why, "cannot take its name in ZooKeeper: takes no part until it can");
+            warn!(event = "nameless", why, "cannot register this agent in ZooKeeper, retrying");
             self.nameless = Some(why);
         }
     }
@@ -140,7 +140,7 @@ impl Renewals {
             self.unseen = None;
         } else if now() >= *self.unseen.get_or_insert_with(now) + patience {
             self.unseen = None;
-            self.writer.doubt(&format!("it does not show agents/{own}, which stands"));
+            self.writer.doubt(&format!("agents/{own} exists, but is missing on this ZooKeeper server"));
         }
     }
 
@@ -169,20 +169,20 @@ impl Renewals {
             Renewal::OtherSession => {
                 info!(
                     event = "new_session",
-                    "a new session: the node master has to be made anew before the next renewal"
+                    "new ZooKeeper session; the master node must be recreated before the next lease renewal"
                 );
                 false
             }
             Renewal::Lost { why } => {
-                warn!(event = "lease_lost", "the lease is lost: {why}");
+                warn!(event = "lease_lost", "lost the lease: {why}");
                 false
             }
             Renewal::Unknown { why } => {
-                info!(event = "renewal_unknown", "no answer to a renewal of the lease: {why}");
+                info!(event = "renewal_unknown", "no response to a lease renewal: {why}");
                 true
             }
             Renewal::NotDone { why } => {
-                debug!("renewal not done: {why}");
+                debug!("lease not renewed: {why}");
                 true
             }
         }
@@ -237,7 +237,10 @@ pub async fn mirror(
             Ok(()) => complained = false,
             Err(error) if !complained => {
                 complained = true;
-                warn!(event = "lease_file", %error, "the lease file cannot be written: a restart of this agent, and its guard, will fence its server");
+                warn!(
+                    event = "lease_file", %error,
+                    "cannot write the lease file; the guard or a restarted agent will fence the server"
+                );
             }
             Err(_) => {}
         }
@@ -278,12 +281,12 @@ pub async fn look_for_guard(path: std::path::PathBuf, guard: watch::Sender<Optio
 
 fn tell_of_guard(runs: bool) {
     if runs {
-        info!(event = "guard_present", "a guard watches over this host's server");
+        info!(event = "guard_present", "the guard is running");
     } else {
         warn!(
             event = "guard_missing",
-            "no guard runs on this host: if this agent fails while its server is the primary, nobody here makes it \
-             read-only (start mysql-ha-guard.service)"
+            "the guard is not running; nothing on this host fences the server if the agent fails; \
+             hint: systemctl start mysql-ha-guard.service"
         );
     }
 }

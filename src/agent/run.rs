@@ -216,8 +216,8 @@ pub async fn run(config: Config, path: &std::path::Path) -> End {
 }
 
 /// An observer of a primary would let its lease run out and not fence its server.
-pub const OBSERVED_PRIMARY: &str = "this server is the primary under a lease that has not run out, and failover.mode is observe: give \
-                                the role to another server first ('mysql-ha-agent promote'); nothing was changed";
+pub const OBSERVED_PRIMARY: &str = "failover.mode is observe, but this server is the primary and holds a valid lease; \
+     hint: switch over first with 'mysql-ha-agent promote'";
 
 /// Whether nobody else can have written what this host's agent and guard go by: `state_dir`, and of `run_dir` what is ours (agents
 /// of several clusters may share it). And whether it tells of this cluster.
@@ -250,7 +250,7 @@ impl Start {
         let state_dir = StateDir::take(&config.state_dir).map_err(|error| match error {
             // Our predecessor, killed: a disk that hangs keeps it alive, and the lock with it. systemd is to try again.
             StateDirError::InUse { pid: Some(pid), .. } if is_dying(pid) => {
-                (Exit::No, format!("{error} (that process is exiting; try again)"))
+                (Exit::No, format!("the previous agent is still exiting: {error}"))
             }
             StateDirError::InUse { .. } => (Exit::Refused, error.to_string()),
             // systemd tries again and again, and the agent is back as soon as the disk is.
@@ -258,11 +258,11 @@ impl Start {
             _ => (Exit::Usage, error.to_string()),
         })?;
         let marker = state_dir.member().unwrap_or_else(|error| {
-            warn!(event = "marker_unreadable", %error, "the marker of this server cannot be read and counts as absent");
+            warn!(event = "marker_unreadable", %error, "ignoring the unreadable member.json");
             None
         });
         let managed = marker.is_some_and(|marker| marker.adopted && marker.cluster == config.cluster);
-        let host = |error: std::io::Error| (Exit::Usage, format!("this host cannot be examined: {error}"));
+        let host = |error: std::io::Error| (Exit::Usage, format!("cannot read host information: {error}"));
         let instance = clock::new_instance().map_err(host)?;
         let mut own = own(&config, &instance, managed).map_err(host)?;
         let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
@@ -275,8 +275,13 @@ impl Start {
         }
         let lease_file =
             (own.mode != Mode::Observe).then(|| LeaseFile::open(&path, &own.boot_id, &instance)).and_then(|file| {
-                file.inspect_err(|error| warn!(event = "lease_file", %error, "no lease file: a restart of this agent will fence its server"))
-                    .ok()
+                file.inspect_err(|error| {
+                    warn!(
+                        event = "lease_file", %error,
+                        "cannot open the lease file; restarting this agent will fence the server"
+                    )
+                })
+                .ok()
             });
         Ok(Self { config, own, state_dir, lease_file, inherited, predecessor })
     }
@@ -308,7 +313,10 @@ impl Start {
         let marker = fence_marker(&config.state_dir);
         // Before any task runs: a restarted agent must not open what was fenced by hand.
         let fenced_by_hand = marker.try_exists().unwrap_or_else(|error| {
-            warn!(event = "marker_unreadable", %error, marker = %marker.display(), "the marker of 'fence' cannot be looked for and counts as absent");
+            warn!(
+                event = "marker_unreadable", %error, marker = %marker.display(),
+                "cannot check for a manual fence; assuming there is none"
+            );
             false
         });
         let boot_id = own_receiver.borrow().boot_id.clone();
@@ -377,7 +385,7 @@ impl Start {
         };
         let listen = http::start(&config, &shared, sight, renewals.guard.clone(), &viewer, &writer);
         if let Err(error) = crate::host::memory::lock() {
-            warn!(event = "memory", %error, "cannot protect the agent from swapping; set LimitMEMLOCK=infinity");
+            warn!(event = "memory", %error, "cannot protect the agent from swapping; hint: set LimitMEMLOCK=infinity");
         }
         tokio::spawn(renewals.run());
         if config.failover.mode != Mode::Observe {
@@ -457,6 +465,7 @@ impl Start {
             marker: keep_marker(state_dir),
             said: Vec::new(),
             untold: false,
+            reported: Default::default(),
         };
         tokio::spawn(async move {
             let refusal = turn.run().await;
@@ -473,7 +482,7 @@ impl Start {
                 stopped(&shared)
             }
             // Never ends.
-            () = reload => (Exit::No, "unreachable: reloading ended".to_owned()),
+            () = reload => (Exit::No, "internal error: the reload task ended".to_owned()),
         }
     }
 }
@@ -482,8 +491,8 @@ impl Start {
 /// process takes the lease over, or the guard closes the server at its end.
 fn failed(fencing: Result<(), JoinError>) -> End {
     let text = match fencing {
-        Ok(()) => "a part of the agent has failed (see the log above); the server was made read-only",
-        Err(_) => "the agent's fencing task has failed (see the log above); the server may still take writes",
+        Ok(()) => "an agent task panicked and triggered fencing; hint: see the log above",
+        Err(_) => "the fencing task failed; the server may still be writable; hint: see the log above",
     };
     (Exit::No, text.to_owned())
 }
@@ -504,11 +513,11 @@ fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<Held> {
         Ok(Some(Ok(state))) => state,
         Ok(None) => return None,
         Ok(Some(Err(error))) => {
-            warn!(event = "lease_file", %error, path = %path.display(), "the lease file is not valid and counts as absent");
+            warn!(event = "lease_file", %error, path = %path.display(), "ignoring the invalid lease file");
             return None;
         }
         Err(error) => {
-            warn!(event = "lease_file", %error, path = %path.display(), "the lease file cannot be read and counts as absent");
+            warn!(event = "lease_file", %error, path = %path.display(), "ignoring the unreadable lease file");
             return None;
         }
     };
@@ -561,16 +570,20 @@ async fn watch_timing(link: Link, config: Config, fatal: mpsc::Sender<End>) {
             match timing.check() {
                 // What was granted has been told with the connection.
                 Ok(()) => {
-                    debug!(event = "timing", granted_ms = granted.as_millis(), "the granted session timeout fits")
+                    debug!(
+                        event = "timing",
+                        granted_ms = granted.as_millis(),
+                        "the granted session timeout is sufficient"
+                    )
                 }
                 Err(fault) if first => {
                     let text =
-                        format!("the ensemble granted a session timeout of {:.1} s: {fault}", granted.as_secs_f64());
+                        format!("ZooKeeper granted a session timeout of {:.1} s: {fault}", granted.as_secs_f64());
                     let _ = fatal.send((Exit::Usage, text)).await;
                     return;
                 }
                 Err(fault) => {
-                    error!(event = "timing", %fault, "the ensemble granted another session timeout than before")
+                    error!(event = "timing", %fault, "ZooKeeper now grants a session timeout that is too short")
                 }
             }
             first = false;
@@ -587,11 +600,11 @@ fn stopped(shared: &Shared) -> End {
     if role == Role::Primary {
         warn!(
             event = "stopped",
-            "the agent of the PRIMARY stops and leaves its lease behind: start it again before the lease ends, or another \
-             server takes over (switch first with 'mysql-ha-agent promote')"
+            "stopping the primary's agent; the cluster fails over if the lease expires; \
+             hint: restart the agent now; before a longer stop, run 'mysql-ha-agent promote'"
         );
     } else {
-        info!(event = "stopped", "the agent stops");
+        info!(event = "stopped", "stopping the agent");
     }
     (Exit::Done, String::new())
 }
@@ -610,9 +623,9 @@ async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force
     let mut reloads = reloads(path);
     while let Some(next) = reloads.recv().await {
         let changes = config.reload_differences(&next);
-        info!(event = "reloaded", applied = ?changes.applied, "configuration read again");
+        info!(event = "reloaded", applied = ?changes.applied, "configuration reloaded");
         if !changes.needs_restart.is_empty() {
-            warn!(event = "needs_restart", keys = ?changes.needs_restart, "these keys take effect at the next start");
+            warn!(event = "needs_restart", keys = ?changes.needs_restart, "some changed keys require a restart");
         }
         config = config.reloaded(&next);
         // The commands first: a promotion that is to ask `pre_promote` must find it.
@@ -674,7 +687,7 @@ mod tests {
         task.abort();
         for (fencing, closed) in [(Ok(()), true), (task.await, false)] {
             let (exit, text) = failed(fencing);
-            assert_eq!((exit, text.contains("was made read-only")), (Exit::No, closed), "{text}");
+            assert_eq!((exit, text.contains("triggered fencing")), (Exit::No, closed), "{text}");
         }
     }
 

@@ -144,8 +144,8 @@ impl ServerCell {
             if server.holdings.losses() != before.holdings.losses() {
                 warn!(
                     event = "data_replaced",
-                    "the server holds less than it has shown before (a clone, an older backup, a reset?): its vote counts again once \
-                     it has caught up with the primary"
+                    "the server has lost transactions (clone, restore or reset?); its vote does not count until it \
+                     catches up with the primary"
                 );
                 if let Some(notes) = &self.notes {
                     notes.holdings.set(server.holdings.text().as_deref());
@@ -166,7 +166,7 @@ fn note_left_out(left_out: Option<&LeftOut>, notes: Option<&Notes>) {
             event = "left_out",
             filters, "the server has replication filters: it can be promoted only if all members share them"
         ),
-        None => info!(event = "left_out", "the server's data counts as whole again"),
+        None => info!(event = "left_out", "the server's data is considered complete again"),
     }
     if let Some(notes) = notes {
         notes.left_out.set(left_out.map(LeftOut::text).as_deref());

@@ -18,7 +18,7 @@ use crate::core::case::Case;
 use crate::core::consent::cooldown_left;
 use crate::core::left_out;
 use crate::core::memory::Memory;
-use crate::core::outcome::Decision;
+use crate::core::outcome::{Decision, Reported};
 use crate::core::reason::Reason;
 use crate::core::records::Mode;
 use crate::core::rejoin::Ended;
@@ -85,6 +85,8 @@ pub struct Turn {
     pub said: Vec<Said>,
     /// Whether the log is still to be told of the present decision.
     pub untold: bool,
+    /// The last state that was reported.
+    pub reported: Reported,
 }
 
 /// How long a decision that comes and goes (a look at a silent primary, every half a second) is not told again.
@@ -201,7 +203,10 @@ impl Turn {
                 Action::StartUnit => drop(self.starts.try_send(())),
                 Action::Write(write) if is_note(&write) => {
                     if self.notes.try_send(write).is_err() {
-                        warn!(event = "note_dropped", "too many notes wait for ZooKeeper: one is dropped");
+                        warn!(
+                            event = "note_dropped",
+                            "dropping an incident or history record: the ZooKeeper write queue is full"
+                        );
                     }
                 }
                 Action::Write(write) => begun &= self.zookeeper.start(write),
@@ -239,14 +244,14 @@ impl Turn {
         let last = self.decisions.borrow().clone();
         let changed =
             last.as_ref().is_none_or(|last| last.row != decision.row || last.outcome.reason != decision.outcome.reason);
-        if changed {
+        if self.reported.update(decision) {
+            self.untold = true;
             self.notifier.status(&format!("{}: {}", decision.outcome.role, decision.outcome.detail));
         }
-        self.untold |= changed;
         // What is to be written beside another write is told once it begins, and never where that other write makes it needless: while
         // the lease is being given up `master` still stands, and looks like a stray one (row S7, which waits with that).
         let waits = decision.outcome.reason == Reason::StrayMaster && decision.outcome.actions.is_empty();
-        if begun && !waits && self.untold {
+        if begun && !waits && !decision.outcome.routine && self.untold {
             self.untold = false;
             self.tell(decision, view);
         }

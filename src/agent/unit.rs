@@ -89,7 +89,7 @@ impl Units {
             |end: &OwnEnd| last.as_ref().is_none_or(|last| *last == end.life) && stopped.as_ref() != Some(&end.life);
         let end = known.clone().or(guards).filter(holds);
         if end != known {
-            info!(event = "own_end", ?end, "which mysqld was ended by our own hand");
+            info!(event = "own_end", ?end, "updated the record of which mysqld process a fence or clone stopped");
             self.shared.server.change(|server| {
                 if server.own_end == known {
                     server.own_end.clone_from(&end);
@@ -102,16 +102,12 @@ impl Units {
     async fn start(&mut self) {
         // Once more: it may have been started, or its stop noted, since the order.
         let Some(end) = self.end().await.filter(|_| self.shared.server.look(Server::is_down)) else { return };
-        warn!(
-            event = "starting_unit",
-            unit = self.name,
-            "mysqld was ended by our own hand, and nobody has started it: starts its unit"
-        );
+        warn!(event = "starting_unit", unit = self.name, "starting mysqld, which is still down after a fence or clone");
         self.shared.server.change(|server| server.start = Start::UnderWay);
         let answer = self.systemctl.start(&self.name, |unit| unit.may_start(end.hand)).await;
         match &answer {
-            Ok(()) => info!(event = "unit_started", unit = self.name, "systemd has started mysqld's unit"),
-            Err(why) => warn!(event = "unit_not_started", unit = self.name, %why, "mysqld's unit was not started"),
+            Ok(()) => info!(event = "unit_started", unit = self.name, "started mysqld's unit"),
+            Err(why) => warn!(event = "unit_not_started", unit = self.name, %why, "cannot start mysqld's unit"),
         }
         let at = now();
         self.shared.server.change(|server| {

@@ -98,7 +98,7 @@ impl Hands {
             Ok(Reading::Facts(facts)) => Some(*facts),
             Ok(Reading::Unsupported(_)) => None,
             Err(fault) => {
-                debug!(%fault, "no reading after an action");
+                debug!(%fault, "cannot read the server's state after an action");
                 None
             }
         }
@@ -127,7 +127,7 @@ pub async fn socket_elsewhere(config: &Config) -> String {
         _ => None,
     };
     let Some(found) = found else { return std::future::pending().await };
-    format!("mysqld was down at the start, and is behind {} now: this process has to start anew", found.display())
+    format!("mysqld's socket appeared at {}; this process must restart to use it", found.display())
 }
 
 /// The first of `usual` that is there while `own` is not; none once `own` is.
@@ -175,14 +175,15 @@ async fn find_again_and_again(
         let Some(looked) = Mysqld::find(socket.as_deref(), pid_file.as_deref()) else {
             warn!(
                 event = "mysqld_unknown",
-                "mysqld is reached over TCP: its process is not known, an exit is noticed by probes alone (fencing.mysqld_pid_file)"
+                "cannot watch the mysqld process over TCP; only probes will detect an exit; \
+                 hint: set fencing.mysqld_pid_file"
             );
             return;
         };
         match looked {
             Ok(mysqld) => {
                 complained = false;
-                info!(event = "mysqld_found", pid = mysqld.pid(), "watches the mysqld process");
+                info!(event = "mysqld_found", pid = mysqld.pid(), "watching the mysqld process");
                 let mysqld = Arc::new(mysqld);
                 found.send_replace(Some(mysqld.clone()));
                 // The old one stays published: its exit is what the others look at, until there is another.
@@ -191,7 +192,7 @@ async fn find_again_and_again(
             }
             Err(error) => {
                 if !std::mem::replace(&mut complained, true) {
-                    info!(event = "mysqld_unknown", %error, "the mysqld process is not found yet");
+                    info!(event = "mysqld_unknown", %error, "waiting for the mysqld process");
                 }
                 // Another process has its socket, perhaps for good, and each look is a connection that mysqld counts as broken off.
                 if matches!(error, FindError::NotTold { .. }) {
@@ -363,11 +364,14 @@ impl Watcher {
         let after = self.judge.health().clone();
         if std::mem::discriminant(&before) != std::mem::discriminant(&after) {
             match &after {
-                Health::Healthy => info!(event = "healthy", "the server answers"),
+                Health::Healthy => info!(event = "healthy", "the server is healthy"),
                 Health::Unknown => {}
                 Health::Slow { why } => warn!(event = "slow", %why, "the server is slow"),
-                Health::Blocked { by } => warn!(event = "blocked", %by, "a write does not finish; the server lives"),
-                Health::Unreachable { why } => warn!(event = "unreachable", %why, "the server does not let us in"),
+                Health::Blocked { by } => warn!(event = "blocked", %by, "the server is up, but writes are blocked"),
+                Health::Unreachable { why } => warn!(
+                    event = "unreachable", %why,
+                    "the server rejects the agent's connections"
+                ),
                 Health::Failed { why, .. } => warn!(event = "failed", %why, "the server has failed"),
             }
         }

@@ -61,25 +61,25 @@ pub mod kind {
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
     /// The file system says no.
-    #[error("it cannot be read: {0}")]
+    #[error("cannot read the binlog: {0}")]
     Io(#[from] io::Error),
     /// Another kind of file.
-    #[error("it is no binary log file")]
+    #[error("not a binlog file")]
     NoBinaryLog,
     /// `binlog_encryption`.
-    #[error("it is encrypted (binlog_encryption)")]
+    #[error("the binlog is encrypted (binlog_encryption)")]
     Encrypted,
     /// `binlog_checksum=NONE`.
-    #[error("it has no checksums (binlog_checksum)")]
+    #[error("the binlog has no checksums (binlog_checksum)")]
     NoChecksums,
     /// A checksum that is wrong.
-    #[error("the checksum of the event at {at} is wrong")]
+    #[error("checksum mismatch in the event at offset {at}")]
     Checksum {
         /// Where the event begins.
         at: u64,
     },
     /// A length or an order that cannot be.
-    #[error("the event at {at} cannot stand there: {why}")]
+    #[error("unexpected event at offset {at}: {why}")]
     Malformed {
         /// Where the event begins.
         at: u64,
@@ -87,7 +87,7 @@ pub enum Fault {
         why: &'static str,
     },
     /// A type that this program does not know.
-    #[error("the event at {at} is of type {kind}, which is not understood")]
+    #[error("unsupported event type {kind} at offset {at}")]
     Unknown {
         /// Where the event begins.
         at: u64,
@@ -95,7 +95,7 @@ pub enum Fault {
         kind: u8,
     },
     /// More than is kept in memory.
-    #[error("more than {0} transactions would be taken back")]
+    #[error("more than {0} transactions would be rewound")]
     TooMany(usize),
     /// The caller cancelled the scan.
     #[error("the scan was cancelled")]
@@ -194,11 +194,11 @@ impl<R: Read> Events<R> {
         let length = u64::from(number32(&header, 9));
         let frame = (HEADER + if self.checksums { CHECKSUM } else { 0 }) as u64;
         if length < frame {
-            return Err(malformed("it is shorter than its header"));
+            return Err(malformed("the event is shorter than its header"));
         }
         // The low half of it: a file can be longer than 4 GiB. A torn event has it too, so that garbage is not taken for one.
         if number32(&header, 13) != u32::try_from((at + length) & u64::from(u32::MAX)).unwrap_or(0) {
-            return Err(malformed("it is not where its header says"));
+            return Err(malformed("end_log_pos does not match the event's position"));
         }
         if length > left {
             return Ok(Next::Torn);

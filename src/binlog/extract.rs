@@ -61,11 +61,11 @@ fn begin(events: &mut Events<impl Read>) -> Result<Beginning, Fault> {
     let head = head::any(events)?;
     match events.read_next()? {
         Next::Event(event) if event.kind == kind::PREVIOUS_GTIDS && !event.long => {
-            let why = "the list of what stands in earlier files is not understood";
+            let why = "cannot parse the Previous_gtids event";
             let previous = origin::previous(&event.body).ok_or(Fault::Malformed { at: event.at, why })?;
             Ok(Beginning { at_start: head.at_start, previous, head: event.end() })
         }
-        _ => Err(Fault::Malformed { at: head.end, why: "it does not say what stands in earlier files" }),
+        _ => Err(Fault::Malformed { at: head.end, why: "the Previous_gtids event is missing" }),
     }
 }
 
@@ -98,7 +98,7 @@ pub fn read(
         found.closed = matches!(event.kind, kind::STOP | kind::ROTATE);
         match event.kind {
             kind::GTID | kind::GTID_TAGGED => {
-                let why = "its GTID cannot be";
+                let why = "invalid GTID";
                 let gtid = origin::of(&event).ok_or(Fault::Malformed { at: event.at, why })?;
                 let wanted = wanted.contains(&gtid);
                 touched = Touched::Nothing.and(&event, schema);

@@ -53,9 +53,9 @@ pub(super) fn any(events: &mut Events<impl Read>) -> Result<Head, Fault> {
             Ok(head)
         }
         // It has a checksum also where the other events have none (`binlog_checksum=NONE`).
-        Err(Fault::Checksum { .. }) => Err(Fault::Malformed { at: 4, why: "the format description is broken" }),
+        Err(Fault::Checksum { .. }) => Err(Fault::Malformed { at: 4, why: "the format description event is corrupt" }),
         Err(fault) => Err(fault),
-        Ok(_) => Err(Fault::Malformed { at: 4, why: "no format description" }),
+        Ok(_) => Err(Fault::Malformed { at: 4, why: "the format description event is missing" }),
     }
 }
 
@@ -63,22 +63,22 @@ fn described(event: &Event) -> Result<Head, Fault> {
     let malformed = |why| Fault::Malformed { at: event.at, why };
     let body = &event.body;
     if body.len() <= FIXED || body[..2] != [4, 0] || usize::from(body[FIXED - 1]) != HEADER {
-        return Err(malformed("not version 4 of the binary log"));
+        return Err(malformed("the binlog format is not version 4"));
     }
     let text = String::from_utf8_lossy(&body[2..52]);
     let text = text.trim_end_matches('\0');
     if text.to_ascii_lowercase().contains("mariadb") {
-        return Err(malformed("written by MariaDB"));
+        return Err(malformed("the binlog was written by MariaDB"));
     }
     let mut numbers = text.split(|c: char| !c.is_ascii_digit()).map(str::parse);
     let mut next = || numbers.next().and_then(Result::ok);
     let version = (next(), next(), next());
-    let (Some(major), Some(minor), Some(patch)) = version else { return Err(malformed("no version of a server")) };
+    let (Some(major), Some(minor), Some(patch)) = version else { return Err(malformed("invalid server version")) };
     // The last byte: which checksums the events have. The event itself has one in any case.
     let checksums = match body.last() {
         Some(&CRC32) => true,
         Some(&NONE) => false,
-        _ => return Err(malformed("checksums of an unknown kind")),
+        _ => return Err(malformed("unknown checksum algorithm")),
     };
     Ok(Head {
         version: (major, minor, patch),

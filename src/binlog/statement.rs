@@ -105,13 +105,13 @@ impl<'a> Query<'a> {
 
     /// Why the engine would not take this definition back; none where it would.
     pub(super) fn refused(&self) -> Option<String> {
-        let Some(words) = words(self.text) else { return Some("a statement that is not understood".into()) };
+        let Some(words) = words(self.text) else { return Some("an unrecognized statement".into()) };
         let name = words.join(" ");
         if self.failed {
-            return Some(format!("'{name} …', which ended with an error"));
+            return Some(format!("a failed statement ('{name} …')"));
         }
         if !self.carried {
-            return Some(format!("'{name} …', which no engine's transaction carries"));
+            return Some(format!("a non-atomic statement ('{name} …')"));
         }
         let known = CARRIED.iter().any(|(first, seconds)| {
             words.first().is_some_and(|word| word == first)
@@ -119,7 +119,7 @@ impl<'a> Query<'a> {
         });
         // It removes or adds a file outside of the engine's transaction. A false alarm costs no more than a refusal.
         let files = ["TABLESPACE", "MYISAM"].into_iter().any(|word| contains(self.text, word));
-        (!known || files).then(|| format!("'{name} …', which changes more than the engine takes back"))
+        (!known || files).then(|| format!("a statement that may have non-transactional effects ('{name} …')"))
     }
 }
 
@@ -240,13 +240,13 @@ mod tests {
             (WITH_XID, "DROP DATABASE d", "DROP DATABASE"),
             (WITH_XID, "CREATE DATABASE d", "CREATE DATABASE"),
             (WITH_XID, "drop/**/schema d", "DROP SCHEMA"),
-            (WITH_XID, "/*!50003 CREATE TABLE t (id INT) */", "not understood"),
-            (WITH_XID, "/* without an end", "not understood"),
-            (WITH_XID, "ALTER TABLE t DISCARD TABLESPACE", "more than the engine"),
-            (WITH_XID, "CREATE TABLE t (id INT) ENGINE=MyISAM", "more than the engine"),
-            (&[], "CREATE TABLE t (id INT) ENGINE=MyISAM", "no engine's"),
-            (&[], "FLUSH PRIVILEGES", "no engine's"),
-            (WITH_XID, "FLUSH PRIVILEGES", "more than the engine"),
+            (WITH_XID, "/*!50003 CREATE TABLE t (id INT) */", "unrecognized"),
+            (WITH_XID, "/* without an end", "unrecognized"),
+            (WITH_XID, "ALTER TABLE t DISCARD TABLESPACE", "non-transactional"),
+            (WITH_XID, "CREATE TABLE t (id INT) ENGINE=MyISAM", "non-transactional"),
+            (&[], "CREATE TABLE t (id INT) ENGINE=MyISAM", "non-atomic"),
+            (&[], "FLUSH PRIVILEGES", "non-atomic"),
+            (WITH_XID, "FLUSH PRIVILEGES", "non-transactional"),
         ] {
             let why = refused(variables, text).unwrap_or_else(|| panic!("{text} is not refused"));
             assert!(why.contains(part), "{text}: {why}");

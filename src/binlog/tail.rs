@@ -43,7 +43,7 @@ pub fn read(file: impl Read, length: u64, executed: &GtidSet, mut late: impl FnM
             return Err(Fault::Late);
         }
     }
-    let missing_head = Fault::Malformed { at: head.end, why: "it does not say what stands in earlier files" };
+    let missing_head = Fault::Malformed { at: head.end, why: "the Previous_gtids event is missing" };
     let previous = reading.previous.ok_or(missing_head)?;
     Ok(Tail { previous, head: reading.head, transactions: reading.found, whole: reading.whole, length })
 }
@@ -79,22 +79,21 @@ impl Reading<'_> {
                 // A list with tags is none that is cut by.
                 let plain = !event.long && event.body.get(7) == Some(&0);
                 let set = plain.then(|| origin::previous(&event.body)).flatten();
-                self.previous =
-                    Some(set.ok_or(malformed("the list of what stands in earlier files is not understood"))?);
+                self.previous = Some(set.ok_or(malformed("cannot parse the Previous_gtids event"))?);
                 self.head = event.end();
                 self.whole = self.head;
                 Ok(())
             }
-            _ if self.previous.is_none() => Err(malformed("it stands before the list of what stands in earlier files")),
+            _ if self.previous.is_none() => Err(malformed("expected a Previous_gtids event first")),
             // Closed: whatever is in flight stands in a later file, and this is not the newest.
-            kind::ROTATE | kind::STOP => Err(malformed("the file was closed")),
+            kind::ROTATE | kind::STOP => Err(malformed("the binlog was closed")),
             kind::GTID if self.open.is_none() => self.begin(event),
-            kind::GTID | kind::PREVIOUS_GTIDS => Err(malformed("the transaction before has no end")),
-            kind::GTID_TAGGED => Err(malformed("a GTID with a tag, which is not understood")),
-            kind::ANONYMOUS_GTID => Err(malformed("a transaction without a GTID")),
+            kind::GTID | kind::PREVIOUS_GTIDS => Err(malformed("the previous transaction is incomplete")),
+            kind::GTID_TAGGED => Err(malformed("tagged GTIDs are not supported")),
+            kind::ANONYMOUS_GTID => Err(malformed("the transaction has no GTID")),
             kind::QUERY | kind::XID | kind::XA_PREPARE | kind::TRANSACTION_PAYLOAD => self.statement(event),
             within if kind::WITHIN.contains(&within) => {
-                self.open.as_ref().map(|_| ()).ok_or(malformed("it belongs to no transaction"))
+                self.open.as_ref().map(|_| ()).ok_or(malformed("the event is outside a transaction"))
             }
             kind => Err(Fault::Unknown { at: event.at, kind }),
         }
@@ -109,7 +108,7 @@ impl Reading<'_> {
     }
 
     fn begin(&mut self, event: &Event) -> Result<(), Fault> {
-        let malformed = Fault::Malformed { at: event.at, why: "its GTID cannot be" };
+        let malformed = Fault::Malformed { at: event.at, why: "invalid GTID" };
         let body = &event.body;
         // Flags, UUID, number.
         let (Some(uuid), Some(number)) = (array::<16>(body, 1), array::<8>(body, 17).map(u64::from_le_bytes)) else {
@@ -132,18 +131,20 @@ impl Reading<'_> {
 
     fn statement(&mut self, event: &Event) -> Result<(), Fault> {
         let malformed = |why| Fault::Malformed { at: event.at, why };
-        let open = self.open.as_mut().ok_or(malformed("it belongs to no transaction"))?;
+        let open = self.open.as_mut().ok_or(malformed("the event is outside a transaction"))?;
         let ending = match event.kind {
             kind::XID | kind::XA_PREPARE if !open.begun => {
-                return Err(malformed("it ends a transaction that has not begun"));
+                return Err(malformed("XID or XA PREPARE without an open transaction"));
             }
             kind::XID => Ending::Xid,
             kind::XA_PREPARE => Ending::XaPrepare,
-            kind::TRANSACTION_PAYLOAD if open.begun => return Err(malformed("it stands in another transaction")),
+            kind::TRANSACTION_PAYLOAD if open.begun => return Err(malformed("nested transaction payload")),
             // The other server has this transaction, so it is never cut.
-            kind::TRANSACTION_PAYLOAD => Ending::Other("compressed (binlog_transaction_compression)".into()),
+            kind::TRANSACTION_PAYLOAD => {
+                Ending::Other("a compressed transaction (binlog_transaction_compression)".into())
+            }
             _ => {
-                let query = Query::read(&event.body).ok_or(malformed("a statement that is not understood"))?;
+                let query = Query::read(&event.body).ok_or(malformed("cannot parse the Query event"))?;
                 if !open.begun && query.begins() {
                     open.begun = true;
                     return Ok(());
@@ -152,8 +153,8 @@ impl Reading<'_> {
                     return Ok(());
                 }
                 match (open.begun, event.long, query.refused()) {
-                    (true, ..) => Ending::Other("a transaction of an engine without transactions".into()),
-                    (false, true, _) => Ending::Other("a statement that is too long to be looked at".into()),
+                    (true, ..) => Ending::Other("a write to a non-transactional table".into()),
+                    (false, true, _) => Ending::Other("a statement too long to inspect".into()),
                     (false, false, Some(why)) => Ending::Other(why),
                     (false, false, None) => Ending::Definition,
                 }

@@ -7,26 +7,27 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Command, Parser, Subcommand};
 
 use crate::config;
 use crate::core::duration;
 
-/// A failover agent for MySQL replica sets.
+/// Automatic failover for MySQL GTID replication.
 #[derive(Debug, Clone, PartialEq, Eq, Parser)]
 #[command(
     name = "mysql-ha-agent",
     version,
     propagate_version = true,
     disable_help_subcommand = true,
+    help_template = help_template(),
     after_help = EXIT_CODES
 )]
 pub struct Cli {
-    /// The configuration file
+    /// Configuration file
     #[arg(long, global = true, value_name = "PATH", default_value = config::DEFAULT_PATH)]
     pub config: PathBuf,
 
-    /// Print the result as JSON, for scripts
+    /// Print the result as JSON; errors remain text on stderr
     #[arg(long, global = true)]
     pub json: bool,
 
@@ -38,84 +39,124 @@ pub struct Cli {
 /// Stands below the help text.
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done, or healthy
-  1  the answer is no: a check failed, the cluster is unhealthy, or a switch was tried and undone
-  2  usage or configuration
-  3  ZooKeeper cannot be reached
-  4  MySQL cannot be reached
-  5  refused by a safety rule, nothing was touched
-  6  outcome unknown: look at `status` before you try again
-  7  not yet (`prestart` alone): do not start mysqld, try again
+  0  success, or healthy
+  1  a check failed, the cluster is unhealthy, or the operation was rolled back
+  2  invalid usage or configuration
+  3  ZooKeeper is unreachable
+  4  MySQL is unreachable
+  5  refused by a safety rule; nothing was changed
+  6  outcome unknown; run 'mysql-ha-agent status' before you retry
+  7  prestart only: do not start mysqld yet
 
-Who is primary, and why:    mysql-ha-agent status
-What is wrong on this host: mysql-ha-agent check
-Hands off, I am working:    mysql-ha-agent pause --for 1h --reason 'disk swap'";
+Examples:
+  mysql-ha-agent status
+  mysql-ha-agent promote db2 --dry-run
+  mysql-ha-agent pause --for 1h --reason 'disk swap'";
+
+/// The headings of the top-level help, each with its subcommands.
+const HELP_GROUPS: [(&str, &[&str]); 3] = [
+    ("Cluster commands (on any host that reaches ZooKeeper)", &["status", "history", "promote", "pause", "resume"]),
+    (
+        "Host commands (as root on a database host)",
+        &["check", "config", "bootstrap", "rejoin", "handover", "fence", "unfence", "leave", "remove"],
+    ),
+    ("Commands for systemd and the package manager", &["run", "guard", "route", "prestart", "prestop", "preremove"]),
+];
+
+/// Builds the top-level help. The default template lists all subcommands under one heading.
+fn help_template() -> String {
+    let commands = Verb::augment_subcommands(Command::new("mysql-ha-agent"));
+    let (header, literal) = (commands.get_styles().get_header(), commands.get_styles().get_literal());
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in HELP_GROUPS {
+        template.push_str(&format!("\n{header}{heading}:{header:#}\n"));
+        for name in names {
+            let about = commands.find_subcommand(name).and_then(Command::get_about).cloned().unwrap_or_default();
+            template.push_str(&format!("  {literal}{name:<9}{literal:#}  {about}\n"));
+        }
+    }
+    format!("{template}\n{header}Options:{header:#}\n{{options}}{{after-help}}")
+}
 
 /// The verbs. Most work on the host that they are started on, with its configuration ([`Verb::asks_zookeeper_alone`]).
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub enum Verb {
-    /// Run the agent (what the systemd service starts)
+    /// Run the agent
+    ///
+    /// SIGHUP reloads the configuration. SIGTERM leaves the lease for the next agent process.
     Run,
 
-    /// Watch over the agent: fence the server when the lease ends unrenewed (a systemd service of its own)
+    /// Run the guard, which fences this server if the agent stops renewing its lease
     Guard,
 
-    /// Examine this host: configuration, MySQL, ZooKeeper, replication, privileges, timing. Changes nothing
+    /// Check this host's configuration, MySQL, replication and ZooKeeper access
+    ///
+    /// Changes nothing. Exits with a non-zero code if a check fails.
     Check(CheckArgs),
 
-    /// Make another server the primary: a planned switch, undone if it does not finish in time
+    /// Switch over to a replica, or promote one if there is no primary
+    ///
+    /// If a switchover fails, the old primary stays writable or becomes writable again.
     Promote(PromoteArgs),
 
-    /// Show the cluster: who is primary, since when and why, and how every server is doing
+    /// Show roles, problems and failover readiness
+    ///
+    /// Problems are marked with ! and give exit code 1. Warnings are marked with ~.
     Status(StatusArgs),
 
-    /// Show past role changes with their causes, phases and durations
+    /// Show past role changes with their causes and durations
     History(HistoryArgs),
 
-    /// Stop automatic role changes, and fencing for lost contact to ZooKeeper, until `resume`
+    /// Suspend automatic failover
+    ///
+    /// During a pause, the primary stays writable even if it loses contact with ZooKeeper.
     Pause(PauseArgs),
 
-    /// End a pause: automatic role changes are possible again
+    /// Resume automatic failover after a pause
     Resume,
 
-    /// Before this host goes down: if its server is the primary, switch to the best candidate
+    /// Switch over to the best candidate if this server is the primary
     Handover,
 
-    /// Bring this host's server back as a replica
+    /// Attach this server to the cluster as a replica
     Rejoin(RejoinArgs),
 
-    /// First start of a cluster that nothing replicates in yet: this host's server becomes the primary
+    /// Make this server the first primary of a new cluster
     Bootstrap,
 
-    /// Make this host's server read-only NOW, by force if need be, and give its lease up
+    /// Make this server read-only, by force if necessary, and release its lease
+    ///
+    /// The server cannot be promoted until you run 'mysql-ha-agent unfence'.
     Fence,
 
-    /// Let a server that was fenced by hand take part again
+    /// Make this server eligible again after a manual fence
     Unfence,
 
-    /// Before each start of mysqld: take back commits that were in flight when it died and nobody can have seen
+    /// Before mysqld starts: rewind the unacknowledged commits of a crashed primary
     Prestart(PrestartArgs),
 
-    /// Before each stop of mysqld: cut its clients, and end it by force if commits wait that nobody has acknowledged
+    /// Before mysqld stops: switch over or disconnect clients
+    ///
+    /// Kills mysqld if commits are still waiting for a semi-sync acknowledgement.
     Prestop,
 
-    /// Before this package is removed: refuse while this host's server is the primary
+    /// Before package removal: fail if this server is the primary
     Preremove,
 
-    /// Forget a host that is gone for good
+    /// Remove dead hosts from the cluster
     Remove(RemoveArgs),
 
-    /// Take this host out of the product's care and leave nothing behind in MySQL or ZooKeeper
+    /// Remove this host from the cluster and clean up its MySQL and ZooKeeper state
     Leave,
 
-    /// Route applications to the right server
+    /// Run the TCP router for application connections
     Route,
 
-    /// Show the configuration, or test it
+    /// Show or test the configuration
     #[command(subcommand)]
     Config(ConfigVerb),
 
-    /// Write man pages and shell completions into a folder, for a package
+    /// Generate man pages and shell completions for packaging
     #[command(hide = true)]
     Documents(DocumentsArgs),
 }
@@ -123,33 +164,46 @@ pub enum Verb {
 /// `check`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct CheckArgs {
-    /// One line and the exit codes of a Nagios plugin: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN; --brief is the same
+    /// Print one line, as a Nagios plugin (alias: --brief)
+    ///
+    /// Exit codes: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.
     // Not a visible alias: the man page would not show it, and the help text would twice.
     #[arg(long, alias = "brief", conflicts_with = "json")]
     pub nagios: bool,
+
+    /// Also list the rules that passed
+    #[arg(short, long, conflicts_with = "nagios")]
+    pub verbose: bool,
 }
 
 /// `promote`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PromoteArgs {
-    /// The agent name of the server to promote [default: the best candidate]
+    /// Name of the member to promote [default: the best candidate]
     #[arg(value_name = "NAME")]
     pub name: Option<String>,
 
-    /// Print the plan, every candidate with the reason for or against it, and what would be lost. Changes nothing
+    /// Show the plan, the candidates and any data loss; change nothing
     #[arg(long)]
     pub dry_run: bool,
 
-    /// After a disaster: promote although acknowledged writes may be lost. Without proof that the old primary is
-    /// fenced, a second writer cannot be excluded either
+    /// Promote even if acknowledged writes may be lost
+    ///
+    /// Make sure that the old primary is down or read-only, or two servers may be writable.
     #[arg(long)]
     pub allow_data_loss: bool,
 
-    /// In a rolling upgrade: promote a server that is newer than some of its replicas
+    /// Allow a target with a newer MySQL series than other members
     #[arg(long)]
     pub allow_newer: bool,
 
-    /// Undo the switch if it is not finished by then
+    /// How long to wait for the target to be ready
+    ///
+    /// The primary stays writable until the target has caught up and nothing blocks read-only.
+    ///
+    /// The target then has 5 s to take over, or the switchover is rolled back.
+    ///
+    /// Without a primary, the request is withdrawn if the promotion has not begun in this time.
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = some_time)]
     pub timeout: Duration,
 }
@@ -166,7 +220,7 @@ impl PromoteArgs {
 /// `status`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct StatusArgs {
-    /// Keep showing it, until Ctrl-C
+    /// Refresh until Ctrl-C
     #[arg(long)]
     pub watch: bool,
 }
@@ -174,7 +228,7 @@ pub struct StatusArgs {
 /// `history`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct HistoryArgs {
-    /// How many role changes, the newest last
+    /// Number of role changes to show, newest last
     #[arg(long, value_name = "COUNT", default_value = "20")]
     pub last: NonZeroUsize,
 }
@@ -182,11 +236,11 @@ pub struct HistoryArgs {
 /// `pause`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PauseArgs {
-    /// End the pause by itself after this long, for example 1h [default: not before `resume`]
+    /// Resume automatically after this time, such as 1h [default: never]
     #[arg(long = "for", value_name = "DURATION", value_parser = some_time)]
     pub length: Option<Duration>,
 
-    /// Why, for the colleague who finds the cluster paused
+    /// Reason for the pause, shown by 'status'
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
 }
@@ -194,15 +248,17 @@ pub struct PauseArgs {
 /// `rejoin`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RejoinArgs {
-    /// THROW THIS SERVER'S DATA AWAY and copy another server's: a healthy replica's before the primary's
+    /// REPLACE ALL DATA on this server with a clone, preferably of a replica
     #[arg(long)]
     pub clone: bool,
 
-    /// Say that this server's data is whole, though it was seen with a replication filter or a copy broke: after a rebuild from a backup
+    /// Confirm that this server's data is complete
+    ///
+    /// Use after restoring a server that had a replication filter or an interrupted clone.
     #[arg(long, conflicts_with = "clone")]
     pub data_complete: bool,
 
-    /// Copy from this member alone
+    /// Member to clone from
     #[arg(long, value_name = "NAME", requires = "clone")]
     pub from: Option<String>,
 }
@@ -210,7 +266,7 @@ pub struct RejoinArgs {
 /// `prestart`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PrestartArgs {
-    /// Show what would be taken back. Changes nothing
+    /// Show what would be rewound; change nothing
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -218,7 +274,7 @@ pub struct PrestartArgs {
 /// `remove`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RemoveArgs {
-    /// The agent name of the host; of several that are gone, all at once
+    /// Names of the dead members; list all of them in one command
     #[arg(value_name = "NAME", required = true)]
     pub names: Vec<String>,
 }
@@ -226,18 +282,18 @@ pub struct RemoveArgs {
 /// `documents`
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct DocumentsArgs {
-    /// Made where it is missing
-    #[arg(value_name = "FOLDER")]
+    /// Output directory, created if missing
+    #[arg(value_name = "DIRECTORY")]
     pub folder: PathBuf,
 }
 
 /// `config …`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Subcommand)]
 pub enum ConfigVerb {
-    /// Print what is in force, defaults included, secrets masked
+    /// Print the configuration, including defaults, with secrets masked
     Show,
 
-    /// Say whether agent and guard would start with this file; asks no server
+    /// Test whether the agent and the guard would start; contacts no server
     Test,
 }
 
@@ -281,7 +337,7 @@ impl Verb {
 /// A duration that is not zero: nothing can finish in no time.
 fn some_time(text: &str) -> Result<Duration, String> {
     match duration::parse(text) {
-        Ok(length) if length.is_zero() => Err("it must be longer than 0: for example 30s".into()),
+        Ok(length) if length.is_zero() => Err("expected a duration greater than zero, such as 30s".into()),
         Ok(length) => Ok(length),
         Err(fault) => Err(fault.to_string()),
     }
@@ -303,6 +359,67 @@ mod tests {
     }
 
     #[test]
+    fn help_lists_every_subcommand_in_one_group() {
+        let help = read("--help").unwrap_err().to_string();
+        for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+            let name = command.get_name();
+            assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}: {help}");
+        }
+        insta::assert_snapshot!(help, @r"
+        Automatic failover for MySQL GTID replication
+
+        Usage: mysql-ha-agent [OPTIONS] <COMMAND>
+
+        Cluster commands (on any host that reaches ZooKeeper):
+          status     Show roles, problems and failover readiness
+          history    Show past role changes with their causes and durations
+          promote    Switch over to a replica, or promote one if there is no primary
+          pause      Suspend automatic failover
+          resume     Resume automatic failover after a pause
+
+        Host commands (as root on a database host):
+          check      Check this host's configuration, MySQL, replication and ZooKeeper access
+          config     Show or test the configuration
+          bootstrap  Make this server the first primary of a new cluster
+          rejoin     Attach this server to the cluster as a replica
+          handover   Switch over to the best candidate if this server is the primary
+          fence      Make this server read-only, by force if necessary, and release its lease
+          unfence    Make this server eligible again after a manual fence
+          leave      Remove this host from the cluster and clean up its MySQL and ZooKeeper state
+          remove     Remove dead hosts from the cluster
+
+        Commands for systemd and the package manager:
+          run        Run the agent
+          guard      Run the guard, which fences this server if the agent stops renewing its lease
+          route      Run the TCP router for application connections
+          prestart   Before mysqld starts: rewind the unacknowledged commits of a crashed primary
+          prestop    Before mysqld stops: switch over or disconnect clients
+          preremove  Before package removal: fail if this server is the primary
+
+        Options:
+              --config <PATH>  Configuration file [default: /etc/mysql-ha-agent/agent.yaml]
+              --json           Print the result as JSON; errors remain text on stderr
+          -h, --help           Print help
+          -V, --version        Print version
+
+        Exit codes:
+          0  success, or healthy
+          1  a check failed, the cluster is unhealthy, or the operation was rolled back
+          2  invalid usage or configuration
+          3  ZooKeeper is unreachable
+          4  MySQL is unreachable
+          5  refused by a safety rule; nothing was changed
+          6  outcome unknown; run 'mysql-ha-agent status' before you retry
+          7  prestart only: do not start mysqld yet
+
+        Examples:
+          mysql-ha-agent status
+          mysql-ha-agent promote db2 --dry-run
+          mysql-ha-agent pause --for 1h --reason 'disk swap'
+        ");
+    }
+
+    #[test]
     fn every_verb_of_the_contract_is_read_and_named() {
         for (line, name) in [
             ("run", "run"),
@@ -311,6 +428,8 @@ mod tests {
             ("check --nagios", "check"),
             ("check --brief", "check"),
             ("check --json", "check"),
+            ("check --verbose", "check"),
+            ("check -v", "check"),
             ("history --last 5", "history"),
             ("promote", "promote"),
             ("promote db2 --dry-run --allow-data-loss --allow-newer --timeout 30s", "promote"),

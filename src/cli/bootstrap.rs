@@ -50,10 +50,15 @@ async fn begun(config: &Config) -> Result<String, (Exit, String)> {
     let ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology)))];
     match tree.writer.commit(&Write { purpose: Purpose::Adopt, ops }).await {
         Outcome::Done { .. } => {}
-        Outcome::Rejected { why, .. } => return Err(refused(format!("somebody was faster ({why}): see 'status'"))),
-        Outcome::NotDone { why } => return Err((Exit::ZooKeeperUnreachable, format!("{why}; nothing was touched\n"))),
+        Outcome::Rejected { why, .. } => {
+            return Err(refused(format!("the topology was created concurrently ({why}); hint: mysql-ha-agent status")));
+        }
+        Outcome::NotDone { why } => return Err((Exit::ZooKeeperUnreachable, format!("nothing was changed: {why}\n"))),
         Outcome::Unknown { why } => {
-            return Err((Exit::Unknown, format!("no answer from ZooKeeper ({why}): see 'status'\n")));
+            return Err((
+                Exit::Unknown,
+                format!("outcome unknown: no response from ZooKeeper ({why}); hint: mysql-ha-agent status\n"),
+            ));
         }
     }
     taken_over(config, &mut tree).await
@@ -79,7 +84,7 @@ async fn taken_over(config: &Config, tree: &mut Tree) -> Result<String, (Exit, S
     };
     match tree.wait(TAKES_OVER, primary).await {
         Some(epoch) => Ok(format!(
-            "{} is the primary of '{}' in epoch {epoch}; other servers join as they replicate from {}\n",
+            "{} is the primary of '{}' in epoch {epoch}; other servers join by replicating from {}\n",
             config.name, config.cluster, config.mysql.advertise
         )),
         None => Err(undone(config, tree).await),
@@ -95,13 +100,15 @@ async fn undone(config: &Config, tree: &Tree) -> (Exit, String) {
         Outcome::Done { .. } => (
             Exit::No,
             format!(
-                "{name} was not the primary after {seconds} s, and all is as before: its agent's log says what it waited for\n"
+                "bootstrap rolled back: {name} did not become the primary within {seconds} s; \
+                 hint: journalctl -u mysql-ha-agent\n"
             ),
         ),
         _ => (
             Exit::Unknown,
             format!(
-                "the cluster is recorded, and {name} is not its primary after {seconds} s: 'status' says what it waits for\n"
+                "the topology was created, but {name} did not become the primary within {seconds} s; \
+                 hint: mysql-ha-agent status\n"
             ),
         ),
     }

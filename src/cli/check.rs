@@ -88,7 +88,7 @@ impl Report {
         mend: impl Into<String>,
     ) {
         let (verdict, mend) = if good { (Verdict::Pass, String::new()) } else { (otherwise, mend.into()) };
-        debug_assert!(good || !mend.is_empty(), "{rule} does not say what to do");
+        debug_assert!(good || !mend.is_empty(), "{rule} has no hint");
         let finding = Finding { rule, verdict, found: found.into(), mend };
         if let Some(told) = &self.told {
             let _ = told.send(finding.clone());
@@ -118,21 +118,25 @@ impl Report {
         }
     }
 
-    /// The plain text, a line a rule.
+    /// Renders failures, then warnings, then a count. `verbose` also lists the rules that passed.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn text(&self, verbose: bool) -> String {
+        let with = |verdict: Verdict| self.findings.iter().filter(move |finding| finding.verdict == verdict);
         let mut text = String::new();
-        for finding in &self.findings {
-            let verdict = match finding.verdict {
-                Verdict::Pass => "pass",
-                Verdict::Warn => "WARN",
-                Verdict::Fail => "FAIL",
-            };
-            text.push_str(&format!("{verdict}  {:<22} {}\n", finding.rule, finding.found));
-            if !finding.mend.is_empty() {
-                text.push_str(&format!("      {:<22} mend: {}\n", "", finding.mend));
+        for (verdict, label) in [(Verdict::Fail, "FAIL"), (Verdict::Warn, "WARN"), (Verdict::Pass, "pass")] {
+            for finding in with(verdict).filter(|_| verbose || verdict != Verdict::Pass) {
+                // A nested error may carry its own hint, which is more specific than the rule's.
+                let mut parts = finding.found.split("; hint: ");
+                let problem = parts.next().unwrap_or_default();
+                text.push_str(&format!("{label}  {:<22}  {problem}\n", finding.rule));
+                for hint in parts.chain([finding.mend.as_str()]).filter(|hint| !hint.is_empty()) {
+                    text.push_str(&format!("      hint: {hint}\n"));
+                }
             }
         }
+        let [failed, warned, passed] = [Verdict::Fail, Verdict::Warn, Verdict::Pass].map(|kind| with(kind).count());
+        let plural = if warned == 1 { "" } else { "s" };
+        text.push_str(&format!("{failed} failed, {warned} warning{plural}, {passed} passed\n"));
         text
     }
 
@@ -239,32 +243,28 @@ async fn promotion(config: &Config, report: &mut Report, ensemble: &Ensemble) {
 fn guard(config: &Config, report: &mut Report) {
     let path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
     let found = match presence::holder(&path) {
-        Some(pid) => (true, format!("the guard runs (pid {pid})")),
-        None => (false, "no guard runs on this host".to_owned()),
+        Some(pid) => (true, format!("the guard is running (pid {pid})")),
+        None => {
+            (false, "the guard is not running: if the agent fails, MySQL can stay writable without a lease".to_owned())
+        }
     };
-    report.should(
-        "guard",
-        found.0,
-        found.1,
-        "systemctl enable --now mysql-ha-guard: without it an agent that fails leaves its server writable beyond the lease",
-    );
+    report.should("guard", found.0, found.1, "systemctl enable --now mysql-ha-guard");
 }
 
 /// Whether the process is found that a fence ends where nothing else makes the server read-only.
 fn mysqld_process(config: &Config, report: &mut Report) {
     let (good, found) = match watcher::find_process(config) {
-        Some(Ok(mysqld)) => (true, format!("a fence can end mysqld (pid {})", mysqld.pid())),
+        Some(Ok(mysqld)) => (true, format!("fencing can kill mysqld (pid {})", mysqld.pid())),
         // It has gone down just now, or is busy: told another time.
         Some(Err(FindError::NobodyListens { .. } | FindError::NotNow { .. })) => return,
         Some(Err(error)) => (false, error.to_string()),
-        None => (false, "mysqld is reached over TCP, which does not tell its process".to_owned()),
+        None => (false, "fencing cannot kill mysqld: a TCP connection does not identify the process".to_owned()),
     };
     report.must(
         "mysqld-process",
         good,
         found,
-        "set fencing.mysqld_pid_file to mysqld's pid_file and restart agent and guard: without it a fence that a waiting commit holds up \
-         ends in nothing, and the server may take writes beyond the lease",
+        "set fencing.mysqld_pid_file to mysqld's pid_file, then restart the agent and the guard",
     );
 }
 
@@ -273,14 +273,14 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
     let mut line = Line::new(target.clone());
     match facts::once(&mut line, &config.heartbeat.schema, LIMIT).await {
         Ok(Reading::Facts(facts)) => {
-            report.must("mysql-connection", true, format!("MySQL {} answers at {}", facts.version, target.place()), "");
+            report.must(
+                "mysql-connection",
+                true,
+                format!("connected to MySQL {} at {}", facts.version, target.place()),
+                "",
+            );
             for unfit in fitness::settings(&facts, config.failover.durability) {
-                report.must(
-                    "mysql-server",
-                    false,
-                    unfit.why,
-                    "mend that; until then the agent does not take it into a cluster",
-                );
+                report.must("mysql-server", false, unfit.why, "correct this so that the server can join the cluster");
             }
             settings::settings(config, &mut line, report, &facts).await;
             security::replication(config, &mut line, report).await;
@@ -294,7 +294,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
                 "mysql-server",
                 false,
                 why,
-                "mend that, or run no agent here: it cannot manage this server as it is",
+                "reconfigure or upgrade MySQL, or do not run an agent on this server",
             );
             None
         }
@@ -303,7 +303,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
                 "mysql-connection",
                 false,
                 fault.to_string(),
-                "start mysqld, or mend mysql.socket, mysql.host, mysql.user and mysql.password",
+                "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password",
             );
             // A server that answers and refuses was reached: what it refused is the finding.
             if matches!(fault, Fault::Server { .. }) {
@@ -319,9 +319,9 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
 /// Whether the replication account can log in at the source: by replicating with it, or by trying.
 async fn replication_account(config: &Config, report: &mut Report, facts: &ServerFacts) {
     const RULE: &str = "replication-account";
-    const MEND: &str = "create the account mysql.replication.user on the primary with REPLICATION SLAVE and this password (packaging/grants.sql)";
-    const NO_ANSWER: &str = "this is not about the account: see that the address is right and can be reached from here, and where each login \
-                             takes seconds set skip_name_resolve=ON there (no resolver answers)";
+    const MEND: &str = "create mysql.replication.user with REPLICATION SLAVE on the primary (packaging/grants.sql), \
+        and check its password";
+    const NO_ANSWER: &str = "check the address and network; if logins are slow, set skip_name_resolve=ON on the source";
     let replication = &config.mysql.replication;
     let place =
         facts.channel.as_ref().map_or_else(|| config.mysql.advertise.to_string(), |channel| channel.source.clone());
@@ -333,12 +333,13 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
     match grants::of_session(&mut line, LIMIT).await {
         Ok(grants) => {
             let granted = grants.has("REPLICATION SLAVE");
-            report.must(RULE, granted, format!("{} can log in at {place}", replication.user), MEND);
+            let lacks = if granted { "" } else { " but lacks REPLICATION SLAVE" };
+            report.must(RULE, granted, format!("{} can log in at {place}{lacks}", replication.user), MEND);
             readiness::password_expiry("replication-password", &mut line, report).await;
         }
         // In the fault's own words it would be the agent's account.
         Err(Fault::RefusedPassword { message, .. }) => {
-            let found = format!("{place} refuses mysql.replication.user and its password ({message})");
+            let found = format!("{place} denied access to mysql.replication.user ({message})");
             report.must(RULE, false, found, MEND);
         }
         // The account may be right: nothing was said of it.
@@ -354,7 +355,7 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
         Err((exit, text)) => {
-            report.must("zookeeper", false, text, "start ZooKeeper, or mend zookeeper.hosts");
+            report.must("zookeeper", false, text, "start ZooKeeper, or check zookeeper.hosts");
             // The lease file alone tells then.
             if let Some(left) = session::may_write_for(config) {
                 report.should("failsafe", true, session::in_words(Some(left)), "");
@@ -374,7 +375,13 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
         let timing = config.timing(granted);
         let fault = timing.check().err();
         let found = fault.as_ref().map_or_else(
-            || format!("needs {:.2} s of {:.2} s", timing.sum().as_secs_f64(), granted.as_secs_f64()),
+            || {
+                format!(
+                    "the timeouts need {:.2} s of the {:.2} s session timeout",
+                    timing.sum().as_secs_f64(),
+                    granted.as_secs_f64()
+                )
+            },
             |fault| fault.what(),
         );
         report.must("timing", fault.is_none(), found, fault.map(|fault| fault.mend()).unwrap_or_default());
@@ -395,28 +402,28 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
             "durability-in-force",
             topology.durability.is_as(&terms),
             format!(
-                "the file asks for {durability} with failover.sync_replicas {sync_replicas}, in force is {} with {}",
+                "configured: {durability} (sync_replicas {sync_replicas}), in effect: {} (sync_replicas {})",
                 topology.durability.mode,
                 topology.durability.k()
             ),
-            "make the files of all hosts alike and reload: the primary's file decides",
+            "use the primary's failover.durability and failover.sync_replicas on all hosts, then reload",
         );
     }
     let status = status(&config.cluster, &ensemble, &session::ages(config));
     if let Node::Unreadable { why, .. } = &ensemble.topology {
-        report.must("topology", false, format!("the node topology cannot be read: {why}"), UNREADABLE_TOPOLOGY);
+        report.must("topology", false, format!("cannot read the topology znode: {why}"), UNREADABLE_TOPOLOGY);
     } else if status.topology.is_some() {
-        let found = status.primary.as_ref().map_or_else(
-            || "no server takes writes".to_owned(),
-            |name| format!("primary {name}, epoch {}", status.epoch),
-        );
-        report.must("topology", status.primary.is_some(), found, "'mysql-ha-agent status' says why");
+        let found = status
+            .primary
+            .as_ref()
+            .map_or_else(|| "no writable primary".to_owned(), |name| format!("primary {name}, epoch {}", status.epoch));
+        report.must("topology", status.primary.is_some(), found, "run 'mysql-ha-agent status' for the cause");
         members::semi_sync_replicas(report, &ensemble);
         members::failover_ready(config, report, &mut tree).await;
     } else {
         // Observers never adopt it.
         let meant = config.failover.mode == Mode::Observe;
-        report.should("topology", meant, "the replica set is not adopted yet", "start the agents: they adopt it");
+        report.should("topology", meant, "the replica set has not been adopted yet", "start the agent on each host");
     }
     Some(ensemble)
 }
@@ -428,22 +435,40 @@ fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
     }
     let found = match config.proof_length(granted) {
         Some(length) => format!(
-            "without ZooKeeper an acknowledged heartbeat lets the primary write for {:.2} s more",
+            "during a ZooKeeper outage, each acknowledged heartbeat allows writes for {:.2} s",
             length.as_secs_f64()
         ),
         None => format!(
-            "no failsafe: heartbeat.interval + 2 × heartbeat.timeout + fencing.budget do not fit into {:.2} s",
+            "failsafe is unavailable: heartbeat.interval + 2 × heartbeat.timeout + fencing.budget does not fit in \
+             {:.2} s",
             granted.as_secs_f64()
         ),
     };
-    let mend =
-        "lower heartbeat.interval or heartbeat.timeout; until then an outage of ZooKeeper makes the primary read-only";
+    let mend = "lower heartbeat.interval or heartbeat.timeout to stay writable in a ZooKeeper outage";
     report.should("failsafe", config.proof_length(granted).is_some(), found, mend);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_lists_failures_then_warnings_then_a_count() {
+        let mut report = Report::default();
+        report.must("server-id", true, "server_id=1", "");
+        report.should("guard", false, "the guard is not running", "systemctl enable --now mysql-ha-guard");
+        report.must("mysql-tls-files", false, "cannot read ca.pem; hint: check mysql.tls.ca_file", "fix the file");
+        insta::assert_snapshot!(report.text(false), @r"
+        FAIL  mysql-tls-files         cannot read ca.pem
+              hint: check mysql.tls.ca_file
+              hint: fix the file
+        WARN  guard                   the guard is not running
+              hint: systemctl enable --now mysql-ha-guard
+        1 failed, 1 warning, 1 passed
+        ");
+        let verbose = report.text(false).replace("1 failed", "pass  server-id               server_id=1\n1 failed");
+        assert_eq!(report.text(true), verbose);
+    }
 
     #[test]
     fn a_monitor_is_told_the_worst_in_words() {

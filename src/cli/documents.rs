@@ -22,8 +22,8 @@ const SHELLS: [(Shell, &str); 3] =
 #[must_use]
 pub fn documents(folder: &Path) -> (Exit, String) {
     match write(folder) {
-        Ok(()) => (Exit::Done, format!("man pages and completions are in {}\n", folder.display())),
-        Err(error) => (Exit::No, format!("{}: {error}\n", folder.display())),
+        Ok(()) => (Exit::Done, format!("wrote man pages and shell completions to {}\n", folder.display())),
+        Err(error) => (Exit::No, format!("cannot write to {}: {error}\n", folder.display())),
     }
 }
 

@@ -59,9 +59,11 @@ pub async fn fence(config: &Config) -> Answer {
     let (server, rung, text, exit) = climb(config, mysqld, known).await;
     let mut answer = Answer { server, rung, marked: marked.is_ok(), lease: "unknown", text: format!("{text}\n"), exit };
     if let Err(error) = marked {
-        answer
-            .text
-            .push_str(&format!("NOT MARKED: {error}; a running agent may make the server writable again: stop it\n"));
+        answer.text.push_str(&format!(
+            "FENCE MARKER NOT WRITTEN: {error}\n\
+                 a running agent may make the server writable again; \
+                 hint: systemctl stop mysql-ha-agent\n"
+        ));
         answer.exit.get_or_insert(Exit::No);
     }
     let (lease, text) = lease(config, held).await;
@@ -79,8 +81,8 @@ async fn climb(
     let open = fence.keep_open(config.fencing.budget.max(Duration::from_secs(1))).await;
     if let (Err(fault), false) = (&open, known) {
         let text = format!(
-            "the server cannot be reached and no process is known to kill: {fault}; it is marked as fenced, and a running agent \
-             makes it read-only as soon as it can"
+            "cannot connect to mysqld or find its process: {fault}\n\
+             the fence marker tells a running agent to make the server read-only as soon as it can"
         );
         return ("unreachable", None, text, Some(Exit::MysqlUnreachable));
     }
@@ -89,11 +91,15 @@ async fn climb(
     let why = if report.trouble.is_empty() { String::new() } else { format!(" ({})", report.trouble.join("; ")) };
     match report.fenced {
         Fenced::ReadOnly => ("read_only", rung, format!("the server is read-only{why}"), None),
-        Fenced::Dead => ("dead", rung, format!("mysqld was killed, or had ended; it comes back read-only{why}"), None),
+        Fenced::Dead => {
+            ("dead", rung, format!("mysqld was killed or had already exited; it will restart read-only{why}"), None)
+        }
         // Nothing here withdraws a fence that an operator has asked for.
-        Fenced::Withdrawn => ("failed", rung, "the fence was given up half way\n".to_owned(), Some(Exit::Unknown)),
+        Fenced::Withdrawn => {
+            ("failed", rung, "fencing was cancelled before it completed\n".to_owned(), Some(Exit::Unknown))
+        }
         Fenced::Failed(failed) => {
-            let text = format!("THE SERVER MAY STILL TAKE WRITES: {failed}{why}");
+            let text = format!("THE SERVER MAY STILL BE WRITABLE: {failed}{why}");
             ("failed", rung, text, Some(Exit::Unknown))
         }
     }
@@ -102,8 +108,8 @@ async fn climb(
 /// Waits for the agent to give the lease up, where it holds it (`held`: it did before).
 async fn lease(config: &Config, held: bool) -> (&'static str, String) {
     let Ok(mut tree) = session::open(config).await else {
-        let text = "ZooKeeper cannot be reached: the lease, if this server has it, is given up when it can, or runs out; then another \
-             server can take over\n";
+        let text = "ZooKeeper is unreachable: if this server holds the lease, failover waits until the lease is \
+             released or expires\n";
         return ("unknown", text.to_owned());
     };
     let name = config.name.clone();
@@ -129,32 +135,33 @@ fn what_follows(name: &str, lease: &str, ensemble: &Ensemble) -> String {
     let next = match another {
         Some(primary) if lease == "given_up" => format!("{primary} has taken over"),
         Some(primary) => format!("{primary} is the primary"),
-        None if paused => "a pause is in force: nobody takes over before 'resume' or 'promote NAME'".to_owned(),
-        None if !automatic => {
-            "nobody takes over by itself (no other agent with failover.mode automatic is here): 'promote NAME'"
+        None if paused => {
+            "automatic failover is paused; hint: run 'mysql-ha-agent resume' or 'mysql-ha-agent promote NAME'"
                 .to_owned()
         }
-        None => "the other agents choose the best replica and promote it by themselves, within moments".to_owned(),
+        None if !automatic => {
+            "no other agent is eligible for automatic failover (failover.mode); hint: mysql-ha-agent promote NAME"
+                .to_owned()
+        }
+        None => "the best replica will be promoted automatically".to_owned(),
     };
     let role = match lease {
-        "given_up" => format!("the lease is given up: this server is not the primary any more; {next}"),
-        "held" => format!("the lease is not given up yet (is the agent running?); when it has run out: {next}"),
-        _ => format!("this server did not hold the lease, so no role changes; {next}"),
+        "given_up" => format!("lease released: this server is no longer the primary\n{next}"),
+        "held" => format!("lease not released yet (is the agent running?)\nafter the lease expires: {next}"),
+        _ => format!("no role change: this server did not hold the lease\n{next}"),
     };
-    format!(
-        "{role} (see 'mysql-ha-agent status')\nuntil 'mysql-ha-agent unfence' this server follows and votes, and is no candidate\n"
-    )
+    format!("{role}\nthis server replicates and votes, but cannot be promoted until 'mysql-ha-agent unfence'\n")
 }
 
 /// Lets the server take part again.
 pub fn unfence(config: &Config) -> (Exit, String) {
     match clear_fence_marker(&config.state_dir) {
         Ok(true) => {
-            let text = "takes part again: its agent decides whether it becomes writable (without a running agent it stays \
-                        read-only, and offline_mode as it is)\n";
+            let text = "unfenced: the agent decides whether the server becomes writable\n\
+                 without a running agent, the server stays read-only and offline_mode is unchanged\n";
             (Exit::Done, text.to_owned())
         }
-        Ok(false) => (Exit::Done, "it was not fenced by hand\n".to_owned()),
+        Ok(false) => (Exit::Done, "the server was not manually fenced\n".to_owned()),
         Err(error) => (Exit::No, format!("still fenced: {error}\n")),
     }
 }
@@ -187,11 +194,11 @@ mod tests {
     #[test]
     fn says_what_becomes_of_the_role() {
         for (lease, primary, mode, parts) in [
-            ("given_up", None, "automatic", ["lease is given up", "promote it by themselves"]),
-            ("given_up", None, "manual", ["lease is given up", "'promote NAME'"]),
-            ("given_up", Some("db2"), "manual", ["lease is given up", "db2 has taken over"]),
-            ("held", Some("db1"), "automatic", ["not given up yet", "when it has run out"]),
-            ("not_held", Some("db2"), "automatic", ["no role changes", "db2 is the primary"]),
+            ("given_up", None, "automatic", ["lease released", "promoted automatically"]),
+            ("given_up", None, "manual", ["lease released", "promote NAME"]),
+            ("given_up", Some("db2"), "manual", ["lease released", "db2 has taken over"]),
+            ("held", Some("db1"), "automatic", ["not released yet", "after the lease expires"]),
+            ("not_held", Some("db2"), "automatic", ["no role change", "db2 is the primary"]),
         ] {
             let text = what_follows("db1", lease, &ensemble(primary, mode));
             assert!(parts.iter().all(|part| text.contains(part)) && text.contains("unfence"), "{lease}: {text}");

@@ -58,11 +58,10 @@ impl Gap {
     }
 
     fn in_words(&self) -> String {
-        let kind = if self.planned { "planned switch" } else { "failover" };
-        let several = if self.changes == 1 { "" } else { "s" };
-        let plural = if self.planned && self.changes > 1 { "es" } else { several };
+        let kind = if self.planned { "switchover" } else { "failover" };
+        let plural = if self.changes == 1 { "" } else { "s" };
         format!(
-            "{:.0} ms (median of the last {} {kind}{plural} here; the longest {:.0} ms)",
+            "{:.0} ms (median of the last {} {kind}{plural}, maximum {:.0} ms)",
             self.median_ms, self.changes, self.longest_ms
         )
     }
@@ -75,7 +74,7 @@ impl Gap {
 pub(super) async fn held_up_by(config: &Config, address: &str) -> Result<Vec<String>, String> {
     const LIMIT: Duration = Duration::from_secs(3);
     if !config.names_server() {
-        return Err("this host's file has no mysql.user".to_owned());
+        return Err("mysql.user is not configured on this host".to_owned());
     }
     let target = own_target(config).at(address).map_err(|bad| bad.to_string())?;
     let sessions = blockers::holding_up(&mut Line::new(target), LIMIT).await.map_err(|fault| fault.to_string())?;
@@ -90,30 +89,31 @@ impl Foresight {
         let mut lines = Vec::new();
         match (&self.held_up_by, &self.not_asked) {
             (Some(sessions), _) if sessions.is_empty() => {
-                lines.push(format!("nothing holds read-only up on {from} at this moment"));
+                lines.push(format!("no session would block super_read_only on {from}"));
             }
             (Some(sessions), _) => {
-                lines.extend(sessions.iter().map(|session| format!("holds read-only up on {from}: {session}")));
+                lines
+                    .extend(sessions.iter().map(|session| format!("would block super_read_only on {from}: {session}")));
             }
-            (None, Some(why)) => lines.push(format!("what holds read-only up on {from} could not be asked: {why}")),
+            (None, Some(why)) => lines.push(format!("cannot check for blocking sessions on {from}: {why}")),
             (None, None) => {}
         }
-        lines.push(format!("expected gap: {}", self.gap_in_words(from)));
+        lines.push(format!("expected downtime: {}", self.gap_in_words(from)));
         let verdict = if self.failover.ready { "ready" } else { "NOT READY" };
-        lines.push(format!("failover, were {from} lost now: {verdict}: {}", self.failover.text));
+        lines.push(format!("failover if {from} fails now: {verdict}: {}", self.failover.text));
         lines.join("\n") + "\n"
     }
 
     fn gap_in_words(&self, from: &str) -> String {
-        let earlier = self.expected_gap.as_ref().map_or_else(
-            || "not known: no such role change stands in this cluster's history".to_owned(),
-            Gap::in_words,
-        );
+        let earlier = self
+            .expected_gap
+            .as_ref()
+            .map_or_else(|| "unknown (no comparable role change in the history)".to_owned(), Gap::in_words);
         match self.lease_left_ms {
             None | Some(0) => earlier,
             Some(ms) => {
                 let left = ms.div_ceil(1000);
-                format!("up to {left} s until the lease of {from} is over, since its agent is silent; then {earlier}")
+                format!("up to {left} s until the lease of {from} expires (agent unresponsive), plus {earlier}")
             }
         }
     }
@@ -152,9 +152,9 @@ mod tests {
             took(Reason::Forced, 9_000.0),
         ];
         let planned = Gap::of(&history, true).unwrap();
-        assert_eq!(planned.in_words(), "52 ms (median of the last 3 planned switches here; the longest 93 ms)");
+        assert_eq!(planned.in_words(), "52 ms (median of the last 3 switchovers, maximum 93 ms)");
         let failover = Gap::of(&history, false).unwrap();
-        assert_eq!(failover.in_words(), "148 ms (median of the last 1 failover here; the longest 148 ms)");
+        assert_eq!(failover.in_words(), "148 ms (median of the last 1 failover, maximum 148 ms)");
         assert_eq!(Gap::of(&[], true), None);
     }
 
@@ -169,15 +169,15 @@ mod tests {
             failover,
         };
         let said = foresight.text(Some("db1"));
-        let expected = "holds read-only up on db1: session 7\n\
-                        expected gap: not known: no such role change stands in this cluster's history\n\
-                        failover, were db1 lost now: ready: db2 would\n";
+        let expected = "would block super_read_only on db1: session 7\n\
+                        expected downtime: unknown (no comparable role change in the history)\n\
+                        failover if db1 fails now: ready: db2 would\n";
         assert_eq!(said, expected);
         foresight.held_up_by = Some(Vec::new());
-        assert!(foresight.text(Some("db1")).starts_with("nothing holds read-only up on db1 at this moment\n"));
+        assert!(foresight.text(Some("db1")).starts_with("no session would block super_read_only on db1\n"));
         foresight.held_up_by = None;
         foresight.not_asked = Some("no route".into());
-        assert!(foresight.text(Some("db1")).contains("could not be asked: no route"));
+        assert!(foresight.text(Some("db1")).contains("blocking sessions on db1: no route"));
     }
 
     #[test]
@@ -189,12 +189,12 @@ mod tests {
             let said = Foresight { held_up_by: None, not_asked: None, lease_left_ms, expected_gap, failover };
             said.text(Some("db1")).lines().next().unwrap().to_owned()
         };
-        let then = "148 ms (median of the last 1 failover here; the longest 148 ms)";
+        let then = "148 ms (median of the last 1 failover, maximum 148 ms)";
         assert_eq!(
             gap(Some(7_400)),
-            format!("expected gap: up to 8 s until the lease of db1 is over, since its agent is silent; then {then}")
+            format!("expected downtime: up to 8 s until the lease of db1 expires (agent unresponsive), plus {then}")
         );
-        assert_eq!(gap(Some(0)), format!("expected gap: {then}"));
+        assert_eq!(gap(Some(0)), format!("expected downtime: {then}"));
     }
 
     #[tokio::test]
@@ -204,6 +204,6 @@ mod tests {
         std::fs::write(&file, "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n").unwrap();
         let config = crate::config::load_client(&file).unwrap();
         let asked = held_up_by(&config, "127.0.0.1:1").await;
-        assert_eq!(asked, Err("this host's file has no mysql.user".to_owned()));
+        assert_eq!(asked, Err("mysql.user is not configured on this host".to_owned()));
     }
 }

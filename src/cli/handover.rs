@@ -16,21 +16,21 @@ pub(super) fn stays(config: &Config, ensemble: &Ensemble, plan: &Plan) -> Option
     let primary = ensemble.topology.record().map(|topology| topology.primary.as_ref());
     // Where there is no topology nobody knows whose role it is.
     if primary.flatten().is_some_and(|primary| primary != me) {
-        return Some((Exit::Done, format!("{me} is not the primary: there is nothing to hand over")));
+        return Some((Exit::Done, format!("{me} is not the primary: nothing to hand over")));
     }
     if config.failover.mode != Mode::Automatic {
-        return refused("failover.mode lets no role change by itself: 'promote' another");
+        return refused("failover.mode does not allow an automatic switchover; hint: mysql-ha-agent promote");
     }
     if ensemble.lease.record().is_some_and(|lease| lease.paused.is_some()) {
-        return refused("the cluster is paused: no role changes by itself before 'resume', or the pause's end");
+        return refused("automatic role changes are paused; hint: mysql-ha-agent resume");
     }
     // It may be this host's server that is just taking it.
     if primary == Some(None) {
-        return refused("no server has the role at this moment: try again, or see 'status'");
+        return refused("the cluster has no primary; hint: check 'mysql-ha-agent status' and try again");
     }
     // Asked for all the same it would be a promotion by hand, which neither cooldown nor failover.max_lag holds back: writes could be lost that
     // nobody has given up.
-    plan.after_loss.then(|| (Exit::Refused, format!("{me} cannot hand over: its server or its agent does not answer")))
+    plan.after_loss.then(|| (Exit::Refused, format!("{me} cannot hand over: mysqld or the agent is not responding")))
 }
 
 #[cfg(test)]

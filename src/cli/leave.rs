@@ -59,9 +59,11 @@ async fn left(config: &Config) -> Result<String, End> {
         return Err(refused(why));
     }
     let state_dir = StateDir::take(&config.state_dir).map_err(|error| match error {
-        StateDirError::InUse { .. } => refused(format!(
-            "{error}. For leaving: systemctl disable --now mysql-ha-handover mysql-ha-agent mysql-ha-guard \
-             on this host, then again"
+        StateDirError::InUse { pid, .. } => refused(format!(
+            "state_dir {} is in use by another process{}; \
+             hint: systemctl disable --now mysql-ha-handover mysql-ha-agent mysql-ha-guard",
+            config.state_dir.display(),
+            pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
         )),
         _ => (Exit::Usage, format!("{error}\n")),
     })?;
@@ -74,7 +76,9 @@ async fn left(config: &Config) -> Result<String, End> {
         topology.members.iter().find(|(name, member)| **name != config.name && member.server_uuid == uuid)
     });
     if let Some((name, _)) = other {
-        return Err(refused(format!("this server is the member {name}: leave with `name: {name}` in the file")));
+        return Err(refused(format!(
+            "this server is registered as member {name}; hint: set `name: {name}` in agent.yaml and try again"
+        )));
     }
     let text = match member.filter(|member| member.server_uuid == uuid) {
         Some(_) => member_leaves(config, &mut tree, &mut line).await?,
@@ -85,7 +89,7 @@ async fn left(config: &Config) -> Result<String, End> {
                 let before = leave::stop_acknowledging(&mut line).await.map_err(mysql)?;
                 leave::receive_again(&mut line, before, false).await.map_err(mysql)?;
             }
-            "it is no member of the cluster".to_owned()
+            "this server is not a cluster member".to_owned()
         }
     };
     leave::forget_persisted(&mut line).await.map_err(mysql)?;
@@ -94,28 +98,32 @@ async fn left(config: &Config) -> Result<String, End> {
     let locked: Vec<String> = locked.into_iter().map(|(account, _)| account).collect();
     if !locked.is_empty() {
         eprintln!(
-            "locked here by the agent, while it was the primary, and left so: {} (ALTER USER … ACCOUNT UNLOCK)",
+            "warning: accounts that the agent locked on this server are still locked: {}\n\
+             hint: ALTER USER … ACCOUNT UNLOCK",
             locked.join(", ")
         );
     }
     remove_files(config, state_dir);
     Ok(format!(
-        "{text}; nothing of the agent's is persisted in MySQL any more. What is in force stays until the server's restart (read_only, \
-         replication as it runs). From then on it takes writes, unless my.cnf says read_only; if it is to stay a replica: SET PERSIST \
-         super_read_only=ON\n"
+        "{text}\n\
+         the agent's persisted MySQL settings were reset; current values apply until mysqld restarts\n\
+         mysqld will be writable after a restart unless my.cnf sets read_only; \
+         hint: if this server stays a replica, run SET PERSIST super_read_only=ON\n"
     ))
 }
 
 async fn member_leaves(config: &Config, tree: &mut Tree, line: &mut Line) -> Result<String, End> {
     let ensemble = tree.now();
-    let Some(topology) = ensemble.topology.here() else { return Err(refused("topology cannot be read")) };
+    let Some(topology) = ensemble.topology.here() else { return Err(refused("cannot read the topology")) };
     if topology.record.members.len() == 1 {
         leave::forget_primary(line, &config.heartbeat.schema).await.map_err(mysql)?;
-        tree.writer
-            .remove_tree()
-            .await
-            .map_err(|why| (Exit::No, format!("the tree in ZooKeeper is left in part: {why}; again\n")))?;
-        return Ok("the last server has left: the cluster's tree in ZooKeeper is gone".to_owned());
+        tree.writer.remove_tree().await.map_err(|why| {
+            (
+                Exit::No,
+                format!("cannot delete all of the cluster's znodes: {why}; hint: run 'mysql-ha-agent leave' again\n"),
+            )
+        })?;
+        return Ok("the last member has left; the cluster was deleted from ZooKeeper".to_owned());
     }
     // A replica that has just come back says within a moment that it acknowledges.
     tree.wait(LIMIT, |ensemble| missed(&config.name, ensemble).is_none().then_some(())).await;
@@ -131,29 +139,29 @@ async fn member_leaves(config: &Config, tree: &mut Tree, line: &mut Line) -> Res
         && let Ok(target) = own_target(config).at(&primary.address)
         && let Err(error) = leave::mark(&mut Line::new(target), &config.heartbeat.schema).await
     {
-        eprintln!("{error}; commits that wait on the primary go on with its next one");
+        let warning = format!("warning: blocked commits on the primary must wait for its next commit: {error}");
+        super::screen::print_stderr(&warning);
     }
     removed?;
-    Ok(format!(
-        "{} is no member any more; its server goes on replicating as it did, without acknowledging",
-        config.name
-    ))
+    Ok(format!("{} has left the cluster; replication continues without semi-sync", config.name))
 }
 
 /// Whether this member can leave, and the primary that the rest goes by.
 fn may_leave<'a>(me: &str, ensemble: &'a Ensemble) -> Result<&'a Member, String> {
-    let topology = ensemble.topology.record().ok_or("topology cannot be read")?;
-    let name = topology.primary.as_ref().ok_or("no server takes writes at this moment: see 'status'")?;
+    let topology = ensemble.topology.record().ok_or("cannot read the topology")?;
+    let name = topology.primary.as_ref().ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
     if name == me || topology.last_writer.as_deref() == Some(me) {
-        return Err("this host's server is the primary: start its agent again and 'promote' another first".to_owned());
+        return Err(
+            "this server is the primary; hint: start the agent and run 'mysql-ha-agent promote' first".to_owned()
+        );
     }
     if topology.handover.is_some() || ensemble.master.record().is_none_or(|master| master.name != *name) {
-        return Err("a role changes at this moment: try again".to_owned());
+        return Err("a role change is in progress; hint: try again when it has finished".to_owned());
     }
     if let Some(why) = missed(me, ensemble) {
         return Err(why);
     }
-    topology.members.get(name).ok_or_else(|| "the primary is not recorded".to_owned())
+    topology.members.get(name).ok_or_else(|| "the primary is missing from the member list".to_owned())
 }
 
 /// Why commits would hang without this member. A recorded one that does not acknowledge is no help: writes would stop until all is undone.
@@ -164,8 +172,10 @@ fn missed(me: &str, ensemble: &Ensemble) -> Option<String> {
     let waits = durability.mode == DurabilityMode::Lossless && !durability.degraded;
     (waits && !durability.is_enough(others)).then(|| {
         format!(
-            "{others} replicas that acknowledge would be left, and every commit waits for {} acknowledgements (failover.sync_replicas): commits \
-             would hang; bring back or add a replica first, or, to give the cluster up: failover.durability: async in all files, reload, and again",
+            "commits would block: {others} semi-sync replicas would remain, {} required \
+             (failover.sync_replicas); \
+             hint: restore or add a replica; to dissolve the cluster, set failover.durability: async on every \
+             host and reload",
             durability.k()
         )
     })
@@ -176,13 +186,16 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
     let target = own_target(config).at(&primary.address).map_err(mysql)?;
     let mut there = Line::new(target);
     if leave::server_uuid(&mut there).await.map_err(mysql)? != primary.server_uuid {
-        return Err((Exit::No, format!("undone: another server answers at {}\n", primary.address)));
+        return Err((
+            Exit::No,
+            format!("leave rolled back: the server at {} does not have the primary's server_uuid\n", primary.address),
+        ));
     }
     let limit = config.heartbeat.interval * 4 + Duration::from_secs(10);
     let settled = leave::settled_set(&mut there, &config.heartbeat.schema, limit).await.map_err(mysql)?;
     let Some(floor) = settled else {
-        let text = "undone: without this server no commit of the primary was acknowledged in time; see that the other replicas \
-                    follow and acknowledge ('check' there)\n";
+        let text = "leave rolled back: the remaining replicas did not acknowledge commits in time; \
+             hint: run 'mysql-ha-agent check' on the other replicas\n";
         return Err((Exit::No, text.to_owned()));
     };
     for _ in 0..5 {
@@ -190,21 +203,22 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
         let Some(topology) = ensemble.topology.here() else { break };
         let same = ensemble.master.record().is_some_and(|master| master.server_uuid == primary.server_uuid);
         if !same || topology.record.primary.is_none() {
-            return Err((Exit::No, "undone: the role has changed meanwhile; try again\n".to_owned()));
+            return Err((Exit::No, "leave rolled back: the primary changed; hint: try again\n".to_owned()));
         }
         let write = Write { purpose: Purpose::Members, ops: removal(config, topology, &ensemble, &floor) };
         // What stands there afterwards tells what became of it: an answer may be lost, and somebody may have written in between. The agent
         // that was stopped just now may also have shown itself after we looked: the primary then records this host again.
         let _ = tree.writer.commit(&write).await;
         if !looked_again(tree).await {
-            let text = "no answer from ZooKeeper to its removal: see 'status', and leave again\n";
+            let text = "outcome unknown: no response from ZooKeeper; \
+                 hint: check 'mysql-ha-agent status', then run 'mysql-ha-agent leave' again\n";
             return Err((Exit::Unknown, text.to_owned()));
         }
         if is_gone(&tree.now(), &config.name) {
             return Ok(());
         }
     }
-    Err((Exit::No, "undone: topology kept changing; try again\n".to_owned()))
+    Err((Exit::No, "leave rolled back: the topology kept changing; hint: try again\n".to_owned()))
 }
 
 /// Reads everything anew, as ZooKeeper's leader knows it; false where nobody answers. A connection that broke is there again soon.
@@ -262,7 +276,7 @@ fn remove_files(config: &Config, state_dir: StateDir) {
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            eprintln!("{} cannot be removed: {error}", path.display());
+            eprintln!("warning: cannot remove {}: {error}", path.display());
         }
     }
 }

@@ -19,23 +19,23 @@ const MOST: u64 = 2048;
 /// Whether all is well, what was found, and the mend.
 pub(super) type Found = (bool, String, &'static str);
 
-const TAKEN: &str = "end that program, or give http.listen another port and reload the agent";
+const TAKEN: &str = "stop the other program, or change the port in http.listen and reload the agent";
 
 /// Asks at the address, and where nobody is there whether this host could listen at it.
 pub(super) async fn http(config: &Config) -> Found {
     let Some(address) = &config.http.listen else {
-        return (true, "http.listen is off: load balancers and monitoring get no answer".to_owned(), "");
+        return (true, "http.listen is off: health checks and metrics are disabled".to_owned(), "");
     };
     let note = match only_this_host(address) {
-        true => " (this host only: load balancers on other hosts need an address of this host in http.listen)",
+        true => " (loopback only: remote load balancers cannot connect)",
         false => "",
     };
     match timeout(LIMIT, server_at(&to_ask(address))).await {
         Ok(Ok(server)) if server.as_deref().and_then(whose) == whose(&who(&config.cluster, &config.name)) => {
-            (true, format!("the agent answers at {address}{note}"), "")
+            (true, format!("the agent is listening on {address}{note}"), "")
         }
-        Ok(Ok(Some(other))) => (false, format!("{address} is taken: `{other}` answers there"), TAKEN),
-        Ok(Ok(None)) | Err(_) => (false, format!("{address} is taken by a program that is not this agent"), TAKEN),
+        Ok(Ok(Some(other))) => (false, format!("{address} is in use by `{other}`"), TAKEN),
+        Ok(Ok(None)) | Err(_) => (false, format!("{address} is in use by another program"), TAKEN),
         Ok(Err(_)) => could_listen(address, note).await,
     }
 }
@@ -47,12 +47,12 @@ fn whose(server: &str) -> Option<&str> {
 
 async fn could_listen(address: &HostPort, note: &str) -> Found {
     match TcpListener::bind(address.to_string()).await {
-        Ok(_) => (true, format!("nobody listens at {address} yet: the agent will{note}"), ""),
-        Err(error) if error.kind() == ErrorKind::AddrInUse => (false, format!("{address} is taken"), TAKEN),
+        Ok(_) => (true, format!("{address} is available for the agent{note}"), ""),
+        Err(error) if error.kind() == ErrorKind::AddrInUse => (false, format!("{address} is already in use"), TAKEN),
         Err(error) => (
             false,
-            format!("this host cannot listen at {address}: {error}"),
-            "give http.listen an address of this host and a port from 1024 on",
+            format!("cannot listen on {address}: {error}"),
+            "set http.listen to a local address and a port of 1024 or higher",
         ),
     }
 }
@@ -115,11 +115,11 @@ mod tests {
     async fn who_is_there_is_told_apart() {
         let ours = format!("HTTP/1.1 503 Service Unavailable\r\nServer: {}\r\n\r\n", who("orders", "db1"));
         for (says, good, expected) in [
-            (ours.leak() as &str, true, "the agent answers"),
-            ("HTTP/1.1 200 OK\r\nServer: mysql-ha-agent/0.0.1 (orders/db1)\r\n\r\n", true, "the agent answers"),
+            (ours.leak() as &str, true, "is listening"),
+            ("HTTP/1.1 200 OK\r\nServer: mysql-ha-agent/0.0.1 (orders/db1)\r\n\r\n", true, "is listening"),
             ("HTTP/1.1 200 OK\r\nServer: mysql-ha-agent/0.1.0 (users/db9)\r\n\r\n", false, "(users/db9)"),
-            ("HTTP/1.1 200 OK\r\n\r\n", false, "not this agent"),
-            ("SSH-2.0-OpenSSH\r\n", false, "not this agent"),
+            ("HTTP/1.1 200 OK\r\n\r\n", false, "another program"),
+            ("SSH-2.0-OpenSSH\r\n", false, "another program"),
         ] {
             let found = http(&listening_at(&somebody(says).await)).await;
             assert!(found.0 == good && found.1.contains(expected), "{says}: {found:?}");
@@ -131,7 +131,7 @@ mod tests {
     async fn nobody_is_there() {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let found = http(&listening_at(&free)).await;
-        assert!(found.0 && found.1.contains("this host only"), "{found:?}");
+        assert!(found.0 && found.1.contains("loopback only"), "{found:?}");
         // 192.0.2.0/24 is for documentation: nobody's address.
         let found = http(&listening_at("192.0.2.1:8008")).await;
         assert!(!found.0, "{found:?}");

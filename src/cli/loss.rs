@@ -58,17 +58,18 @@ pub(super) fn plan(mut plan: Plan, case: &Case<'_>, topology: &Topology, wanted:
     plan.refused = match (wanted.and_then(unfit), &missing, plan.forced) {
         (Some(why), ..) => Some(why),
         (None, Some(why), false) => Some(format!(
-            "not possible without losing acknowledged writes: {why}; once they are back it is, or look at --allow-data-loss --dry-run"
+            "promotion could lose acknowledged writes: {why}; \
+             hint: bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'"
         )),
         // Under a paused lease a host that is off can be given up in no other way: nobody can prove its server read-only.
         (None, None, true) if consent::paused_lease(case) => None,
-        (None, None, true) => Some("a promotion without any loss is possible: leave out --allow-data-loss".to_owned()),
+        (None, None, true) => Some("promotion is possible without data loss; hint: omit --allow-data-loss".to_owned()),
         (None, ..) => None,
     };
     if plan.refused.is_none() {
         plan.to = wanted.map(str::to_owned).or_else(|| best(&fit));
         if plan.to.is_none() {
-            plan.refused = Some("no server is present that could take over".to_owned());
+            plan.refused = Some("no available server can be promoted".to_owned());
         }
     }
     if plan.forced || topology.durability.mode == DurabilityMode::Async {
@@ -95,8 +96,9 @@ fn voters<'a>(case: &Case<'a>, topology: &Topology) -> Vec<&'a AgentRecord> {
 
 fn candidate(case: &Case<'_>, name: &str, against: Option<String>) -> Candidate {
     let behind = case.agent(name).and_then(|agent| agent.server.as_ref()?.unfit.first());
-    let behind =
-        behind.map(|unfit| format!("; leads by itself only where no other can: {}", unfit.why)).unwrap_or_default();
+    let behind = behind
+        .map(|unfit| format!("; promoted automatically only as a last resort: {}", unfit.why))
+        .unwrap_or_default();
     let received = case
         .agent(name)
         .and_then(|agent| agent.server.as_ref())
@@ -116,7 +118,7 @@ fn missing(case: &Case<'_>, topology: &Topology, voters: &[&AgentRecord]) -> Opt
         return None;
     }
     let lacking = changes::acknowledged(topology, case).subtract(&election::received(&counted));
-    (!lacking.is_empty()).then(|| format!("nobody here has {lacking}, which the last primary had acknowledged"))
+    (!lacking.is_empty()).then(|| format!("no available server has the acknowledged transactions {lacking}"))
 }
 
 /// As this agent would vote now.
@@ -140,10 +142,8 @@ fn would_be_lost(case: &Case<'_>, topology: &Topology, voters: &[&AgentRecord]) 
         .filter_map(|agent| agent.server.as_ref())
         .fold(GtidSet::new(), |all, server| all.union(&server.received()));
     let lost = changes::acknowledged(topology, case).subtract(&here);
-    let known = if lost.is_empty() { "nothing that is known of".to_owned() } else { lost.to_string() };
-    format!(
-        "{known}; besides, whatever was acknowledged after the last primary's last renewal and is on absent servers alone"
-    )
+    let known = if lost.is_empty() { "no known transactions".to_owned() } else { lost.to_string() };
+    format!("{known}, plus any commits since the last lease renewal that only unavailable servers have")
 }
 
 fn best(fit: &[&AgentRecord]) -> Option<String> {
@@ -160,8 +160,9 @@ fn second_writer(case: &Case<'_>, old: Option<&str>) -> Option<String> {
     }
     let old = old.unwrap_or("the old primary");
     Some(format!(
-        "nobody has proven that the server of {old} is read-only; it is waited for until its lease is over and fenced over the network \
-         if it answers; make sure yourself that it is off"
+        "{old} is not confirmed read-only; promotion waits for its lease to expire and fences it remotely if \
+         reachable; \
+         hint: make sure that mysqld on {old} is stopped"
     ))
 }
 

@@ -25,6 +25,7 @@ pub mod session;
 pub mod side_effects;
 pub mod status;
 pub mod would_start;
+mod wrap;
 
 use std::process::ExitCode;
 
@@ -32,13 +33,14 @@ use args::{Cli, ConfigVerb, PromoteArgs, Verb};
 use check::monitor;
 use clap::Parser;
 use exit::Exit;
-use screen::Screen;
+use screen::{Screen, print_stderr};
 use serde::Serialize;
 use tokio::runtime::Builder;
 use tracing_subscriber::filter::LevelFilter;
 
 use crate::config::sections::Log;
 use crate::config::{self, Config};
+use crate::host::hint;
 
 /// Parses the command line, runs the verb, gives its exit code.
 #[must_use]
@@ -59,7 +61,7 @@ pub fn main() -> ExitCode {
             // As many threads as there are processors: all it does is to forward.
             Ok(config) => block_on(&cli, Builder::new_multi_thread(), route(config)),
             Err(faults) => {
-                eprintln!("{faults}");
+                print_stderr(&faults.to_string());
                 Exit::Usage.into()
             }
         };
@@ -71,7 +73,7 @@ pub fn main() -> ExitCode {
     let config = match read {
         Ok(config) => config,
         Err(faults) => {
-            eprintln!("{faults}");
+            print_stderr(&faults.to_string());
             return unusable(&cli, &faults.first());
         }
     };
@@ -88,8 +90,8 @@ fn block_on(cli: &Cli, mut builder: Builder, work: impl Future<Output = ExitCode
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            let text = format!("the runtime cannot be started: {error}");
-            eprintln!("{text}");
+            let text = format!("cannot start the async runtime: {error}");
+            print_stderr(&text);
             return unusable(cli, &text);
         }
     };
@@ -119,16 +121,17 @@ async fn verb(cli: Cli, config: Config) -> ExitCode {
             print!("{line}");
             ExitCode::from(code)
         }
-        Verb::Check(_) => {
+        Verb::Check(args) => {
             let report = check::check(&config, &cli.config).await;
-            show(json, &report, || report.text());
+            show(json, &report, || report.text(args.verbose));
             report.exit().into()
         }
         Verb::Status(args) => status_verb(&config, json, args.watch).await,
         Verb::History(args) => history_verb(&config, json, args.last.get()).await,
         Verb::Promote(args) => promote_verb(&config, json, &args, false).await,
         Verb::Config(ConfigVerb::Show) => {
-            show(json, &config.masked(), || config.masked_yaml());
+            // YAML is data, so its values must not be split into hints.
+            let _ = Screen::default().show(&if json { in_json(&config.masked()) } else { config.masked_yaml() });
             Exit::Done.into()
         }
         Verb::Config(ConfigVerb::Test) => answer(json, would_start::would_start(&config)),
@@ -157,7 +160,7 @@ async fn verb(cli: Cli, config: Config) -> ExitCode {
             if json || report.exit() == Exit::Done {
                 show(json, &report, || report.text());
             } else {
-                eprint!("{}", report.text());
+                print_stderr(&report.text());
             }
             report.exit().into()
         }
@@ -169,7 +172,7 @@ async fn verb(cli: Cli, config: Config) -> ExitCode {
         Verb::Remove(args) => answer(json, remove::remove(&config, &args.names).await),
         Verb::Handover => promote_verb(&config, json, &PromoteArgs::to_the_best(), true).await,
         Verb::Rejoin(args) => answer(json, rejoin::rejoin(&config, &args).await),
-        Verb::Route | Verb::Documents(_) => unreachable!("these need less than the whole configuration"),
+        Verb::Route | Verb::Documents(_) => unreachable!("handled before the full configuration is loaded"),
     }
 }
 
@@ -195,13 +198,13 @@ async fn serve(log: &Log, [cluster, name]: [&str; 2], service: impl Future<Outpu
 
 fn show(json: bool, value: &impl Serialize, text: impl FnOnce() -> String) {
     // Nobody may read any more (`| head`): no reason to panic.
-    let _ = Screen::default().show(&if json { in_json(value) } else { text() });
+    let _ = Screen::default().show(&if json { in_json(value) } else { hint::on_own_line(&text()) });
 }
 
 fn in_json(value: &impl Serialize) -> String {
     serde_json::to_string_pretty(value).map_or_else(
         |error| {
-            eprintln!("the answer cannot be written as JSON: {error}");
+            print_stderr(&format!("cannot serialize the result as JSON: {error}"));
             String::new()
         },
         |json| json + "\n",
@@ -222,7 +225,7 @@ fn answer(json: bool, (exit, text): (Exit, String)) -> ExitCode {
 }
 
 fn fail((exit, text): (Exit, String)) -> ExitCode {
-    eprintln!("{}", text.trim_end());
+    print_stderr(&text);
     exit.into()
 }
 
@@ -240,11 +243,11 @@ async fn status_verb(config: &Config, json: bool, watch: bool) -> ExitCode {
             return fail((exit, text));
         }
         // Whoever watches waits for it to come back. Each try takes its time.
-        eprintln!("{text}");
+        print_stderr(&text);
     };
     let own = match crate::agent::run::own(config, "status", false) {
         Ok(own) => own,
-        Err(error) => return fail((Exit::Usage, format!("this host cannot be examined: {error}"))),
+        Err(error) => return fail((Exit::Usage, format!("cannot inspect this host: {error}"))),
     };
     let screen = Screen::of_stdout(watch && !json);
     loop {
@@ -268,7 +271,7 @@ async fn history_verb(config: &Config, json: bool, last: usize) -> ExitCode {
             show(json, &records, || status::history_text(&records));
             Exit::Done.into()
         }
-        Err(why) => fail((Exit::ZooKeeperUnreachable, format!("the history cannot be read: {why}"))),
+        Err(why) => fail((Exit::ZooKeeperUnreachable, format!("cannot read the history from ZooKeeper: {why}"))),
     }
 }
 
@@ -280,7 +283,7 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
     };
     let own = match crate::agent::run::own(config, "promote", false) {
         Ok(own) => own,
-        Err(error) => return fail((Exit::Usage, format!("this host cannot be examined: {error}"))),
+        Err(error) => return fail((Exit::Usage, format!("cannot inspect this host: {error}"))),
     };
     if handover {
         promote::until_no_switch(&mut tree, args.timeout).await;
@@ -305,7 +308,7 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
     }
     if plan.forced {
         // Before anything is done, for the log of whoever has typed it.
-        eprint!("{}", plan.text());
+        print_stderr(&plan.text());
     }
     let (exit, mut text) =
         promote::promote(&mut tree, &plan, args.timeout, promote::asked_by(config, handover.then_some("handover")))
@@ -351,7 +354,7 @@ mod made_up {
         let agent = |name: &str, reason: &str| {
             let json = serde_json::json!({
                 "name": name, "address": "10.0.0.1:3306", "boot_id": "b", "instance": "i", "agent_version": "0", "at": at(10),
-                "priority": 100, "role": "replica", "row": "F5", "reason": reason, "detail": "points its replication at db2",
+                "priority": 100, "role": "replica", "row": "F5", "reason": reason, "detail": "changing the source to db2",
                 "server": {"server_uuid": name, "server_id": 1, "version": "9.7.0", "healthy": true, "writable": false,
                            "executed": up_to(6), "retrieved": up_to(9)},
             });

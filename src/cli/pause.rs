@@ -27,12 +27,13 @@ pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, r
     let Some(topology) = ensemble.topology.record() else {
         return (
             Exit::Refused,
-            "there is no readable topology, so there is nothing to pause (see 'status')\n".to_owned(),
+            "cannot pause: the topology is missing or unreadable; hint: mysql-ha-agent status\n".to_owned(),
         );
     };
     let paused_already = ensemble.lease.record().is_some_and(|lease| lease.paused.is_some() && !lease.released);
     if topology.primary.is_none() && !paused_already {
-        let text = "no server takes writes, so nobody could acknowledge a pause, and a failover may be under way: see 'status'\n";
+        let text = "cannot pause: the cluster has no primary, and a failover may be in progress; \
+             hint: mysql-ha-agent status\n";
         return (Exit::Refused, text.to_owned());
     }
     let pause = Pause {
@@ -52,17 +53,17 @@ pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, r
         // Without an answer it may have arrived all the same: the primary's lease tells.
         Outcome::Done { .. } | Outcome::Unknown { .. } => {}
         Outcome::Rejected { why, .. } => {
-            return (Exit::Refused, format!("another pause or resume came at the same time ({why}): try again\n"));
+            return (Exit::Refused, format!("conflict with a concurrent pause or resume ({why}); hint: try again\n"));
         }
         Outcome::NotDone { why } => {
-            return (Exit::ZooKeeperUnreachable, format!("the pause could not be sent: {why}\n"));
+            return (Exit::ZooKeeperUnreachable, format!("cannot send the pause request: {why}\n"));
         }
     }
     if tree.wait(patience(config), |ensemble| carries(ensemble, &pause.operation).then_some(())).await.is_some() {
         let until = length.map_or("until 'resume'".to_owned(), |length| format!("for {} s", length.as_secs()));
         return (
             Exit::Done,
-            format!("paused {until}: no automatic role change, no fencing for lost ZooKeeper contact\n"),
+            format!("paused {until}: no automatic role changes, and no fencing if ZooKeeper is unreachable\n"),
         );
     }
     take_back(tree, &pause.operation, standing).await
@@ -71,7 +72,7 @@ pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, r
 async fn take_back(tree: &Tree, operation: &str, standing: Option<Pause>) -> (Exit, String) {
     let _ = tree.viewer.refresh_all().await;
     let ensemble = tree.now();
-    let earlier = if standing.is_some() { "; the earlier pause goes on" } else { "" };
+    let earlier = if standing.is_some() { "; the earlier pause stays in effect" } else { "" };
     let taken_back = match ensemble.pause.here().filter(|seen| seen.record.operation == operation) {
         Some(seen) => {
             let op = match standing {
@@ -83,12 +84,20 @@ async fn take_back(tree: &Tree, operation: &str, standing: Option<Pause>) -> (Ex
         // Another has come since, or ours is on its way still.
         None => false,
     };
-    let why = "the primary's agent did not acknowledge it (is it running, and connected to ZooKeeper? see 'status')";
+    let why = "the primary's agent did not confirm the pause";
     match taken_back {
-        true => (Exit::No, format!("NOT paused: {why}; the request was taken back{earlier}\n")),
+        true => (
+            Exit::No,
+            format!(
+                "NOT paused: {why}; request withdrawn{earlier}; \
+             hint: check that the primary's agent is running and connected: mysql-ha-agent status\n"
+            ),
+        ),
         false => {
-            let text =
-                format!("not known whether paused: {why}; see 'status': 'resume' ends whichever pause there is\n");
+            let text = format!(
+                "outcome unknown: {why}; \
+                     hint: check 'mysql-ha-agent status'; 'mysql-ha-agent resume' ends any pause\n"
+            );
             (Exit::Unknown, text)
         }
     }
@@ -102,7 +111,7 @@ pub async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
     };
     let Some(seen) = ensemble.pause.here().map(|seen| seen.version) else {
         return match free(&ensemble) {
-            Some(()) => (Exit::Done, "there is no pause\n".to_owned()),
+            Some(()) => (Exit::Done, "the cluster is not paused\n".to_owned()),
             None => resumed(config, tree, free).await,
         };
     };
@@ -112,13 +121,20 @@ pub async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
             let gone = |ensemble: &Ensemble| (ensemble.is_usable() && ensemble.pause.here().is_none()).then_some(());
             match tree.wait(patience(config), gone).await {
                 Some(()) => resumed(config, tree, free).await,
-                None => (Exit::Unknown, format!("no answer from ZooKeeper ({why}): run 'resume' again\n")),
+                None => (
+                    Exit::Unknown,
+                    format!(
+                        "outcome unknown: no response from ZooKeeper ({why}); \
+                     hint: run 'mysql-ha-agent resume' again\n"
+                    ),
+                ),
             }
         }
-        Outcome::Rejected { why, .. } => {
-            (Exit::Refused, format!("another pause or resume came at the same time ({why}): see 'status'\n"))
-        }
-        Outcome::NotDone { why } => (Exit::ZooKeeperUnreachable, format!("could not be sent: {why}\n")),
+        Outcome::Rejected { why, .. } => (
+            Exit::Refused,
+            format!("conflict with a concurrent pause or resume ({why}); hint: mysql-ha-agent status\n"),
+        ),
+        Outcome::NotDone { why } => (Exit::ZooKeeperUnreachable, format!("cannot send the resume request: {why}\n")),
     }
 }
 
@@ -127,11 +143,12 @@ async fn resumed(config: &Config, tree: &mut Tree, free: impl Fn(&Ensemble) -> O
         Some(()) => {
             let automatic = config.failover.mode == Mode::Automatic;
             let vacant = vacant(&tree.now()).filter(|_| automatic).unwrap_or_default();
-            (Exit::Done, format!("resumed: failover is automatic again, as failover.mode says\n{vacant}"))
+            (Exit::Done, format!("resumed: failover.mode applies again\n{vacant}"))
         }
         None => {
-            let text = "the pause is ended, but the primary's agent has not renewed its lease since, and may still take writes \
-                        under it: nobody is promoted before it has. If its host is certainly off: 'promote NAME --allow-data-loss'\n";
+            let text = "pause ended, but failover is blocked until the primary renews its lease: it may still be \
+                 writable; \
+                 hint: if its host is definitely down, run 'mysql-ha-agent promote NAME --allow-data-loss'\n";
             (Exit::No, text.to_owned())
         }
     }
@@ -143,7 +160,7 @@ fn vacant(ensemble: &Ensemble) -> Option<String> {
     let primary = topology.primary.as_ref().or(topology.last_writer.as_ref())?;
     let server = ensemble.agents.get(primary).and_then(|agent| agent.record.server.as_ref());
     let writes = server.is_some_and(|server| server.healthy && server.writable);
-    (!writes).then(|| format!("{primary} does not take writes yet: another server may take over now\n"))
+    (!writes).then(|| format!("{primary} is not writable yet: a failover may start now\n"))
 }
 
 #[cfg(test)]
@@ -154,7 +171,7 @@ mod tests {
     #[test]
     fn the_end_of_a_pause_says_where_the_role_may_move() {
         let mut ensemble = switched("following");
-        assert!(vacant(&ensemble).is_some_and(|text| text.starts_with("db2 does not take writes yet")));
+        assert!(vacant(&ensemble).is_some_and(|text| text.starts_with("db2 is not writable yet")));
         ensemble.agents.get_mut("db2").unwrap().record.server.as_mut().unwrap().writable = true;
         assert_eq!(vacant(&ensemble), None);
     }

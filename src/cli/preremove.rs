@@ -19,8 +19,9 @@ pub fn preremove(config: &Config) -> (Exit, String) {
         // An unreadable marker is one all the same.
         Ok(Some(_)) | Err(_) => {
             let text = format!(
-                "{} has not left its cluster: it stays a member, and its server stays read-only at each start, since the agent has persisted \
-                 that. For good: 'systemctl disable --now mysql-ha-agent mysql-ha-guard', then 'mysql-ha-agent leave', before the package goes\n",
+                "{} is still a cluster member, and mysqld will keep starting read-only; \
+                 hint: before removing the package, run 'systemctl disable --now mysql-ha-agent mysql-ha-guard' \
+                 and 'mysql-ha-agent leave'\n",
                 config.name
             );
             (Exit::Done, text)
@@ -30,8 +31,8 @@ pub fn preremove(config: &Config) -> (Exit, String) {
 
 fn primary(name: &str, left: Duration) -> String {
     format!(
-        "the server of {name} (cluster and name) is the primary (its lease has {:.1} s to go), and without agent and guard nobody would fence it. 'mysql-ha-agent promote' \
-         another first; or stop both services and wait until the lease is over",
+        "{name} is the primary (lease expires in {:.1} s) and cannot be fenced without the agent and guard; \
+         hint: run 'mysql-ha-agent promote' first, or stop both services and wait for the lease to expire",
         left.as_secs_f64()
     )
 }

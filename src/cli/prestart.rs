@@ -115,8 +115,9 @@ impl Report {
     fn held(leave: Leave, left: Duration) -> Self {
         let left = left.as_secs();
         let text = format!(
-            "mysqld is not to be started yet: {}. Its start would commit what may still wait for an acknowledgement, and then it could need \
-             a rebuild. Try again; after {left} s more it may start all the same (at once: rejoin.rewind: false)",
+            "delaying mysqld startup for up to {left} s: {}\n\
+             starting now could commit unacknowledged transactions and require a clone; \
+             hint: try again, or set rejoin.rewind: false to start immediately",
             leave.why
         );
         Self { text, exit: Exit::NotYet, ..Self::left(leave, false) }
@@ -124,10 +125,12 @@ impl Report {
 
     fn done(done: Done, file: &Path, primary: &str, dry_run: bool) -> Self {
         let Done { cut, copy } = done;
-        let would = if dry_run { "would be" } else { "were" };
-        let kept = copy.as_ref().map(|copy| format!("; a copy is in {}", copy.display())).unwrap_or_default();
+        let action = if dry_run { "would rewind" } else { "rewound" };
+        let plural = if cut.count == 1 { "" } else { "s" };
+        let kept = copy.as_ref().map(|copy| format!("; saved to {}", copy.display())).unwrap_or_default();
         let text = format!(
-            "{} transactions that were in flight {would} taken back, since {primary} took over without them: {} ({} cut at {}){kept}",
+            "{action} {} in-flight transaction{plural} missing on the new primary {primary}: {} ({} truncated \
+             at offset {}){kept}",
             cut.count,
             cut.gtids,
             file.display(),
@@ -149,7 +152,7 @@ pub async fn prestart(config: &Config, dry_run: bool) -> Report {
 
 /// What works on the disk is ended not by a timeout, but by the end of this process, which follows: until then it keeps the lock.
 fn no_answer() -> Leave {
-    let why = "the disk did not answer in time: whether the file was cut is not known".to_owned();
+    let why = "disk I/O timed out: the binlog may or may not have been truncated".to_owned();
     Leave { row: "X1", kind: Kind::Unknown, why }
 }
 
@@ -220,9 +223,7 @@ async fn kept_down(
         && let Err(error) = beside(move || Ok(note.note(now, noted))).await.ok()?
     {
         // Without the note there would be no end to it.
-        warnings.push(format!(
-            "mysqld is let start, since it cannot be noted in run_dir for how long it is kept down: {error}"
-        ));
+        warnings.push(format!("not delaying mysqld startup: cannot record the delay in run_dir: {error}"));
         return None;
     }
     Some(left)
@@ -255,7 +256,7 @@ async fn settled(config: &Config, seen: &LastSeen, wrote: Wrote, end: Instant) -
         Ok(Ok(tree)) => tree,
         Ok(Err((_, why))) => return Err(unreachable(why)),
         Err(_) => {
-            return Err(unreachable("ZooKeeper does not answer, so that it is not known who is the primary".into()));
+            return Err(unreachable("cannot determine the primary: ZooKeeper is not responding".into()));
         }
     };
     // An agent publishes with its renewals, and may have read its server a heartbeat before.
@@ -324,7 +325,7 @@ async fn ask(config: &Config, primary: &NewPrimary) -> Result<GtidSet, Leave> {
     let target = own_target(config).at(&primary.address).map_err(|error| fault(error.to_string()))?;
     let found = executed::read(&target, ANSWER).await.map_err(|error| fault(error.to_string()))?;
     if found.server_uuid != primary.server_uuid || found.read_only {
-        return Err(fault("it is another server than topology names, or takes no writes".into()));
+        return Err(fault("the server is read-only or its server_uuid does not match the topology".into()));
     }
     Ok(found.executed)
 }
@@ -341,7 +342,7 @@ async fn tell(config: &Config, tree: &Tree, report: &Report) -> Result<(), Strin
     let write = tree.write(Op::Create(action::Path::NewIncident, Record::Incident(incident)));
     match timeout(TELL, write).await {
         Ok(crate::zookeeper::writer::Outcome::Done { .. }) => Ok(()),
-        other => Err(format!("the others could not be told: {other:?}")),
+        other => Err(format!("cannot record the rewind incident in ZooKeeper: {other:?}")),
     }
 }
 
@@ -380,7 +381,7 @@ async fn while_progressing<T: Send + 'static>(
     match finished {
         Ok(done) => done,
         // A broken invariant: the work has ended where it stood, before the cut.
-        Err(error) => Err(Leave::refused("X2", format!("a fault of this program: {error}"))),
+        Err(error) => Err(Leave::refused("X2", format!("internal error: {error}"))),
     }
 }
 

@@ -53,13 +53,13 @@ async fn hand_over(config: &Config) -> String {
     }
     match switch(config).await {
         Ok(to) => format!("{to} is the primary now\n"),
-        Err(why) => format!("no planned switch first: {}\n", why.trim_end()),
+        Err(why) => format!("stopping without a switchover: {}\n", why.trim_end()),
     }
 }
 
 /// To whom, or why not.
 async fn switch(config: &Config) -> Result<String, String> {
-    let silent = |_| "ZooKeeper has not answered in time".to_owned();
+    let silent = |_| "timed out waiting for ZooKeeper".to_owned();
     let shown = timeout(SHOWN, session::open(config)).await.map_err(silent)?;
     let mut tree = shown.map_err(|(_, why)| why)?;
     // The primary's agent waits for what the target publishes a heartbeat after the request or later, and that comes once in a renewal's interval.
@@ -86,24 +86,29 @@ fn noted(config: &Config) -> Result<Option<Arc<Mysqld>>, FindError> {
 }
 
 async fn close(config: &Config) -> (Exit, String) {
-    let Ok(mysqld) = noted(config) else { return (Exit::Done, "mysqld is not running any more\n".to_owned()) };
+    let Ok(mysqld) = noted(config) else { return (Exit::Done, "mysqld is no longer running\n".to_owned()) };
     let (_found, watched) = watch::channel(mysqld);
     let may_wait = config.failover.durability == DurabilityMode::Lossless;
     let (stop, report) = watcher::fence(config, watched).before_stop(BUDGET, may_wait).await;
     let trouble =
-        if report.trouble.is_empty() { String::new() } else { format!(" (held up by: {})", report.trouble.join("; ")) };
+        if report.trouble.is_empty() { String::new() } else { format!(" (delayed by: {})", report.trouble.join("; ")) };
     match stop {
-        Stop::Ready => {
-            (Exit::Done, format!("no commit waits for an acknowledgement: mysqld can be stopped{trouble}\n"))
-        }
-        Stop::Gone => (Exit::Done, "mysqld is not running any more\n".to_owned()),
+        Stop::Ready => (
+            Exit::Done,
+            format!("mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement{trouble}\n"),
+        ),
+        Stop::Gone => (Exit::Done, "mysqld is no longer running\n".to_owned()),
         Stop::Killed(why) => {
-            let text = format!("mysqld was killed, since an orderly end would have answered OK: {why}{trouble}\n");
+            let text = format!(
+                "mysqld was killed because a clean shutdown would report unacknowledged commits as successful: \
+                 {why}{trouble}\n"
+            );
             (Exit::Done, text)
         }
         Stop::NotSafe(why) => {
             let text = format!(
-                "mysqld was left as it is; an orderly end may answer OK to commits nobody has: {why}{trouble}\n"
+                "mysqld was left running; a clean shutdown may report unacknowledged commits as successful: \
+                 {why}{trouble}\n"
             );
             (Exit::MysqlUnreachable, text)
         }
@@ -119,9 +124,6 @@ fn note(config: &Config, mysqld: &Mysqld) {
     if let Err(error) = noted
         && error.kind() != std::io::ErrorKind::NotFound
     {
-        eprintln!(
-            "{}: it cannot be noted that mysqld is being stopped ({error}); it is stopped all the same",
-            path.display()
-        );
+        eprintln!("warning: cannot record the mysqld shutdown in {}, continuing: {error}", path.display());
     }
 }

@@ -88,8 +88,11 @@ pub fn plan(own: &Own, ensemble: &Ensemble, wanted: Option<&str>, force: bool, a
         warnings: Vec::new(),
     };
     let Some(topology) = ensemble.topology.record() else {
-        plan.refused =
-            Some("there is no readable topology: the replica set has not been adopted yet (see 'status')".to_owned());
+        plan.refused = Some(
+            "the topology is unreadable, or the cluster has not been adopted yet; \
+                 hint: mysql-ha-agent status"
+                .to_owned(),
+        );
         return plan;
     };
     if !loss::hands_over(&case, topology) {
@@ -99,7 +102,7 @@ pub fn plan(own: &Own, ensemble: &Ensemble, wanted: Option<&str>, force: bool, a
     plan.held_up = plan.from.as_ref().and_then(|name| case.agent(name)?.server.as_ref()?.blocked.clone());
     plan.candidates = candidates(&case, topology, allow_newer);
     plan.refused = if force {
-        Some("a planned switch without any loss is possible: leave out --allow-data-loss".to_owned())
+        Some("a switchover is possible without data loss; hint: omit --allow-data-loss".to_owned())
     } else {
         let against = wanted.and_then(|name| unfit(&case, topology, name, allow_newer));
         against.filter(|against| !against.passes).map(|against| against.why)
@@ -107,7 +110,7 @@ pub fn plan(own: &Own, ensemble: &Ensemble, wanted: Option<&str>, force: bool, a
     if plan.refused.is_none() {
         plan.to = wanted.map(str::to_owned).or_else(|| best(&case, &plan.candidates));
         if plan.to.is_none() {
-            plan.refused = Some("no replica could take over".to_owned());
+            plan.refused = Some("no replica can be promoted".to_owned());
         }
     }
     plan
@@ -120,8 +123,8 @@ fn candidates(case: &Case<'_>, topology: &Topology, allow_newer: bool) -> Vec<Ca
             let against = unfit(case, topology, name, allow_newer);
             let lag = case.agent(name).and_then(|agent| agent.server.as_ref()?.lag_ms);
             let follows = match lag {
-                Some(ms) => format!("follows, newest heartbeat {ms} ms old"),
-                None => "follows, lag unknown".to_owned(),
+                Some(ms) => format!("replicating, last heartbeat {ms} ms ago"),
+                None => "replicating, lag unknown".to_owned(),
             };
             let (fit, soon) = (against.is_none(), against.as_ref().is_some_and(|against| against.passes));
             Candidate { name: name.clone(), fit, soon, why: against.map_or(follows, |against| against.why) }
@@ -150,24 +153,22 @@ impl Plan {
         let mut text = match (&self.refused, &self.from, &self.to) {
             (Some(why), _, _) => format!("refused: {why}\n"),
             (None, Some(from), Some(to)) => {
-                let verb = if self.after_loss { "promote" } else { "switch" };
-                format!("would {verb} from {from} to {to}; would be lost: {}\n", self.would_be_lost)
+                let verb = if self.after_loss { "fail over" } else { "switch over" };
+                format!("would {verb} from {from} to {to}; would lose: {}\n", self.would_be_lost)
             }
             _ => String::new(),
         };
         if let (Some(by), Some(from)) = (&self.held_up, &self.from) {
-            text.push_str(&format!(
-                "at this moment a write of {from} does not finish: {by}; a switch waits for that, up to --timeout\n"
-            ));
+            text.push_str(&format!("a switchover would wait up to --timeout for a blocked write on {from}: {by}\n"));
         }
         if let Some(why) = &self.second_writer {
-            text.push_str(&format!("A SECOND WRITER CANNOT BE EXCLUDED: {why}\n"));
+            text.push_str(&format!("SPLIT-BRAIN RISK: {why}\n"));
         }
         for candidate in &self.candidates {
             let verdict = match (candidate.fit, candidate.soon) {
-                (true, _) => "can take over",
-                (false, true) => "can in a moment",
-                (false, false) => "cannot",
+                (true, _) => "can be promoted",
+                (false, true) => "can be promoted soon",
+                (false, false) => "cannot be promoted",
             };
             text.push_str(&format!("  {:<16} {verdict}: {}\n", candidate.name, candidate.why));
         }
@@ -248,7 +249,10 @@ pub async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String
     match answer {
         Some(seen) if seen.operation != operation => (
             Exit::Unknown,
-            format!("another request ({} to {}) has replaced this one: see 'status'\n", seen.from, seen.to),
+            format!(
+                "this request was superseded by another ({} to {}); hint: mysql-ha-agent status\n",
+                seen.from, seen.to
+            ),
         ),
         Some(seen) => match seen.progress {
             Progress::Done if plan.after_loss => (Exit::Done, format!("{to} is the primary ({ms:.0} ms)\n")),
@@ -256,16 +260,17 @@ pub async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String
                 let back = comes_back(tree, from, to).await;
                 (Exit::Done, format!("{to} is the primary ({ms:.0} ms); {back}\n"))
             }
-            Progress::Requested | Progress::Refused if is_primary(tree, to) => (
-                Exit::Done,
-                format!("{to} is the primary: the others had taken over from {from} already ({ms:.0} ms)\n"),
-            ),
-            Progress::Requested => (Exit::No, "another server was promoted meanwhile: see 'status'\n".to_owned()),
+            Progress::Requested | Progress::Refused if is_primary(tree, to) => {
+                (Exit::Done, format!("{to} is the primary: a failover from {from} completed first ({ms:.0} ms)\n"))
+            }
+            Progress::Requested => {
+                (Exit::No, "another server was promoted first; hint: mysql-ha-agent status\n".to_owned())
+            }
             Progress::Refused if plan.after_loss => (Exit::No, format!("not promoted: {}\n", seen.detail)),
             Progress::Refused => (Exit::Refused, format!("refused, nothing was changed: {}\n", seen.detail)),
-            _ => (Exit::No, format!("tried and undone: {}\n", seen.detail)),
+            _ => (Exit::No, format!("switchover rolled back: {}\n", seen.detail)),
         },
-        None => (Exit::Unknown, "no answer in time: see 'status' for who is primary\n".to_owned()),
+        None => (Exit::Unknown, "outcome unknown: the request timed out; hint: mysql-ha-agent status\n".to_owned()),
     }
 }
 
@@ -316,7 +321,7 @@ pub async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: St
         Some(ended) => ended,
         None => {
             withdraw(tree, &request).await;
-            Err(format!("{} has not taken over within {limit:?}", request.to))
+            Err(format!("{} was not promoted within {limit:?}", request.to))
         }
     }
 }
@@ -340,11 +345,11 @@ const FOLLOWS: Duration = Duration::from_secs(5);
 /// What has become of the old primary, for people: the new one may not let it in.
 async fn comes_back(tree: &mut Tree, from: &str, to: &str) -> String {
     if tree.wait(FOLLOWS, |ensemble| follows(ensemble, from, to)).await.is_some() {
-        return format!("{from} follows");
+        return format!("{from} is replicating");
     }
     let ensemble = tree.now();
-    let says = ensemble.agents.get(from).map_or("its agent is not running", |agent| &agent.record.detail);
-    format!("{from} does not follow yet: {says}")
+    let says = ensemble.agents.get(from).map_or("the agent is not running", |agent| &agent.record.detail);
+    format!("{from} is not replicating yet: {says}")
 }
 
 /// Whether `from` is connected to `to` and applies what comes, as its agent says.
@@ -366,7 +371,7 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// Who has not answered yet, and what is known of them: an agent that was killed just now still has its nodes.
 fn waits_for(ensemble: &Ensemble, request: &SwitchoverRequest) -> String {
     if request.after_loss {
-        return format!("waits for the agent of {} to win the race ...", request.to);
+        return format!("waiting for {} to win the election ...", request.to);
     }
     // It has begun, and says what it waits for itself.
     let says = ensemble.agents.get(&request.from).map(|seen| &seen.record);
@@ -375,18 +380,18 @@ fn waits_for(ensemble: &Ensemble, request: &SwitchoverRequest) -> String {
     }
     let seen = ensemble.lease.here().filter(|lease| lease.record.name == request.from && !lease.record.released);
     let renewed = seen.map_or_else(
-        || "it holds no lease any more".to_owned(),
+        || "lease no longer held".to_owned(),
         |lease| {
             let (ago, ttl) = (clock::now().since(lease.first_seen), Duration::from_millis(lease.record.ttl_ms));
             let gone = match lease.record.paused {
                 // Nobody does while it may rely on a pause.
-                Some(_) => "'promote' again once its session in ZooKeeper is over".to_owned(),
-                None => format!("the others take over {:.0} s after it by themselves", ttl.as_secs_f64()),
+                Some(_) => "run 'promote' again after its ZooKeeper session expires".to_owned(),
+                None => format!("failover starts {:.0} s after that renewal", ttl.as_secs_f64()),
             };
-            format!("last renewal seen {:.1} s ago; if that agent is gone, {gone}", ago.as_secs_f64())
+            format!("last lease renewal seen {:.1} s ago; if the agent is down, {gone}", ago.as_secs_f64())
         },
     );
-    format!("waits for the agent of {} to hand over ({renewed}) ...", request.from)
+    format!("waiting for the agent on {} to start the switchover ({renewed}) ...", request.from)
 }
 
 /// Waits for the answer. A request that nobody has begun to carry out by the limit is withdrawn: what is claimed for it
@@ -405,7 +410,7 @@ async fn answered(tree: &mut Tree, request: &SwitchoverRequest, limit: Duration)
     if let Some(answer) = tree.wait(SILENCE.min(first), over).await {
         return Some(answer);
     }
-    eprintln!("{}", waits_for(&tree.now(), request));
+    super::screen::print_stderr(&waits_for(&tree.now(), request));
     if let Some(answer) = tree.wait(first.saturating_sub(SILENCE), over).await {
         return Some(answer);
     }
@@ -419,8 +424,8 @@ async fn withdraw(tree: &Tree, request: &SwitchoverRequest) {
     if seen.record.operation != request.operation || seen.record.progress != Progress::Requested {
         return;
     }
-    let says = ensemble.agents.get(&request.to).map_or("its agent is not running", |agent| &agent.record.detail);
-    let detail = format!("not carried out in time and withdrawn; {}: {says}", request.to);
+    let says = ensemble.agents.get(&request.to).map_or("the agent is not running", |agent| &agent.record.detail);
+    let detail = format!("the request timed out and was withdrawn; {}: {says}", request.to);
     let record = SwitchoverRequest { progress: Progress::Refused, detail, ..seen.record.clone() };
     // Refused: it is being carried out after all, and the answer comes.
     let _ = tree.write(Op::Set(Path::Switchover, Record::Switchover(record), seen.version)).await;
@@ -438,7 +443,7 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
         // moves and ours is void.
         Some(seen) if !request.after_loss && under_way(&seen.record, &ensemble) => {
             let text = format!(
-                "a switch from {} to {} is under way already: wait for it (see 'status')\n",
+                "a switchover from {} to {} is already in progress; hint: mysql-ha-agent status --watch\n",
                 seen.record.from, seen.record.to
             );
             return Err((Exit::Refused, text));
@@ -452,22 +457,24 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
             let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
             Ok(())
         }
-        Outcome::Rejected { why, .. } => {
-            Err((Exit::Refused, format!("another request came at the same time ({why}): see 'status' and try again\n")))
-        }
+        Outcome::Rejected { why, .. } => Err((
+            Exit::Refused,
+            format!(
+                "conflict with a concurrent request ({why}); \
+                 hint: check 'mysql-ha-agent status' and try again\n"
+            ),
+        )),
         Outcome::Unknown { why } => {
             // It is carried out where it stands there, whoever waits for it.
             let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
             let stands = tree.now().switchover.record().is_some_and(|seen| seen.operation == request.operation);
             stands.then_some(()).ok_or_else(|| {
                 let text =
-                    format!("no answer from ZooKeeper to the request ({why}): see 'status' for what became of it\n");
+                    format!("outcome unknown: no response from ZooKeeper ({why}); hint: mysql-ha-agent status\n");
                 (Exit::Unknown, text)
             })
         }
-        Outcome::NotDone { why } => {
-            Err((Exit::ZooKeeperUnreachable, format!("the request could not be sent: {why}\n")))
-        }
+        Outcome::NotDone { why } => Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}\n"))),
     }
 }
 
@@ -476,10 +483,10 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
 async fn outlast_hold(tree: &mut Tree) -> Result<(), (Exit, String)> {
     let Some(left) = hold_left(&tree.now(), clock::now()) else { return Ok(()) };
     let seconds = left.as_secs_f64().ceil();
-    eprintln!("waits for a planned switch to be carried out or undone, {seconds} s at the most ...");
+    eprintln!("waiting up to {seconds} s for a switchover to complete or roll back ...");
     match tree.wait(left, |ensemble| hold_left(ensemble, clock::now()).is_none().then_some(())).await {
         Some(()) => {
-            let text = "a planned switch has come to its end meanwhile, and nothing else was tried: see 'status'\n";
+            let text = "promotion not attempted: a concurrent switchover has just ended; hint: mysql-ha-agent status\n";
             Err((Exit::Refused, text.to_owned()))
         }
         None => Ok(()),

@@ -26,11 +26,13 @@ const BEGINS: Duration = Duration::from_secs(300);
 /// How long an agent may be away before its verb ends.
 const AWAY: Duration = Duration::from_secs(60);
 
-const LEFT_EMPTY: &str = "a copy broke and has left this server without data: 'rejoin --clone', or restore a whole backup and \
-                          then 'rejoin --data-complete'";
+const LEFT_EMPTY: &str = "a failed clone left this server without data; \
+     hint: run 'mysql-ha-agent rejoin --clone', or restore a full backup and run 'mysql-ha-agent rejoin \
+     --data-complete'";
 
-const OTHER_DATA: &str = "a copy broke here, and what the server holds now counts for nothing: 'rejoin --data-complete' if it is a whole backup \
-                          that you have restored since, else 'rejoin --clone'";
+const OTHER_DATA: &str = "this server's data may be incomplete after a failed clone; \
+     hint: run 'mysql-ha-agent rejoin --clone', or 'mysql-ha-agent rejoin --data-complete' if you have since \
+     restored a full backup";
 
 /// Brings it back; the answer for people and the exit code.
 pub async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
@@ -41,7 +43,7 @@ pub async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
 
 async fn begun(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Exit, String)> {
     let mut tree = session::open(config).await?;
-    let host = |error: std::io::Error| (Exit::Usage, format!("this host cannot be examined: {error}\n"));
+    let host = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
     let own = crate::agent::run::own(config, "rejoin", false).map_err(host)?;
     let ensemble = tree.now();
     // A note that cannot be read says the same. Where a disk fails the wish cannot be set either.
@@ -60,28 +62,31 @@ async fn begun(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Ex
 
 /// The epoch for which it can be asked, or why it cannot. `copy_broke`: the note of a copy stands, and its data counts for nothing.
 fn may_be(own: &Own, ensemble: &Ensemble, args: &RejoinArgs, copy_broke: bool) -> Result<u64, String> {
-    let topology = ensemble
-        .topology
-        .record()
-        .ok_or("no readable topology (see 'status'): a new cluster begins with 'bootstrap' on its primary's host")?;
+    let topology = ensemble.topology.record().ok_or(
+        "the topology is missing or unreadable; \
+             hint: for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary",
+    )?;
     let agent = ensemble.agents.get(&own.name).map(|seen| &seen.record);
-    let agent = agent.ok_or("this host's agent does not run, and does the work: start it first")?;
+    let agent = agent.ok_or("the agent is not running on this host; hint: systemctl start mysql-ha-agent")?;
     if agent.home.is_some() && agent.home != own.home {
-        return Err("the agent of this name has another state_dir: is 'name' unique, and is this its file?".to_owned());
+        return Err("the running agent with this name uses a different state_dir; \
+             hint: check that 'name' is unique and that this is the agent's configuration file"
+            .to_owned());
     }
     if agent.mode == Mode::Observe {
-        return Err("failover.mode is observe: this agent changes nothing".to_owned());
+        return Err("the agent makes no changes while failover.mode is observe".to_owned());
     }
     if agent.rejoin.as_ref().is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying) {
-        return Err(format!("a copy is under way already: {}", agent.detail));
+        return Err(format!("a clone is already in progress: {}", agent.detail));
     }
-    let server = agent.server.as_ref().ok_or("the agent has not seen its server yet: is mysqld running?")?;
+    let server =
+        agent.server.as_ref().ok_or("the agent has not connected to MySQL yet; hint: check that mysqld is running")?;
     if server.writable {
         let role = match topology.primary.as_ref() == Some(&own.name) {
-            true => "as the primary: 'promote' another first",
-            false => "and is not the primary: make it read-only first (SET GLOBAL super_read_only=ON)",
+            true => "the primary; hint: run 'mysql-ha-agent promote' first",
+            false => "writable but is not the primary; hint: SET GLOBAL super_read_only=ON",
         };
-        return Err(format!("this server takes writes {role}"));
+        return Err(format!("this server is {role}"));
     }
     let view = session::view(own, ensemble);
     let case = Case { view: &view, now: clock::now() };
@@ -96,8 +101,10 @@ fn may_be(own: &Own, ensemble: &Ensemble, args: &RejoinArgs, copy_broke: bool) -
         // What was compared before that copy is not there any more.
         false if copy_broke || server.errant.is_empty() => Ok(topology.epoch),
         false => Err(format!(
-            "this server holds {} transactions that {} does not have ({}): 'rejoin --clone' throws them away with all its data",
+            "this server has {} errant transaction{} missing on {} ({}); \
+             hint: run 'mysql-ha-agent rejoin --clone', which discards all data on this server",
             server.errant.count(),
+            if server.errant.count() == 1 { "" } else { "s" },
             topology.primary.as_deref().unwrap_or("the primary"),
             server.errant
         )),
@@ -131,8 +138,9 @@ async fn watched(config: &Config, tree: &mut Tree, wish: &Wish) -> (Exit, String
             }
             None if heard.elapsed() > if shown.any { AWAY } else { SEES_IT } => {
                 shown.end();
-                let text = "its agent says nothing of it: 'status' and its log tell; what was asked for stands in state_dir (rejoin.json), \
-                            and it goes on by itself when it is back\n";
+                let text = "outcome unknown: the agent is not reporting progress\n\
+                     the request is saved in state_dir (rejoin.json) and resumes when the agent is back; \
+                     hint: check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'\n";
                 return (Exit::Unknown, text.to_owned());
             }
             None => {}
@@ -148,10 +156,12 @@ fn of<'a>(agent: &'a AgentRecord, operation: &str) -> Option<&'a RejoinRecord> {
 /// Nothing was dropped, and nothing is to be any more.
 fn withdrawn(config: &Config, wish: &Wish, detail: &str) -> (Exit, String) {
     let text = match state_dir::set_wish(&config.state_dir, None) {
-        Ok(()) => format!("not begun within {} s and withdrawn: {detail}\n", BEGINS.as_secs()),
-        Err(error) => format!("not begun within {} s, and cannot be withdrawn ({error}): {detail}\n", BEGINS.as_secs()),
+        Ok(()) => format!("did not start within {} s and was withdrawn: {detail}\n", BEGINS.as_secs()),
+        Err(error) => {
+            format!("did not start within {} s and cannot be withdrawn ({error}): {detail}\n", BEGINS.as_secs())
+        }
     };
-    (Exit::No, format!("{} ({})\n", text.trim_end(), wish.operation))
+    (Exit::No, format!("rejoin request {} {}\n", wish.operation, text.trim_end()))
 }
 
 /// What stands on the screen.
@@ -182,7 +192,7 @@ impl Shown {
         }
         if let Some(line) = self.news(&record.detail) {
             self.end();
-            eprintln!("{line}");
+            super::screen::print_stderr(&line);
         }
     }
 
@@ -193,7 +203,8 @@ impl Shown {
             return None;
         }
         self.words = words;
-        Some(format!("{} ...", detail.replace('\n', " ")))
+        let (progress, hints) = crate::host::hint::split(detail);
+        Some(format!("{progress} ...{hints}").replace('\n', " "))
     }
 
     /// What comes next begins on a line of its own.
@@ -237,12 +248,12 @@ mod tests {
     #[test]
     fn progress_is_a_whole_line_whenever_something_but_the_figures_has_changed() {
         let mut shown = Shown::default();
-        let copies = |mb: u32| format!("copies the server of db3 ({mb} MB)");
-        assert_eq!(shown.news(&copies(7)).as_deref(), Some("copies the server of db3 (7 MB) ..."));
+        let copies = |mb: u32| format!("cloning from db3 ({mb} MB)");
+        assert_eq!(shown.news(&copies(7)).as_deref(), Some("cloning from db3 (7 MB) ..."));
         assert_eq!(shown.news(&copies(1_024)), None);
-        let ended = "copies the server of db3: mysqld has ended, as it does when a copy is complete; start it";
-        assert_eq!(shown.news(ended), Some(format!("{ended} ...")));
+        let ended = "cloning from db3: mysqld exited after the clone; hint: systemctl start mysql";
+        assert_eq!(shown.news(ended), Some(ended.replace("; hint: ", " ...; hint: ")));
         assert_eq!(shown.news(ended), None);
-        assert!(shown.news("follows db1").is_some());
+        assert!(shown.news("replicating from db1").is_some());
     }
 }

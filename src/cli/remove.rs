@@ -36,7 +36,7 @@ pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
     for _ in 0..5 {
         let ensemble = tree.now();
         let Some(topology) = ensemble.topology.here() else {
-            return refused("there is no topology that could be read: see 'status'");
+            return refused("the topology is missing or unreadable; hint: mysql-ha-agent status");
         };
         for name in names {
             match may_go(topology, &ensemble, name) {
@@ -51,15 +51,21 @@ pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
         }
         let write = Write { purpose: Purpose::Members, ops: removal(topology, &ensemble, names) };
         match tree.writer.commit(&write).await {
-            Outcome::Done { .. } => return (Exit::Done, format!("no member any more: {}\n", names.join(", "))),
+            Outcome::Done { .. } => return (Exit::Done, format!("removed from the cluster: {}\n", names.join(", "))),
             Outcome::Unknown { why } => {
-                return (Exit::Unknown, format!("no answer from ZooKeeper ({why}): see 'status', and remove again\n"));
+                return (
+                    Exit::Unknown,
+                    format!(
+                        "outcome unknown: no response from ZooKeeper ({why}); \
+                     hint: check 'mysql-ha-agent status' and try again\n"
+                    ),
+                );
             }
             // Somebody wrote in between: look again.
             Outcome::Rejected { .. } | Outcome::NotDone { .. } => drop(tree.viewer.refresh_all().await),
         }
     }
-    (Exit::No, "nothing was changed: topology kept changing; try again\n".to_owned())
+    (Exit::No, "nothing was changed: the topology kept changing; hint: try again\n".to_owned())
 }
 
 /// Whether nobody counts on this member, or would soon; by which users it connected, where that has to be impossible first.
@@ -71,14 +77,18 @@ fn may_go<'a>(
     let record = &topology.record;
     if !record.members.contains_key(name) {
         let all: Vec<&str> = record.members.keys().map(String::as_str).collect();
-        return Err(format!("{name} is no member; members are {}", all.join(", ")));
+        return Err(format!("{name} is not a member (members: {})", all.join(", ")));
     }
     if ensemble.agents.contains_key(name) {
-        return Err(format!("the agent of {name} runs: 'leave' on that host takes it out in good order"));
+        return Err(format!(
+            "the agent on {name} is running; hint: stop the agent and run 'mysql-ha-agent leave' on that host"
+        ));
     }
     let roles_rest = record.primary.is_some() && record.handover.is_none() && ensemble.master.here().is_some();
     if !roles_rest {
-        return Err("no server takes writes at this moment, and its vote may be needed: see 'status'".to_owned());
+        return Err("the cluster has no primary, and the election may need this member's vote; \
+             hint: mysql-ha-agent status"
+            .to_owned());
     }
     if record.primary.as_deref() == Some(name) || record.last_writer.as_deref() == Some(name) {
         return Err(format!("{name} is the primary"));
@@ -91,12 +101,14 @@ fn may_go<'a>(
     Err(match own_accounts(record, &ensemble.agents, name) {
         Ok(users) if !counts => return Ok(Some(users)),
         Ok(_) => format!(
-            "{name} counts in the sync set; the primary shuts it out once its agent has been gone for longer than the session timeout and \
-             enough others acknowledge, and nothing waits for it then"
+            "{name} is still in the sync set; \
+             hint: wait for its eviction, which needs its ZooKeeper session to expire and enough other \
+             semi-sync replicas"
         ),
         Err(why) => format!(
-            "{name} counts in the sync set and cannot be shut out ({why}): bring it back and 'leave' there, or give each host a \
-             replication account of its own (mysql.replication.user)"
+            "{name} is in the sync set and cannot be evicted: {why}; \
+             hint: bring {name} back and run 'mysql-ha-agent leave' there, or use a separate \
+             mysql.replication.user on each host"
         ),
     })
 }
@@ -114,8 +126,9 @@ async fn nobody_lets_it_in(
     for (other, member) in topology.record.members.iter().filter(|(other, _)| !gone.contains(*other)) {
         if !ensemble.agents.contains_key(other) {
             return Err(format!(
-                "the agent of {other} is not there, so whether its server would let {name} in is not known: bring it back first, or remove both \
-                 at once where {other} is gone for good, too"
+                "cannot verify that {other} rejects connections from {name}: the agent on {other} is not \
+                 running; \
+                 hint: bring {other} back, or remove both in one command if it is also permanently down"
             ));
         }
         let target = own.at(&member.address).map_err(|error| error.to_string())?;
@@ -123,13 +136,13 @@ async fn nobody_lets_it_in(
             Ok(None) => {}
             Ok(Some(what)) => {
                 return Err(format!(
-                    "{name} was shut out of the sync set by locking its account, at one server alone, and the next primary would have to \
-                     know of it; {other} still has {what}. If {name} never comes back: DROP USER on the primary (all accounts of \
-                     {dropped}), then remove again. Until then nothing waits for it"
+                    "{name} is evicted, but could replicate from a future primary: {other} still has {what}; \
+                     hint: if {name} is permanently down, run DROP USER on the primary for all accounts of \
+                     {dropped} and try again"
                 ));
             }
             Err(fault) => {
-                return Err(format!("whether the server of {other} would let {name} in is not known: {fault}"));
+                return Err(format!("cannot verify that {other} rejects connections from {name}: {fault}"));
             }
         }
     }

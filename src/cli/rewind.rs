@@ -75,8 +75,8 @@ pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
         Ok(Some(seen)) => seen,
         Ok(None) => {
             let text = format!(
-                "{} has no note of this server: its agent has not seen it yet (it notes it within seconds while both run), or \
-                 cannot note it, and says why in its log",
+                "the agent has not recorded this server in {}; \
+                 hint: run the agent while mysqld is up; if this persists, check 'journalctl -u mysql-ha-agent'",
                 state_dir.display()
             );
             return Err(match member_in(state_dir) {
@@ -85,7 +85,7 @@ pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
                 _ => Leave::refused("L2", text),
             });
         }
-        Err(error) => return Err(Leave::refused("L2", format!("the agent's note cannot be read: {error}"))),
+        Err(error) => return Err(Leave::refused("L2", format!("cannot read the agent's state file: {error}"))),
     };
     let refused = |error: DatadirError| {
         Leave::refused(if matches!(error, DatadirError::InUse { .. }) { "L3" } else { "L5" }, error.to_string())
@@ -151,7 +151,7 @@ impl Scene {
     ) -> Result<Done, Leave> {
         let length = self.seek_to_start(&open.file)?;
         if length != open.length {
-            return Err(Leave::refused("L5", format!("{} has changed while it was looked at", self.file.display())));
+            return Err(Leave::refused("L5", format!("{} changed while it was being inspected", self.file.display())));
         }
         let too_late = || {
             Leave::refused(
@@ -175,13 +175,16 @@ impl Scene {
         let name = format!("{}-{name}-{}", keep.at, cut.at);
         let copy = keep_copy(keep.state_dir, &name, &open.file, &cut, late).map_err(|error| match late() {
             true => too_late(),
-            false => Leave::refused("L13", format!("no copy can be kept below {}: {error}", keep.state_dir.display())),
+            false => Leave::refused(
+                "L13",
+                format!("cannot save the in-flight transactions in {}: {error}", keep.state_dir.display()),
+            ),
         })?;
         if late() {
             return Err(too_late());
         }
         datadir::cut(&open.file, cut.at, length)
-            .map_err(|error| Leave::refused("L15", format!("{} cannot be cut: {error}", self.file.display())))?;
+            .map_err(|error| Leave::refused("L15", format!("cannot truncate {}: {error}", self.file.display())))?;
         Ok(Done { cut, copy: Some(copy) })
     }
 
@@ -192,7 +195,7 @@ impl Scene {
     pub fn note_start(&self, state_dir: &Path) -> Result<(), Leave> {
         let file = StartedOn { path: self.file.display().to_string(), id: datadir::file_id(&self.file).ok() };
         note_started_on(state_dir, &file).map_err(|error| {
-            Leave::refused("L16", format!("this start cannot be noted in {}: {error}", state_dir.display()))
+            Leave::refused("L16", format!("cannot record this mysqld start in {}: {error}", state_dir.display()))
         })
     }
 
@@ -202,7 +205,7 @@ impl Scene {
     }
 
     fn not_understood(&self, why: &dyn std::fmt::Display) -> Leave {
-        Leave::refused("T1", format!("{} cannot be used: {why}", self.file.display()))
+        Leave::refused("T1", format!("cannot rewind {}: {why}", self.file.display()))
     }
 }
 

@@ -2,6 +2,13 @@
 
 use std::io::{self, IsTerminal, Write};
 
+use crate::host::hint;
+
+/// Prints an error or a progress message to stderr, with each hint on its own line.
+pub(super) fn print_stderr(message: &str) {
+    eprintln!("{}", hint::on_own_line(message.trim_end()));
+}
+
 /// How stdout is written to. The default: plain text, one after the other.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Screen {

@@ -39,7 +39,7 @@ pub async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
     let complete = timeout(limit, view.wait_for(|ensemble| ensemble.complete)).await.is_ok_and(|found| found.is_ok());
     if !complete {
         let hosts: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
-        let why = writer.why_down().unwrap_or_else(|| "connected, but the tree was not read in that time".to_owned());
+        let why = writer.why_down().unwrap_or_else(|| "connected, but reading the cluster state timed out".to_owned());
         let text =
             format!("ZooKeeper cannot be reached at {} within {:.1} s: {why}", hosts.join(", "), limit.as_secs_f64());
         return Err((Exit::ZooKeeperUnreachable, text));
@@ -85,10 +85,7 @@ pub fn lease_in_words(config: &Config) -> String {
     match lease_file::read(&path) {
         Ok(_) => in_words(may_write_for(config)),
         Err(error) => {
-            format!(
-                "whether this host's server may take writes is not known: {}: {error} (ask as root)",
-                path.display()
-            )
+            format!("cannot read the local lease file {}: {error}; hint: run this command as root", path.display())
         }
     }
 }
@@ -98,11 +95,11 @@ pub fn lease_in_words(config: &Config) -> String {
 pub fn in_words(left: Option<Duration>) -> String {
     match left {
         Some(left) => format!(
-            "this host's server may take writes for {:.1} s more; with failover.failsafe each heartbeat that replicas acknowledge moves \
-             that on",
+            "the local lease allows writes for another {:.1} s; with failover.failsafe, each acknowledged \
+             heartbeat extends it",
             left.as_secs_f64()
         ),
-        None => "this host's server may take no writes, by its agent's lease file".to_owned(),
+        None => "the local lease does not allow writes on this server".to_owned(),
     }
 }
 

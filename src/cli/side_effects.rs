@@ -80,7 +80,8 @@ impl Warnings {
         for channel in &setup.extra_channels {
             self.add(
                 format!("{name} has the extra replication channel '{channel}', which does not move to a new primary"),
-                "stop it before a switchover and recreate it afterwards; on a replica it creates errant transactions",
+                "stop the channel before a switchover and recreate it on the new primary; on a replica it creates \
+                 errant transactions",
             );
         }
         if setup.channel_tls && tls == Some(false) {
@@ -112,7 +113,7 @@ impl Warnings {
             };
             self.add(
                 format!("{client} stays on {name} after a promotion and receives nothing while {name} is down"),
-                "run an agent on it, connect it through the router, or change its source in hooks.post_promote",
+                "run an agent on the client, connect it through the router, or change its source in hooks.post_promote",
             );
         }
     }
@@ -123,13 +124,13 @@ impl Warnings {
         if events_run && !setup.event_scheduler {
             self.add(
                 format!("event_scheduler is off on {name}: scheduled events do not run while it is the primary"),
-                "SET PERSIST event_scheduler=ON there; replicated events stay disabled until it is promoted",
+                "run SET PERSIST event_scheduler=ON on that server; replicated events stay disabled until promotion",
             );
         }
         if needs_tls && !setup.offers_tls {
             self.add(
                 format!("{name} does not accept TLS: replicas that use TLS cannot replicate from it"),
-                "set ssl_cert, ssl_key and tls_version there, then ALTER INSTANCE RELOAD TLS",
+                "set ssl_cert, ssl_key and tls_version on that server, then run ALTER INSTANCE RELOAD TLS",
             );
         }
         if !setup.channel_filters.is_empty() {

@@ -1,10 +1,15 @@
 //! `status` and `history` for people, and their exit codes. What they say is made in [`crate::core::status`].
 
-use comfy_table::{ContentArrangement, Table, presets};
+use std::iter::once;
+
+use comfy_table::{Table, presets};
 
 use super::exit::Exit;
+use super::wrap::{INDENT, WIDTH, wrap};
+use crate::core::reason::Reason;
 use crate::core::records::{HistoryRecord, MemberState};
 use crate::core::status::{MemberStatus, Status};
+use crate::host::hint;
 
 /// 0 healthy, 1 not.
 #[must_use]
@@ -12,38 +17,70 @@ pub fn exit(status: &Status) -> Exit {
     if status.healthy { Exit::Done } else { Exit::No }
 }
 
-/// For people: what is wrong first, then whether a failover would succeed, then a table.
+/// Renders problems and warnings, a summary, the members, and any details that were not shown above.
 #[must_use]
 pub fn text(status: &Status, colours: bool) -> String {
-    let paint = |colour: Colour, text: &str| if colours { colour.on(text) } else { text.to_owned() };
-    let mut lines = Vec::new();
-    lines.extend(status.problems.iter().map(|problem| paint(Colour::Red, &format!("!  {problem}"))));
-    lines.extend(status.warnings.iter().map(|warning| paint(Colour::Yellow, &format!("~  {warning}"))));
+    let mut page = Page { colours, ..Page::default() };
+    for problem in &status.problems {
+        page.add_once(Some(Colour::Red), "!  ", problem);
+    }
+    for warning in &status.warnings {
+        page.add_once(Some(Colour::Yellow), "~  ", warning);
+    }
     let primary = status.primary.as_deref().unwrap_or("none");
     let mut head = format!("cluster {}   epoch {}   primary {primary}", status.cluster, status.epoch);
     if let (Some(since), Some(reason)) = (&status.since, &status.reason) {
         head.push_str(&format!("   since {since} ({reason})"));
     }
-    lines.push(head);
+    page.add(None, &head);
     if let Some(forecast) = &status.failover {
-        let (colour, verdict) = match forecast.ready {
-            true => (Colour::Green, "ready".to_owned()),
-            false => (Colour::Yellow, format!("NOT READY ({})", forecast.reason)),
-        };
-        lines.push(paint(colour, &format!("failover {verdict}: {}", forecast.text)));
+        let verdict = forecast.verdict();
+        if forecast.ready {
+            page.add(Some(Colour::Green), &format!("{verdict}: {}", forecast.text));
+        } else if !status.warnings.iter().any(|warning| warning.starts_with(&verdict)) {
+            // Without a warning, the cause is among the problems.
+            page.add(Some(Colour::Yellow), &verdict);
+        }
     }
-    // Borders, header and rows are a line each: no cell holds a line break.
-    let table = table(status).to_string();
-    for (number, line) in table.lines().enumerate() {
-        let member = number.checked_sub(ROWS_BEGIN).and_then(|row| status.members.get(row));
-        lines.push(member.and_then(colour_of).map_or_else(|| line.to_owned(), |colour| paint(colour, line)));
-    }
-    lines.extend(status.not_promoted.values().map(|why| format!("not to be promoted: {why}")));
-    lines.join("\n") + "\n"
+    page.text.push('\n');
+    add_table(&mut page, &status.members);
+    page.text.push('\n');
+    add_details(&mut page, status);
+    format!("{}\n", page.text.trim_end())
 }
 
-/// Above the first row stand the upper border, the header and the line below it.
-const ROWS_BEGIN: usize = 3;
+/// Wrapped and optionally coloured output.
+#[derive(Default)]
+struct Page {
+    colours: bool,
+    text: String,
+    /// The messages that `add_once` has printed.
+    shown: Vec<String>,
+}
+
+impl Page {
+    fn add(&mut self, colour: Option<Colour>, message: &str) {
+        let colour = colour.filter(|_| self.colours);
+        for line in wrap(message) {
+            self.text.push_str(&colour.map(|colour| colour.on(&line)).unwrap_or(line));
+            self.text.push('\n');
+        }
+    }
+
+    /// Adds `subject ...: cause`, unless an earlier message gave the same cause for the same subject.
+    fn add_once(&mut self, colour: Option<Colour>, prefix: &str, message: &str) {
+        fn subject(message: &str) -> Option<&str> {
+            message.split([' ', ':']).next()
+        }
+        let (problem, hints) = hint::split(message);
+        let cause = problem.split_once(": ").map_or(problem, |(_, cause)| cause);
+        let covers = |shown: &String| shown.contains(cause) && shown.contains(hints);
+        if !self.shown.iter().any(|shown| subject(shown) == subject(message) && covers(shown)) {
+            self.add(colour, &format!("{prefix}{message}"));
+            self.shown.push(message.to_owned());
+        }
+    }
+}
 
 /// What a terminal shows a line in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,95 +112,108 @@ fn colour_of(member: &MemberStatus) -> Option<Colour> {
     }
 }
 
-fn table(status: &Status) -> Table {
+/// Returns one line per row, with aligned columns.
+fn aligned<'a>(rows: impl Iterator<Item = &'a [String]>) -> Vec<String> {
     let mut table = Table::new();
-    table.load_preset(presets::UTF8_BORDERS_ONLY).set_content_arrangement(ContentArrangement::Disabled);
-    let tagged = status.members.iter().any(|member| member.agent.as_ref().is_some_and(|agent| !agent.tags.is_empty()));
-    let mut header = vec!["server", "address", "role", "wanted", "state", "S", "lag", "unapplied", "seen", "version"];
-    header.extend(tagged.then_some("tags"));
-    header.push("why");
-    table.set_header(header);
-    for member in &status.members {
-        table.add_row(row(member, tagged));
+    table.load_preset(presets::NOTHING);
+    for row in rows {
+        table.add_row(row.iter().map(|cell| cell.replace('\n', " ")));
     }
-    table
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.lines().map(|line| line.trim_end().to_owned()).collect()
 }
 
-fn row(member: &MemberStatus, tagged: bool) -> Vec<String> {
+/// Adds the member table. If it is too wide, each name and address gets a line above the other columns.
+fn add_table(page: &mut Page, members: &[MemberStatus]) {
+    let header = ["server", "address", "role", "state", "sync", "lag", "unapplied", "seen", "version"];
+    let rows: Vec<_> = once(header.map(str::to_owned)).chain(members.iter().map(row)).collect();
+    let mut lines = aligned(rows.iter().map(|row| &row[..]));
+    if lines.iter().any(|line| line.chars().count() > WIDTH) {
+        let rest = aligned(rows.iter().map(|row| &row[2..]));
+        lines = rows.iter().zip(rest).map(|(row, rest)| format!("{} ({})\n{rest}", row[0], row[1])).collect();
+    }
+    for (line, colour) in lines.iter().zip(once(None).chain(members.iter().map(colour_of))) {
+        page.add(colour, line);
+    }
+}
+
+fn row(member: &MemberStatus) -> [String; 9] {
     let agent = member.agent.as_ref();
     let server = agent.and_then(|agent| agent.server.as_ref());
     let dash = || "-".to_owned();
     let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
-    let mut cells = vec![
+    [
         member.name.clone(),
         member.address.clone(),
-        agent.map_or_else(|| "no agent".to_owned(), |agent| agent.role.to_string()),
-        member.wanted.map_or_else(dash, |role| role.to_string()),
+        match (agent, member.wanted) {
+            (None, _) => "no agent".to_owned(),
+            (Some(agent), Some(wanted)) if agent.role != wanted => format!("{} -> {wanted}", agent.role),
+            (Some(agent), _) => agent.role.to_string(),
+        },
         member.state.map_or_else(dash, |state| state.to_string()),
         match (member.in_sync_set, server.is_some_and(|server| server.acknowledging)) {
             (true, true) => "yes".to_owned(),
-            (true, false) => "SILENT".to_owned(),
+            (true, false) => "NO ACK".to_owned(),
             (false, _) => dash(),
         },
         server.and_then(|server| server.lag_ms).map_or_else(dash, seconds),
         member.unapplied.map_or_else(dash, |count| count.to_string()),
         member.age_ms.map_or_else(dash, seconds),
-        server.map_or_else(dash, |server| server.version.clone()),
-    ];
-    let tags = agent.map(|agent| agent.tags.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>());
-    cells.extend(tagged.then(|| shortened(&tags.unwrap_or_default().join(" "))));
-    cells.push(shortened(&member.says()));
-    cells
+        server.and_then(|server| server.version.split('-').next()).map_or_else(dash, str::to_owned),
+    ]
 }
 
-/// The beginning of a text that is too long for a table. Whatever is wrong is said in full elsewhere, and everything stands in `--json`.
-fn shortened(text: &str) -> String {
-    const MOST: usize = 60;
-    let text = text.replace('\n', " ");
-    match text.char_indices().nth(MOST) {
-        Some((end, _)) => format!("{}…", text[..end].trim_end()),
-        None => text,
+/// Adds each agent's latest decision and tags, and the members that cannot be promoted.
+fn add_details(page: &mut Page, status: &Status) {
+    for member in &status.members {
+        let Some(agent) = &member.agent else { continue };
+        page.add_once(None, "", &format!("{}: {}", member.name, member.says()));
+        if !agent.tags.is_empty() {
+            let tags: Vec<_> = agent.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            page.add(None, &format!("{} tags: {}", member.name, tags.join(" ")));
+        }
+    }
+    if !status.not_promoted.is_empty() {
+        let names: Vec<_> = status.not_promoted.keys().map(String::as_str).collect();
+        page.add(None, &format!("not eligible for promotion: {}", names.join(", ")));
+    }
+    let unexplained = status.members.iter().filter(|member| !has_disqualifying_problem(member));
+    for why in unexplained.filter_map(|member| status.not_promoted.get(&member.name)) {
+        page.add_once(None, INDENT, why);
     }
 }
 
-/// `history` for people, newest last.
+/// Returns whether the list of problems already shows why this member cannot be promoted.
+fn has_disqualifying_problem(member: &MemberStatus) -> bool {
+    member.agent.as_ref().is_none_or(|agent| {
+        let diverged = agent.reason == Reason::Diverged;
+        diverged || agent.fenced_by_hand || agent.server.as_ref().is_none_or(|server| !server.healthy)
+    })
+}
+
+/// Renders one paragraph per role change, newest last.
 #[must_use]
 pub fn history_text(records: &[HistoryRecord]) -> String {
     if records.is_empty() {
-        return "no role change yet\n".to_owned();
+        return "no role changes yet\n".to_owned();
     }
-    let mut table = Table::new();
-    table.load_preset(presets::UTF8_BORDERS_ONLY).set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header([
-        "epoch",
-        "at",
-        "cause",
-        "from",
-        "to",
-        "asked by",
-        "phases (ms)",
-        "total (ms)",
-        "no writes (ms)",
-        "lost",
-    ]);
-    for record in records {
-        let phases =
-            record.phases.in_order().iter().map(|(name, ms)| format!("{name} {ms:.1}")).collect::<Vec<_>>().join(", ");
-        let dash = || "-".to_owned();
-        table.add_row([
-            record.epoch.to_string(),
-            record.at.0.clone(),
-            record.cause.to_string(),
-            record.from.clone().unwrap_or_else(dash),
-            record.to.clone(),
-            record.asked_by.as_deref().map_or_else(dash, shortened),
-            phases,
-            format!("{:.1}", record.phases.total()),
-            record.writes_stopped_ms.map_or_else(dash, |ms| format!("≤ {ms:.0}")),
-            if record.lost.is_empty() { "nothing".to_owned() } else { shortened(&record.lost.to_string()) },
-        ]);
-    }
-    format!("{table}\n")
+    records.iter().map(history_entry).collect::<Vec<_>>().join("\n")
+}
+
+fn history_entry(record: &HistoryRecord) -> String {
+    let from = record.from.as_deref().unwrap_or("none");
+    let phases = record.phases.in_order().map(|(name, ms)| format!("{name} {ms:.1}")).join(", ");
+    let downtime = record.writes_stopped_ms.map(|ms| format!("   write downtime: ≤ {ms:.0} ms")).unwrap_or_default();
+    let lost = if record.lost.is_empty() { "none".to_owned() } else { record.lost.to_string() };
+    let mut lines = vec![
+        format!("epoch {}   {}   {}   {from} -> {}", record.epoch, record.at.0, record.cause, record.to),
+        format!("phases (ms): {phases}"),
+        format!("total: {:.1} ms{downtime}   lost transactions: {lost}", record.phases.total()),
+    ];
+    lines.extend(record.asked_by.as_ref().map(|user| format!("requested by: {user}")));
+    wrap(&lines.join("\n")).join("\n") + "\n"
 }
 
 #[cfg(test)]
@@ -173,6 +223,7 @@ mod tests {
     use super::*;
     use crate::cli::made_up::{at, switched};
     use crate::core::prospects::Forecast;
+    use crate::core::records::Role;
     use crate::core::status::{Ages, status};
     use crate::core::view::{Ensemble, Node};
     use crate::host::clock;
@@ -189,9 +240,9 @@ mod tests {
     #[test]
     fn a_member_that_returns_after_a_switch_is_no_problem_for_seconds() {
         let status = seen_at(&switched("repointing"), 12);
-        assert!(status.healthy && status.warnings[0].contains("comes back as a replica"), "{status:?}");
+        assert!(status.healthy && status.warnings[0].contains("rejoining as a replica"), "{status:?}");
         let late = seen_at(&switched("repointing"), 21);
-        assert!(!late.healthy && late.problems == ["db1: points its replication at db2"], "{late:?}");
+        assert!(!late.healthy && late.problems == ["db1: changing the source to db2"], "{late:?}");
         assert!(!seen_at(&switched("diverged"), 12).healthy, "something keeps it from it");
     }
 
@@ -205,28 +256,27 @@ mod tests {
         let forecast = Forecast { ready: false, reason: "no_quorum", text: "too few".into(), would_be_lost: None };
         let status = said_at(&ensemble, 32, 30).with_failover(forecast);
         let plain = text(&status, false);
-        let lines: Vec<&str> = plain.lines().collect();
-        let expected = [
-            "!  db1: points its replication at db2",
-            "~  not ready for a failover (no_quorum): too few",
-            "cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)",
-            "failover NOT READY (no_quorum): too few",
-            "",
-            "│ server address role wanted state S lag unapplied seen version tags why │",
-        ];
-        assert_eq!(lines[..4], expected[..4], "{plain}");
-        let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-        assert_eq!(words(lines[5]), words(expected[5]), "{plain}");
-        let row =
-            "│ db1 10.0.0.1:3306 replica replica NA SILENT - 3 22.0 s 9.7.0 rack=7 points its replication at db2 │";
-        assert_eq!(words(lines[7]), words(row), "{plain}");
-        assert_eq!(words(lines[8])[3..7], ["replica", "primary", "READ_WRITE", "-"], "{plain}");
+        insta::assert_snapshot!(plain, @r"
+        !  db1: changing the source to db2
+        ~  failover NOT READY (no_quorum): too few
+        cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
+
+        server  address        role                state       sync    lag  unapplied  seen    version
+        db1     10.0.0.1:3306  replica             NA          NO ACK  -    3          22.0 s  9.7.0
+        db2     10.0.0.1:3306  replica -> primary  READ_WRITE  -       -    3          22.0 s  9.7.0
+
+        db1 tags: rack=7
+        db2: changing the source to db2
+        not eligible for promotion: db1
+           the server_uuid of db1 has changed (now db1, recorded u)
+           hint: run 'mysql-ha-agent rejoin' on db1 once there is a primary
+        ");
         assert!(!plain.contains('\x1b'));
         let painted = text(&status, true);
         let painted: Vec<&str> = painted.lines().collect();
         assert!(painted[0].starts_with("\x1b[31m!") && painted[1].starts_with("\x1b[33m~"), "{painted:?}");
         // db2 is not yet what it is to be.
-        assert!(painted[7].starts_with("\x1b[31m│ db1") && painted[8].starts_with("\x1b[33m│ db2"), "{painted:?}");
+        assert!(painted[5].starts_with("\x1b[31mdb1") && painted[6].starts_with("\x1b[33mdb2"), "{painted:?}");
         let bare = painted.join("\n").replace("\x1b[31m", "").replace("\x1b[33m", "").replace("\x1b[0m", "");
         assert_eq!(bare, plain.trim_end(), "colours change nothing else");
     }
@@ -239,22 +289,102 @@ mod tests {
             "writes_stopped_ms": 412.4, "asked_by": "ann on db3",
         });
         let mut record: HistoryRecord = serde_json::from_value(json).unwrap();
-        let row = |record: &HistoryRecord| {
-            let said = history_text(std::slice::from_ref(record));
-            said.lines().nth(3).unwrap().split_whitespace().collect::<Vec<_>>().join(" ")
-        };
-        let phases = "raced 8.0, caught_up 1.0, claimed 2.0, waited 0.0, promoted 3.0, published 2.5";
-        let whole = format!("│ 2 2026-11-30T10:00:10.000Z switchover db1 db2 ann on db3 {phases} 16.5 ≤ 412 nothing │");
-        assert_eq!(row(&record), whole);
+        let whole = history_text(std::slice::from_ref(&record));
+        insta::assert_snapshot!(whole, @r"
+        epoch 2   2026-11-30T10:00:10.000Z   switchover   db1 -> db2
+           phases (ms): raced 8.0, caught_up 1.0, claimed 2.0, waited 0.0, promoted 3.0, published 2.5
+           total: 16.5 ms   write downtime: ≤ 412 ms   lost transactions: none
+           requested by: ann on db3
+        ");
         // As an agent of an earlier version has written it.
         (record.writes_stopped_ms, record.asked_by) = (None, None);
-        assert_eq!(row(&record), whole.replace("ann on db3", "-").replace("≤ 412", "-"));
+        let expected = whole.replace("   requested by: ann on db3\n", "").replace("   write downtime: ≤ 412 ms", "");
+        assert_eq!(history_text(&[record]), expected);
+    }
+
+    /// db2 is the primary, and db1 replicates from it.
+    fn healthy_cluster() -> Ensemble {
+        let mut ensemble = switched("following");
+        let Node::Here(topology) = &mut ensemble.topology else { panic!() };
+        let replica = topology.record.members.get_mut("db1").unwrap();
+        (replica.state, replica.server_uuid) = (MemberState::Read, "db1".into());
+        ensemble.agents.get_mut("db1").unwrap().record.detail = "replicating from db2".into();
+        let primary = &mut ensemble.agents.get_mut("db2").unwrap().record;
+        (primary.role, primary.detail) = (Role::Primary, "writable".into());
+        ensemble
+    }
+
+    #[test]
+    fn healthy_status() {
+        let outcome = "db1 would be promoted automatically".to_owned();
+        let forecast = Forecast { ready: true, reason: "ready", text: outcome, would_be_lost: Some(0) };
+        let status = seen_at(&healthy_cluster(), 11).with_failover(forecast);
+        assert!(status.healthy, "{status:?}");
+        insta::assert_snapshot!(text(&status, false), @r"
+        cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
+        failover ready: db1 would be promoted automatically
+
+        server  address        role     state       sync  lag  unapplied  seen   version
+        db1     10.0.0.1:3306  replica  READ        -     -    3          1.0 s  9.7.0
+        db2     10.0.0.1:3306  primary  READ_WRITE  -     -    3          1.0 s  9.7.0
+
+        db1: replicating from db2
+        db2: writable
+        ");
+    }
+
+    #[test]
+    fn an_incident_fits_the_width_and_is_reported_once() {
+        let name = "mysql-orders-01.eu-central-1.prod.example.com";
+        let gtids = [1, 2, 3].map(|n| format!("3e11fa47-71ca-11e1-9e33-c80aa942956{n}:1-2"));
+        let errant = gtids.join(",");
+        let mut ensemble = healthy_cluster();
+        let mut agent = ensemble.agents.remove("db1").unwrap();
+        agent.record.reason = Reason::Diverged;
+        agent.record.detail = format!("6 errant transactions ({errant}); hint: mysql-ha-agent rejoin --clone");
+        agent.record.server.as_mut().unwrap().errant = errant.parse().unwrap();
+        agent.record.guard = Some(false);
+        ensemble.agents.insert(name.into(), agent);
+        let Node::Here(topology) = &mut ensemble.topology else { panic!() };
+        let mut member = topology.record.members.remove("db1").unwrap();
+        (member.state, member.address) = (MemberState::Na, format!("{name}:3306"));
+        topology.record.members.insert(name.into(), member);
+        let outcome = "no replica is eligible for promotion".to_owned();
+        let forecast = Forecast { ready: false, reason: "no_candidate", text: outcome, would_be_lost: None };
+
+        let output = text(&seen_at(&ensemble, 11).with_failover(forecast), false);
+        assert!(output.lines().all(|line| line.chars().count() <= 100), "{output}");
+        for fact in gtids.iter().map(String::as_str).chain(["no_candidate", "mysql-ha-agent rejoin --clone"]) {
+            assert_eq!(output.matches(fact).count(), 1, "{fact}: {output}");
+        }
+        insta::assert_snapshot!(output, @r"
+        !  mysql-orders-01.eu-central-1.prod.example.com: 6 errant transactions
+           (3e11fa47-71ca-11e1-9e33-c80aa9429561:1-2,3e11fa47-71ca-11e1-9e33-c80aa9429562:1-2,
+           3e11fa47-71ca-11e1-9e33-c80aa9429563:1-2)
+           hint: mysql-ha-agent rejoin --clone
+        ~  failover NOT READY (no_candidate): no replica is eligible for promotion
+        ~  mysql-orders-01.eu-central-1.prod.example.com: the guard is not running, so the server would not
+           be fenced if its agent failed
+           hint: run 'systemctl start mysql-ha-guard.service' on
+           mysql-orders-01.eu-central-1.prod.example.com
+        cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
+
+        server (address)
+           role     state       sync  lag  unapplied  seen   version
+        db2 (10.0.0.1:3306)
+           primary  READ_WRITE  -     -    3          1.0 s  9.7.0
+        mysql-orders-01.eu-central-1.prod.example.com (mysql-orders-01.eu-central-1.prod.example.com:3306)
+           replica  NA          -     -    3          1.0 s  9.7.0
+
+        db2: writable
+        not eligible for promotion: mysql-orders-01.eu-central-1.prod.example.com
+        ");
     }
 
     #[test]
     fn what_was_seen_last_says_so_and_for_how_long() {
         let status = seen_at(&switched("following"), 12).seen_last(Some(Duration::from_millis(12_400)));
-        let said = "!  ZooKeeper cannot be used at this moment, since 12 s: what follows is what was seen last";
+        let said = "!  ZooKeeper unavailable for 12 s: showing the last known state";
         assert_eq!(text(&status, false).lines().next(), Some(said));
         assert!(!status.healthy);
     }
@@ -266,8 +396,8 @@ mod tests {
             let status = said_at(&ensemble, second, lives_within);
             (status.problems[0].clone(), status.members[0].last_word_ms)
         };
-        assert_eq!(said(14, 4), ("db1: points its replication at db2".into(), None));
-        let text = "db1: its agent's last word, 17 s ago: points its replication at db2".to_owned();
+        assert_eq!(said(14, 4), ("db1: changing the source to db2".into(), None));
+        let text = "db1: last report 17 s ago: changing the source to db2".to_owned();
         assert_eq!(said(27, 4), (text, Some(17_000)));
         assert_eq!(said(5, 4).1, None, "a clock that is ahead says nothing");
     }

@@ -26,13 +26,14 @@ pub fn would_start(config: &Config) -> (Exit, String) {
         }
         if lease.of != own && Some(lease.pid) == runs {
             let text = format!(
-                "the agent that runs is {} (cluster and name) and the primary's; by this file it would be {own}, and nobody would take its lease over",
+                "cannot rename the primary's agent from {} to {own} while it holds the lease; hint: restore \
+                 `cluster` and `name` in the configuration",
                 lease.of
             );
             return refused(text);
         }
     }
-    (Exit::Done, "agent and guard start with this file\n".to_owned())
+    (Exit::Done, "the agent and the guard can start with this configuration\n".to_owned())
 }
 
 #[cfg(test)]

@@ -40,11 +40,11 @@ impl FromStr for HostPort {
         let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
         let host = match bracketed {
             Some(inner) if inner.parse::<Ipv6Addr>().is_ok() => inner,
-            Some(_) => return Err(fault("has no IPv6 address between its brackets")),
+            Some(_) => return Err(fault("has an invalid IPv6 address in brackets")),
             None if host.contains(':') => return Err(fault("is an IPv6 address without brackets")),
             None => host_name(host).map_err(fault)?,
         };
-        Ok(Self { host: host.to_owned(), port: tcp_port(port).ok_or_else(|| fault("has no port from 1 to 65535"))? })
+        Ok(Self { host: host.to_owned(), port: tcp_port(port).ok_or_else(|| fault("needs a port from 1 to 65535"))? })
     }
 }
 
@@ -92,7 +92,7 @@ mod tests {
             ("db1:+80", "1 to 65535"),
             (":3306", "no host"),
             ("::1:3306", "without brackets"),
-            ("[db1]:3306", "no IPv6 address"),
+            ("[db1]:3306", "invalid IPv6 address"),
             ("db 1:3306", "characters"),
             ("tcp://db1:3306", "URL"),
             ("a/b:3306", "characters"),

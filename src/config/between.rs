@@ -28,7 +28,7 @@ pub(super) fn check(reader: &mut Reader<'_>) {
     let authenticated = reader.names("zookeeper.auth.user");
     secret(reader, "zookeeper.auth.password", authenticated);
     if !authenticated && FORMS.iter().any(|form| reader.names(&format!("zookeeper.auth.password{form}"))) {
-        reader.fault("zookeeper.auth.user", "is missing beside the password", "add it, or remove the password");
+        reader.fault("zookeeper.auth.user", "is required with a password", "add the user, or remove the password");
     }
     certificate(reader, "zookeeper.tls");
 }
@@ -63,11 +63,7 @@ fn without_server(reader: &mut Reader<'_>) {
 
 fn router(reader: &mut Reader<'_>) {
     if ["route.writes", "route.reads"].map(|key| is_off(reader, key)) == [true, true] {
-        reader.fault(
-            "route.writes",
-            "and route.reads are both off",
-            "switch one of them on: there is nothing to route",
-        );
+        reader.fault("route.writes", "and route.reads are both off", "enable at least one of them");
     }
 }
 
@@ -85,7 +81,7 @@ fn secret(reader: &mut Reader<'_>, path: &str, required: bool) {
             reader.fault(path, "is missing", format!("add one of {path}, {path}_file and {path}_env"));
         }
         [first, second, ..] => {
-            reader.fault(second, format!("is given beside {first}"), "keep one of the forms");
+            reader.fault(second, format!("conflicts with {first}"), "keep one form of the password");
         }
         _ => {}
     }
@@ -99,8 +95,8 @@ fn replication_password(reader: &mut Reader<'_>) {
         {
             reader.fault(
                 &path,
-                format!("is a password of more than {LONGEST_REPLICATION_PASSWORD} characters"),
-                "MySQL cannot replicate with it: give the replication account a shorter one",
+                format!("the password is longer than {LONGEST_REPLICATION_PASSWORD} characters"),
+                "use a shorter password; this is MySQL's limit for replication",
             );
         }
     }
@@ -117,7 +113,11 @@ fn name(reader: &mut Reader<'_>) {
             reader.values.by_path.insert("name".into(), Value::Text(host.into_owned()));
         }
         Err((what, _)) => {
-            reader.fault("name", format!("is missing, and the host name {what}"), "add it, unique within the cluster");
+            reader.fault(
+                "name",
+                format!("is missing, and the host name {what}"),
+                "set a name that is unique within the cluster",
+            );
         }
     }
 }
@@ -127,9 +127,9 @@ fn endpoint(reader: &mut Reader<'_>) {
     let (socket, host, port) = (reader.names("mysql.socket"), reader.names("mysql.host"), reader.names("mysql.port"));
     if socket && (host || port) {
         let second = if host { "mysql.host" } else { "mysql.port" };
-        reader.fault(second, "is given beside mysql.socket", "keep one way to reach the server");
+        reader.fault(second, "conflicts with mysql.socket", "use either the socket or TCP");
     } else if port && !host {
-        reader.fault("mysql.port", "is given without mysql.host", "add mysql.host, or remove the port");
+        reader.fault("mysql.port", "is set without mysql.host", "add mysql.host, or remove the port");
     } else if host && !port {
         reader.values.by_path.insert("mysql.port".into(), Value::Integer(3306));
     } else if !socket && !host {
@@ -143,14 +143,14 @@ fn certificate(reader: &mut Reader<'_>, section: &str) {
     let (certificate, key) = (format!("{section}.cert_file"), format!("{section}.key_file"));
     for (given, missing) in [(&certificate, &key), (&key, &certificate)] {
         if reader.names(given) && !reader.names(missing) {
-            reader.fault(missing, format!("is missing beside {given}"), "add it: a certificate needs its key");
+            reader.fault(missing, format!("is required with {given}"), "set both cert_file and key_file");
         }
     }
     // Without it the other side could be anybody, whatever it is told of us.
     let authority = format!("{section}.ca_file");
     if [&certificate, &key].into_iter().any(|own| reader.names(own)) && !reader.names(&authority) {
-        let mend = "add it: the certificate of the authority that signed the servers' certificates";
-        reader.fault(&authority, format!("is missing beside {certificate}"), mend);
+        let mend = "add the CA bundle that signed the server certificates";
+        reader.fault(&authority, format!("is required with {certificate}"), mend);
     }
 }
 

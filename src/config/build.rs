@@ -170,7 +170,7 @@ fn tags(v: &Values) -> Tags {
 
 /// The table of keys and this file disagree: a mistake in the program that loading any file at all shows.
 fn wrong_kind(path: &str, found: Option<&Value>) -> ! {
-    unreachable!("the table of keys gives `{path}` another kind: {found:?}")
+    unreachable!("`{path}` has an unexpected type: {found:?}")
 }
 
 impl Values {

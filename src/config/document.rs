@@ -32,11 +32,11 @@ impl Node {
     pub(super) fn kind(&self) -> &'static str {
         match self {
             Node::Null => "nothing",
-            Node::Flag(_) => "true or false",
+            Node::Flag(_) => "a boolean",
             Node::Integer(_) | Node::Float(_) => "a number",
-            Node::Text(_) => "text",
+            Node::Text(_) => "a string",
             Node::List(_) => "a list",
-            Node::Map(_) => "a group of keys",
+            Node::Map(_) => "a mapping",
         }
     }
 }
@@ -133,7 +133,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
                 Node::Text(text) => text,
                 Node::Integer(number) => number.to_string(),
                 Node::Flag(flag) => flag.to_string(),
-                other => return Err(de::Error::custom(format!("a key must be text, this one is {}", other.kind()))),
+                other => return Err(de::Error::custom(format!("a key must be a string, not {}", other.kind()))),
             };
             map.push((key, entries.next_value()?));
         }

@@ -43,7 +43,7 @@ impl Faults {
     fn in_line(&self, fault: &Fault) -> String {
         let line = fault.line.map(|line| format!(":{line}")).unwrap_or_default();
         let key = if fault.key.is_empty() { String::new() } else { format!(": {}", fault.key) };
-        format!("{}{line}{key}: {} — {}", self.file, fault.what, fault.mend)
+        format!("{}{line}{key}: {}; hint: {}", self.file, fault.what, fault.mend)
     }
 }
 

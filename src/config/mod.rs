@@ -146,7 +146,7 @@ fn open<T>(path: &Path, parse: impl Fn(&str, &str, value::Environment<'_>) -> Re
                 line: None,
                 key: String::new(),
                 what: format!("cannot be read: {e}"),
-                mend: "create it from agent.yaml.example, make it readable, or name another with --config".into(),
+                mend: "create the file from agent.yaml.example, check its permissions, or pass --config".into(),
             };
             Err(Faults::new(&file, vec![fault]))
         }
@@ -176,17 +176,17 @@ fn parse_router(text: &str, file_name: &str, env: value::Environment<'_>) -> Res
 
 fn read(text: &str, file_name: &str, env: value::Environment<'_>, who: Reads) -> Result<Values, Faults> {
     let document = Document::parse(text).map_err(|(line, what)| {
-        let what = format!("is no valid YAML: {what}");
-        let mend = "look at that line and the one above: indentation by spaces, a missing colon or quote".into();
+        let what = format!("invalid YAML: {what}");
+        let mend = "check this line and the previous one for tabs or a missing colon or quote".into();
         Faults::new(file_name, vec![Fault { line, key: String::new(), what, mend }])
     })?;
     if matches!(document.root, Node::Null) {
         let what = "is empty: no key is set".into();
-        let mend = "copy agent.yaml.example there and edit it; the README has the smallest file that works".into();
+        let mend = "copy agent.yaml.example and edit it".into();
         return Err(Faults::new(file_name, vec![Fault { line: None, key: String::new(), what, mend }]));
     }
     if !matches!(document.root, Node::Map(_)) {
-        let what = format!("holds {}, not keys", document.root.kind());
+        let what = format!("expected a mapping, found {}", document.root.kind());
         let mend = "write keys and values as in agent.yaml.example".into();
         return Err(Faults::new(file_name, vec![Fault { line: Some(1), key: String::new(), what, mend }]));
     }

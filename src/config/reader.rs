@@ -82,17 +82,12 @@ impl<'d> Reader<'d> {
             if let Some(first) = seen.insert(name, index) {
                 // YAML leaves open which one counts; so does no reader of the file agree with the next.
                 let line = self.document.line_of(&[above, &[first]].concat()).unwrap_or(1);
-                self.fault_at(
-                    &address,
-                    &path,
-                    format!("is there already in line {line}"),
-                    "remove one of the two".into(),
-                );
+                self.fault_at(&address, &path, format!("is already set on line {line}"), "remove one of them".into());
                 continue;
             }
             if name.contains('.') && prefix != "tags." {
                 // `a.b: 1` is a key with a dot in its name, not `b` below `a`; it would look known by its path.
-                self.fault_at(&address, &path, "is no known key".into(), did_you_mean(prefix, name));
+                self.fault_at(&address, &path, "unknown key".into(), did_you_mean(prefix, name));
             } else if is_section(&path) {
                 self.places.insert(path.clone(), address.clone());
                 match node {
@@ -100,15 +95,14 @@ impl<'d> Reader<'d> {
                     // All its keys are commented out.
                     Node::Null => {}
                     other => {
-                        let mend =
-                            format!("write its keys below it, indented: {}", known(&format!("{path}.")).join(", "));
-                        self.fault_at(&address, &path, format!("is {}, not a group of keys", other.kind()), mend);
+                        let mend = format!("indent its keys below it: {}", known(&format!("{path}.")).join(", "));
+                        self.fault_at(&address, &path, format!("expected a mapping, found {}", other.kind()), mend);
                     }
                 }
             } else if prefix == "tags." || (keys::find(&path).is_some() && path != keys::TAGS) {
                 self.value(path, node, address);
             } else {
-                self.fault_at(&address, &path, "is no known key".into(), did_you_mean(prefix, name));
+                self.fault_at(&address, &path, "unknown key".into(), did_you_mean(prefix, name));
             }
         }
     }
@@ -142,7 +136,7 @@ impl<'d> Reader<'d> {
         }
         match key.default {
             Fallback::Required if !is_needed => {}
-            Fallback::Required => self.fault(key.path, "is missing", format!("add it: {}", key.meaning)),
+            Fallback::Required => self.fault(key.path, "is missing", format!("set it to {}", key.meaning)),
             Fallback::FoundOut(_) => {
                 self.values.found_out.insert(key.path);
             }
@@ -177,7 +171,7 @@ fn known(prefix: &str) -> Vec<&'static str> {
 fn did_you_mean(prefix: &str, name: &str) -> String {
     let path = format!("{prefix}{name}");
     if name.contains('.') && (keys::find(&path).is_some() || is_section(&path)) {
-        return format!("write it nested, the parts of `{path}` below each other and indented");
+        return format!("write `{path}` as nested YAML keys");
     }
     let plain = name.to_lowercase().replace(['-', ' '], "_");
     let distance = |candidate: &str| strsim::damerau_levenshtein(&plain, candidate);
@@ -189,6 +183,6 @@ fn did_you_mean(prefix: &str, name: &str) -> String {
     let elsewhere = KEYS.iter().find(|key| key.path.rsplit('.').next() == Some(plain.as_str()));
     match elsewhere {
         Some(key) => format!("did you mean `{}`?", key.path),
-        None => format!("remove it; known here are {}", siblings.join(", ")),
+        None => format!("remove the key; valid keys here are {}", siblings.join(", ")),
     }
 }

@@ -22,16 +22,16 @@ pub(super) fn any(_: &str) -> Verdict {
 
 pub(super) fn cluster(text: &str) -> Verdict {
     let good = is_name(text, |b| name_byte(b) && !b.is_ascii_uppercase());
-    unless(good, text, "is no cluster name", "use 1 to 64 lower-case letters, digits, `.`, `_` or `-`")
+    unless(good, text, "is not a valid cluster name", "use 1 to 64 lower-case letters, digits, `.`, `_` or `-`")
 }
 
 /// Stands in ZooKeeper paths and in file names.
 pub(super) fn name(text: &str) -> Verdict {
-    unless(is_name(text, name_byte), text, "is no agent name", "use 1 to 64 letters, digits, `.`, `_` or `-`")
+    unless(is_name(text, name_byte), text, "is not a valid agent name", "use 1 to 64 letters, digits, `.`, `_` or `-`")
 }
 
 pub(super) fn tag(text: &str) -> Verdict {
-    unless(is_name(text, name_byte), text, "is no tag name", "use 1 to 64 letters, digits, `.`, `_` or `-`")
+    unless(is_name(text, name_byte), text, "is not a valid tag name", "use 1 to 64 letters, digits, `.`, `_` or `-`")
 }
 
 pub(super) fn root(text: &str) -> Verdict {
@@ -40,33 +40,48 @@ pub(super) fn root(text: &str) -> Verdict {
         || (text.starts_with('/')
             && nodes.split('/').all(|n| !n.is_empty() && n != "." && n != "..")
             && !text.contains(char::is_control));
-    unless(good, text, "is no ZooKeeper path", "write it from the root and without a slash at its end: /mysql-ha")?;
+    unless(
+        good,
+        text,
+        "is not a valid ZooKeeper path",
+        "use an absolute path without a trailing slash, such as /mysql-ha",
+    )?;
     let own = nodes.split('/').next() != Some("zookeeper");
-    unless(own, text, "is ZooKeeper's own", "choose another parent, for example /mysql-ha")
+    unless(own, text, "is reserved by ZooKeeper", "choose another parent, for example /mysql-ha")
 }
 
 pub(super) fn path(text: &str) -> Verdict {
-    unless(text.starts_with('/'), text, "is no absolute path", "write it from the root, with a leading slash")
+    unless(text.starts_with('/'), text, "is not an absolute path", "use the full path, with a leading slash")
 }
 
 pub(super) fn host(text: &str) -> Verdict {
     let good = text.parse::<std::net::IpAddr>().is_ok() || super::address::host_name(text).is_ok();
-    unless(good, text, "is no host", "write a name or an IP address; the port stands in mysql.port")
+    unless(good, text, "is not a valid host", "use a host name or IP address, and set the port in mysql.port")
 }
 
 /// Longer account names are refused by MySQL.
 pub(super) fn user(text: &str) -> Verdict {
-    unless(text.chars().count() <= 32, text, "has more than 32 characters", "MySQL allows 32: rename the account")
+    unless(
+        text.chars().count() <= 32,
+        text,
+        "has more than 32 characters",
+        "use a shorter user name; this is MySQL's limit",
+    )
 }
 
 /// Stands unquoted in statements, and a name with more in it has no purpose here.
 pub(super) fn schema(text: &str) -> Verdict {
     let good =
         is_name(text, |b| b.is_ascii_alphanumeric() || b"_$".contains(b)) && !text.bytes().all(|b| b.is_ascii_digit());
-    unless(good, text, "is no plain schema name", "use 1 to 64 letters, digits, `_` or `$`, not digits alone")
+    unless(
+        good,
+        text,
+        "is not a valid schema name",
+        "use 1 to 64 letters, digits, `_` or `$`, with at least one non-digit",
+    )
 }
 
 pub(super) fn unit(text: &str) -> Verdict {
     let good = !text.starts_with('-') && !text.contains(|c: char| c == '/' || c.is_whitespace());
-    unless(good, text, "is no systemd unit", "write its name, for example mysql.service")
+    unless(good, text, "is not a valid systemd unit name", "use a name such as mysql.service")
 }

@@ -144,7 +144,7 @@ pub struct Failover {
 /// `degrade.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Degrade {
-    /// Between two self-checks of the acknowledgement path; none: off (`0` in the file).
+    /// The period of the semi-sync check. `None` (`0` in the file) means twice `heartbeat.interval`.
     pub check_period: Option<Duration>,
     /// Failures in a row before `lossless` degrades, and successes before it is restored; none: never (`0`).
     pub allow_times: Option<u32>,
@@ -163,7 +163,7 @@ pub struct Fencing {
     pub kill_connections: bool,
     /// Accounts whose connections are left alone as long as they do not block.
     pub spare_users: Vec<String>,
-    /// Tried instead of the kill.
+    /// Runs before SIGKILL, which follows if mysqld is still running.
     pub command: Option<CommandLine>,
     /// Where the process cannot be found through the socket.
     pub mysqld_pid_file: Option<PathBuf>,

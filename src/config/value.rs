@@ -82,11 +82,11 @@ impl Kind {
             Kind::Integer(least, most) => read_integer(node, least, most),
             Kind::Flag => match node {
                 Node::Flag(flag) => Ok(Value::Flag(*flag)),
-                other => object(format!("is {}", shown(other)), "write true or false"),
+                other => object(format!("expected a boolean, found {}", shown(other)), "use true or false"),
             },
             Kind::Choice(words) => match node {
                 Node::Text(text) if words.contains(&text.as_str()) => Ok(Value::Text(text.clone())),
-                other => object(format!("is {}", shown(other)), format!("write one of {}", words.join(", "))),
+                other => object(format!("invalid value: {}", shown(other)), format!("use one of {}", words.join(", "))),
             },
             Kind::Text(rule) => {
                 let text = text(node)?;
@@ -107,8 +107,8 @@ impl Kind {
                 Node::Text(secret) if !secret.is_empty() => {
                     Ok(Value::Secret(Secret::new(secret.clone(), SecretOrigin::Inline)))
                 }
-                Node::Text(_) => object("is empty", "write the password, or use the _file or _env form"),
-                other => object(format!("is {}, not text", other.kind()), "put it in quotes"),
+                Node::Text(_) => object("is empty", "set the password, or use the _file or _env form"),
+                other => object(format!("expected a string, found {}", other.kind()), "put the value in quotes"),
             },
             Kind::SecretFile => secret_from_file(text(node)?).map(Value::Secret),
             Kind::SecretEnv => secret_from_environment(text(node)?, env).map(Value::Secret),
@@ -129,13 +129,13 @@ fn shown(node: &Node) -> String {
 
 fn text(node: &Node) -> Result<&str, Vec<Objection>> {
     match node {
-        Node::Text(text) if text.is_empty() => object("is empty", "write a value, or remove the line"),
+        Node::Text(text) if text.is_empty() => object("is empty", "set a value, or remove the line"),
         Node::Text(text) => Ok(text),
-        Node::Null => object("has no value", "write one, or remove the line"),
+        Node::Null => object("has no value", "set a value, or remove the line"),
         other @ (Node::Integer(_) | Node::Float(_) | Node::Flag(_)) => {
-            object(format!("is {}, where text is wanted", shown(other)), "put it in quotes")
+            object(format!("expected a string, found {}", shown(other)), "put the value in quotes")
         }
-        other => object(format!("is {}", other.kind()), "write one text"),
+        other => object(format!("expected a string, found {}", other.kind()), "use a single string"),
     }
 }
 
@@ -144,7 +144,12 @@ fn read_duration(node: &Node, least: u64, most: u64) -> Result<Value, Vec<Object
         Node::Text(text) => duration::parse(text),
         Node::Integer(number) => duration::parse(&number.to_string()),
         Node::Float(number) => duration::parse(&number.to_string()),
-        other => return object(format!("is {}, no duration", other.kind()), "write it as 500ms, 3s, 2m or 1h"),
+        other => {
+            return object(
+                format!("expected a duration, found {}", other.kind()),
+                "use a value such as 500ms, 3s, 2m or 1h",
+            );
+        }
     };
     let length = read.or_else(|fault| object(fault.what, fault.mend))?;
     let (least, most) = (Duration::from_millis(least), Duration::from_millis(most));
@@ -152,8 +157,8 @@ fn read_duration(node: &Node, least: u64, most: u64) -> Result<Value, Vec<Object
         return Ok(Value::Duration(length));
     }
     object(
-        format!("is {}", duration::written(length)),
-        format!("choose from {} to {}", duration::written(least), duration::written(most)),
+        format!("{} is out of range", duration::written(length)),
+        format!("use a value from {} to {}", duration::written(least), duration::written(most)),
     )
 }
 
@@ -163,21 +168,21 @@ fn read_integer(node: &Node, least: u64, most: u64) -> Result<Value, Vec<Objecti
     {
         return Ok(Value::Integer(number));
     }
-    object(format!("is {}", shown(node)), format!("write a whole number from {least} to {most}, without quotes"))
+    object(format!("invalid value: {}", shown(node)), format!("use an integer from {least} to {most}, without quotes"))
 }
 
 fn address(node: &Node) -> Result<HostPort, Vec<Objection>> {
-    let fault = |what: String| object(what, "write host:port, for example db1.example.org:3306 or [::1]:3306");
+    let fault = |what: String| object(what, "use host:port, for example db1.example.org:3306 or [::1]:3306");
     match node {
         Node::Text(text) => text.parse().or_else(|e: super::address::AddressFault| fault(e.to_string())),
-        other => fault(format!("is {}, no address", other.kind())),
+        other => fault(format!("expected an address, found {}", other.kind())),
     }
 }
 
 fn address_or_off(node: &Node) -> Result<Value, Vec<Objection>> {
     match node {
         Node::Text(off) if off == "off" => Ok(Value::Text("off".into())),
-        Node::Flag(false) => object("is false", "write off to disable it"),
+        Node::Flag(false) => object("expected an address, found false", "use `off` to disable the listener"),
         other => address(other).map(Value::Address),
     }
 }
@@ -196,17 +201,17 @@ fn items<T>(list: &[Node], read: impl Fn(&Node) -> Result<T, Vec<Objection>>) ->
 
 fn addresses(node: &Node) -> Result<Value, Vec<Objection>> {
     let Node::List(list) = node else {
-        return object(format!("is {}, no list", shown(node)), "write a list: [zk1:2181, zk2:2181, zk3:2181]");
+        return object(format!("expected a list, found {}", shown(node)), "use a list: [zk1:2181, zk2:2181, zk3:2181]");
     };
     if list.is_empty() {
-        return object("is an empty list", "name at least one host:port");
+        return object("is an empty list", "add at least one host:port");
     }
     let read = items(list, address)?;
     // A member named twice would be tried twice in a row when it is silent, which the timing has no room for.
     for (index, one) in read.iter().enumerate() {
         if read[..index].contains(one) {
-            let what = format!("`{one}` is named twice");
-            return Err(vec![Objection { item: Some(index), what, mend: "remove one of the two".into() }]);
+            let what = format!("`{one}` is listed twice");
+            return Err(vec![Objection { item: Some(index), what, mend: "remove one of them".into() }]);
         }
     }
     Ok(Value::Addresses(read))
@@ -215,23 +220,23 @@ fn addresses(node: &Node) -> Result<Value, Vec<Objection>> {
 fn texts(node: &Node) -> Result<Vec<String>, Vec<Objection>> {
     match node {
         Node::List(list) => items(list, |item| text(item).map(str::to_owned)),
-        other => object(format!("is {}, no list", shown(other)), "write a list: [one, two]"),
+        other => object(format!("expected a list, found {}", shown(other)), "use a list: [one, two]"),
     }
 }
 
 fn readers(node: &Node) -> Result<Value, Vec<Objection>> {
-    const MEND: &str = "write world, or a list of digest identities as ZooKeeper stores them: [\"user:base64\"]";
+    const MEND: &str = "use world, or a list of ZooKeeper digest identities: [\"user:base64\"]";
     match node {
         Node::Text(world) if world == "world" => Ok(Value::Text("world".into())),
         Node::List(list) if !list.is_empty() => items(list, |item| {
             let identity = text(item)?;
             match identity.split_once(':') {
                 Some((user, digest)) if !user.is_empty() && !digest.is_empty() => Ok(identity.to_owned()),
-                _ => object(format!("`{identity}` is no digest identity"), MEND),
+                _ => object(format!("`{identity}` is not a digest identity"), MEND),
             }
         })
         .map(Value::Texts),
-        other => object(format!("is {}", shown(other)), MEND),
+        other => object(format!("invalid value: {}", shown(other)), MEND),
     }
 }
 
@@ -243,30 +248,27 @@ fn command(node: &Node) -> Result<Vec<String>, Vec<Objection>> {
             let line = text(other)?;
             if line.contains(['\'', '"', '`', '$', '|', '&', ';', '<', '>', '\\', '*']) {
                 return object(
-                    "counts on a shell, and none is used",
-                    "write a list of words: [program, \"an argument\"], or [sh, -c, \"…\"]",
+                    "contains shell syntax, but commands run without a shell",
+                    "use an argument list: [program, \"an argument\"], or [sh, -c, \"…\"]",
                 );
             }
             line.split_whitespace().map(str::to_owned).collect()
         }
     };
     if words.is_empty() {
-        return object("names no program", "write one, or remove the line");
+        return object("the command is empty", "set a command, or remove the line");
     }
     Ok(words)
 }
 
 fn secret_from_file(path: &str) -> Result<Secret, Vec<Objection>> {
     let content = std::fs::read_to_string(path).or_else(|e| {
-        object(
-            format!("`{path}` cannot be read: {e}"),
-            "create it, readable by the user that the agent runs as and by nobody else",
-        )
+        object(format!("`{path}` cannot be read: {e}"), "create the file, readable only by the agent's user")
     })?;
     let secret = content.strip_suffix('\n').unwrap_or(&content);
     let secret = secret.strip_suffix('\r').unwrap_or(secret);
     if secret.is_empty() {
-        return object(format!("`{path}` is empty"), "write the password into it");
+        return object(format!("`{path}` is empty"), "put the password in the file");
     }
     Ok(Secret::new(secret.to_owned(), SecretOrigin::File(path.to_owned())))
 }

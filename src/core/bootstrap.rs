@@ -45,21 +45,27 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
     match &ensemble.topology {
         Node::Absent => {}
         Node::Here(seen) => {
-            let primary = seen.record.primary.as_deref().unwrap_or("nobody at this moment");
-            return Err(format!("the cluster is there already (primary: {primary}): see 'status'"));
+            let primary = seen.record.primary.as_deref().unwrap_or("none");
+            return Err(format!("the cluster already exists (primary: {primary}); hint: mysql-ha-agent status"));
         }
-        Node::Unreadable { why, .. } => return Err(format!("there is a node topology, and it cannot be read: {why}")),
+        Node::Unreadable { why, .. } => return Err(format!("the topology znode exists but is unreadable: {why}")),
     }
-    let own = ensemble.agents.get(&candidate.name).ok_or("this host's agent does not run: start it first")?;
+    let own = ensemble
+        .agents
+        .get(&candidate.name)
+        .ok_or("the agent is not running on this host; hint: systemctl start mysql-ha-agent")?;
     if own.record.server.as_ref().is_none_or(|server| server.server_uuid != facts.server_uuid) {
-        return Err("the agent of this name does not watch this server: is 'name' unique?".to_owned());
+        return Err(
+            "the agent with this name is not monitoring this server; hint: check that 'name' is unique".to_owned()
+        );
     }
     if candidate.mode == Mode::Observe {
-        return Err("failover.mode is observe: this agent changes nothing".to_owned());
+        return Err("failover.mode is observe, so this agent cannot promote its server".to_owned());
     }
     if candidate.priority == 0 || own.record.fenced_by_hand || ensemble.pause.here().is_some() {
         return Err(
-            "nobody would be promoted: failover.priority is 0, the server is fenced by hand, or a pause is in force"
+            "this server cannot be promoted: failover.priority is 0, the server is manually fenced, or failover is \
+             paused"
                 .to_owned(),
         );
     }
@@ -67,12 +73,13 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
         ensemble.lease.record().filter(|lease| lease.opened && !lease.released && lease.name != candidate.name)
     {
         return Err(format!(
-            "{} held the last lease and has not given it up: its server may take writes still; start its agent, or 'bootstrap' there",
+            "{} has not released its lease and may still be writable; \
+             hint: start the agent on {0}, or run 'bootstrap' there",
             lease.name
         ));
     }
     if let Some(channel) = facts.channel.as_ref().filter(|channel| channel.io == IoThread::Yes) {
-        return Err(format!("this server replicates from {}, which lives: that one is the primary", channel.source));
+        return Err(format!("this server replicates from {}, which is still running", channel.source));
     }
     let mut others = ensemble.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != candidate.name);
     if let Some(why) = others.find_map(|agent| stands_in_the_way(agent, facts)) {
@@ -107,23 +114,23 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
 fn stands_in_the_way(agent: &AgentRecord, facts: &ServerFacts) -> Option<String> {
     let Some(server): Option<&ServerRecord> = agent.server.as_ref() else {
         return Some(format!(
-            "the agent of {} has not seen its server yet: wait for it, or stop that agent",
+            "the agent on {} has not reached its server yet; hint: wait, or stop that agent",
             agent.name
         ));
     };
     if let Some(source) = server.source.as_ref().filter(|source| source.io_running) {
         let ours = source.server_uuid.as_deref() == Some(facts.server_uuid.as_str());
         if !ours {
-            return Some(format!("the server of {} replicates from {}, which lives", agent.name, source.address));
+            return Some(format!("{} replicates from {}, which is still running", agent.name, source.address));
         }
     }
     if server.writable {
-        return Some(format!("the server of {} takes writes: make it read-only, or let it be the primary", agent.name));
+        return Some(format!("{} is writable; hint: make {0} read-only, or use it as the primary", agent.name));
     }
     let more = server.received().subtract(&facts.received());
     (!more.is_empty()).then(|| {
         format!(
-            "the server of {} holds {} transactions that this one does not have ({more}): 'bootstrap' there, or rebuild it",
+            "{} has {} transaction(s) that this server lacks ({more}); hint: run 'bootstrap' on {0}, or rebuild {0}",
             agent.name,
             more.count()
         )
@@ -136,9 +143,9 @@ fn left_behind(ensemble: &Ensemble, facts: &ServerFacts) -> Option<String> {
     let lacking = lease.watermark.subtract(&facts.received());
     (!lacking.is_empty()).then(|| {
         format!(
-            "{} held the last lease and had acknowledged {} transactions that this server does not have ({lacking}): 'bootstrap' on a \
-             host that has them, {0} for one. If no server has them any more and they are lost for good, delete the node lease of \
-             this cluster in ZooKeeper, then 'bootstrap' here",
+            "this server lacks {1} transaction(s) acknowledged by the last primary, {0} ({lacking}); \
+             hint: run 'bootstrap' on a host that has them, such as {0}; if they are permanently lost, delete the \
+             cluster's lease znode and retry here",
             lease.name,
             lacking.count()
         )

@@ -114,14 +114,15 @@ pub fn paused(case: &Case<'_>) -> Option<String> {
 pub fn in_words(lease: &Lease, pause: Option<&Pause>) -> String {
     let Some(pause) = pause else {
         return format!(
-            "the pause was ended, but {} has not renewed its lease since and may still take writes under it: nobody is promoted before it \
-             has, or 'promote NAME' has proven its server read-only ('--allow-data-loss' if its host is certainly off)",
+            "failover was resumed, but {} has not renewed its lease since and may still be writable; \
+             hint: wait for the renewal, or run 'promote NAME' (add --allow-data-loss only if {0} is certainly \
+             powered off)",
             lease.name
         );
     };
     let why = if pause.reason.is_empty() { String::new() } else { format!(" ({})", pause.reason) };
-    let end = pause.for_ms.map_or_else(String::new, |ms| format!(", for {} s at the most", ms / 1000));
-    format!("paused since {}{why}: roles stay as they are until 'resume'{end}", pause.at.0)
+    let end = pause.for_ms.map_or_else(String::new, |ms| format!(", for at most {} s", ms / 1000));
+    format!("failover paused since {}{why}{end}; hint: mysql-ha-agent resume", pause.at.0)
 }
 
 /// What keeps this agent from promoting its server by itself; none where nothing does. A promotion by hand asks nobody.
@@ -132,26 +133,26 @@ pub fn barred(case: &Case<'_>, memory: &Memory) -> Option<Bar> {
         return Some((Reason::Paused, why));
     }
     if case.view.server.fenced_by_hand {
-        return Some((Reason::FencedByHand, "fenced by hand: no candidate until 'unfence'".to_owned()));
+        return Some((Reason::FencedByHand, "the server is manually fenced; hint: mysql-ha-agent unfence".to_owned()));
     }
     if case.last_writer() == Some(case.me()) {
         // Where another has had the role since it was promoted as that was meant.
         return (case.view.server.fenced == Some(Reason::ReadOnlyByHand)).then(|| {
             let text = format!(
-                "read-only was set by hand here, and the promotion that it made way for has come to nothing: no candidate \
-                 until that is cleared (SET GLOBAL super_read_only=OFF, read_only=OFF), or 'promote {}'",
+                "the server was manually set read-only and no other member took over; \
+                 hint: SET GLOBAL super_read_only=OFF, read_only=OFF, or run 'promote {}'",
                 case.me()
             );
             (Reason::ReadOnlyByHand, text)
         });
     }
     if own.mode == Mode::Manual {
-        let text = "failover.mode is manual: nobody is promoted before 'promote NAME' says so".to_owned();
+        let text = "failover.mode is manual; hint: mysql-ha-agent promote NAME".to_owned();
         return Some((Reason::NotAutomatic, text));
     }
     let left = cooldown_left(case, memory)?;
     let text = format!(
-        "failover.cooldown: the last failover is too recent; goes on by itself in {} s ('promote NAME' does not wait)",
+        "failover.cooldown allows the next failover in {} s; hint: run 'promote NAME' to skip the wait",
         left.as_secs_f64().ceil()
     );
     Some((Reason::NotAutomatic, text))
@@ -229,7 +230,8 @@ pub fn role_stays(case: &Case<'_>) -> Option<Bar> {
         return Some((Reason::Paused, why));
     }
     let manual = case.view.own.mode == Mode::Manual;
-    let text = "failover.mode is manual: the role stays here until 'promote NAME', and the server is opened again when it is back";
+    let text = "failover.mode is manual, so this server remains the primary; \
+         hint: wait for the server to recover, or run 'promote NAME'";
     manual.then(|| (Reason::NotAutomatic, text.to_owned()))
 }
 

@@ -73,12 +73,10 @@ pub fn judge(
         }
     }
     // In release builds too: nothing is said of what was not asked for.
-    assert!(extra.contains(&unacknowledged), "judges what the primary has");
+    assert!(extra.contains(&unacknowledged), "the unacknowledged set includes non-errant transactions");
     let why = match unacknowledged == *extra {
         true => String::new(),
-        false => why
-            .unwrap_or("they do not stand at the end of a binary log file with which a life of this server ended")
-            .to_owned(),
+        false => why.unwrap_or("they are not at the end of the last binlog before a mysqld restart").to_owned(),
     };
     Verdict { unacknowledged, why }
 }
@@ -86,29 +84,27 @@ pub fn judge(
 /// Whether what this life ended with was answered to nobody; why not.
 fn died_unanswered(trace: &Trace, topology: Option<&Topology>, formers: &[Former]) -> Result<(), &'static str> {
     if trace.closed {
-        return Err("mysqld ended in an orderly way after them, which answers what waits for an acknowledgement");
+        return Err("mysqld shut down cleanly, which releases commits waiting for semi-sync");
     }
     let Some(former) = formers.iter().find(|former| trace.files.contains(&former.log)) else {
-        return Err("this server's agent has not noted that it was the primary in that life of mysqld");
+        return Err("the agent has no record that this server was the primary at the time");
     };
     if !former.wrote.lossless {
-        return Err("it was not lossless, or degraded, at the end");
+        return Err("durability was async or degraded when mysqld exited");
     }
     if !former.wrote.waited {
-        return Err("commits did not wait for acknowledgements at the end (semi-sync)");
+        return Err("commits were not waiting for semi-sync when mysqld exited");
     }
     if former.strangers {
-        return Err("a replica that is no member of the cluster was connected, and may have acknowledged them");
+        return Err("an unmanaged replica was connected and may have acknowledged them");
     }
     if !former.answers {
-        return Err(
-            "mysqld had stopped answering before its process ended, as in an orderly end, which answers what waits",
-        );
+        return Err("mysqld stopped responding before it exited, so a shutdown may have released waiting commits");
     }
     let wrote = former.wrote.epoch;
     match topology.is_some_and(|topology| topology.epoch > wrote && topology.has_kept_all_since(wrote)) {
         true => Ok(()),
-        false => Err("an epoch since was forced, or began without proof that it has all that was acknowledged"),
+        false => Err("a later promotion was forced or not proven lossless"),
     }
 }
 
@@ -164,19 +160,19 @@ impl Examined {
     #[must_use]
     pub fn text(&self) -> String {
         if self.heartbeats {
-            return "they are heartbeats of an agent, and nothing that a client has written".to_owned();
+            return "the transactions are agent heartbeats and contain no client writes".to_owned();
         }
         let Verdict { unacknowledged, why } = &self.verdict;
         let class = if unacknowledged == &self.extra {
-            "they cannot have been acknowledged to a client".to_owned()
+            "the transactions were never acknowledged to a client".to_owned()
         } else if unacknowledged.is_empty() {
-            format!("they may have been acknowledged to clients ({why})")
+            format!("the transactions may have been acknowledged to clients ({why})")
         } else {
-            format!("{unacknowledged} cannot have been acknowledged to a client, the others may have been ({why})")
+            format!("{unacknowledged} was never acknowledged to a client, but the rest may have been ({why})")
         };
         let copy = match &self.copy {
-            Some(path) => format!("a copy is kept in {path}"),
-            None => "no copy is kept".to_owned(),
+            Some(path) => format!("a copy is saved in {path}"),
+            None => "no copy was saved".to_owned(),
         };
         let fault = self.fault.as_ref().map(|fault| format!(": {fault}")).unwrap_or_default();
         format!("{class}; {copy}{fault}")
@@ -234,24 +230,24 @@ mod tests {
         assert_eq!(verdict, Verdict { unacknowledged: set("me:8-9"), why: String::new() });
         let more = judge(&set("me:7-9,other:4"), ME, Some(&topology()), &[former()], &[trace()]);
         assert_eq!(more.unacknowledged, set("me:8-9"));
-        assert!(more.why.contains("do not stand at the end"), "{}", more.why);
+        assert!(more.why.contains("not at the end"), "{}", more.why);
     }
 
     #[test]
     fn whatever_is_not_shown_may_have_been() {
         type Change = fn(&mut Topology, &mut Former, &mut Trace);
         let cases: [(Change, &str); 11] = [
-            (|_, _, trace| trace.closed = true, "orderly"),
-            (|_, _, trace| trace.files = vec!["binlog.9".into()], "not noted"),
+            (|_, _, trace| trace.closed = true, "shut down cleanly"),
+            (|_, _, trace| trace.files = vec!["binlog.9".into()], "no record"),
             (|_, former, _| former.wrote.lossless = false, "degraded"),
-            (|_, former, _| former.wrote.waited = false, "did not wait"),
-            (|_, former, _| former.strangers = true, "no member"),
-            (|_, former, _| former.answers = false, "stopped answering"),
-            (|topology, _, _| topology.epoch = 7, "an epoch since"),
-            (|topology, _, _| topology.kept_since = None, "an epoch since"),
-            (|topology, _, _| topology.kept_since = Some(8), "an epoch since"),
-            (|topology, _, _| topology.forced = Some(8), "an epoch since"),
-            (|_, _, trace| trace.suffix = set("me:8-9,other:4"), "do not stand at the end"),
+            (|_, former, _| former.wrote.waited = false, "not waiting"),
+            (|_, former, _| former.strangers = true, "unmanaged replica"),
+            (|_, former, _| former.answers = false, "stopped responding"),
+            (|topology, _, _| topology.epoch = 7, "a later promotion"),
+            (|topology, _, _| topology.kept_since = None, "a later promotion"),
+            (|topology, _, _| topology.kept_since = Some(8), "a later promotion"),
+            (|topology, _, _| topology.forced = Some(8), "a later promotion"),
+            (|_, _, trace| trace.suffix = set("me:8-9,other:4"), "not at the end"),
         ];
         for (change, part) in cases {
             let (mut topology, mut former, mut trace) = (topology(), former(), trace());

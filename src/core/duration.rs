@@ -7,7 +7,7 @@ const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), (
 
 /// Text that is no duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what}: {mend}")]
+#[error("{what}; hint: {mend}")]
 pub struct DurationFault {
     /// What is wrong.
     pub what: String,
@@ -24,7 +24,7 @@ pub fn parse(text: &str) -> Result<Duration, DurationFault> {
     let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(split);
     if digits.is_empty() || unit.starts_with(['.', ',']) {
-        return fault("is no duration", "write a whole number with a unit: 500ms, 3s, 2m or 1h".into());
+        return fault("is not a duration", "use a whole number with a unit: 500ms, 3s, 2m or 1h".into());
     }
     if unit.is_empty() {
         return if digits.bytes().all(|b| b == b'0') {
@@ -38,7 +38,7 @@ pub fn parse(text: &str) -> Result<Duration, DurationFault> {
     };
     match digits.parse::<u64>().ok().and_then(|number| number.checked_mul(*length)) {
         Some(ms) => Ok(Duration::from_millis(ms)),
-        None => fault("is too long", "write a smaller number".into()),
+        None => fault("is too long", "use a smaller number".into()),
     }
 }
 

@@ -79,9 +79,10 @@ pub fn quorum_missing(counted: &[Lock<'_>], durability: &Durability, last_writer
         return None;
     }
     if durability.degraded || durability.sync.is_empty() {
-        let last = last_writer.map(|name| format!(", {name},")).unwrap_or_default();
+        let last = last_writer.map(|name| format!(" ({name})")).unwrap_or_default();
         return Some(format!(
-            "acknowledged writes may be on the last primary{last} alone (degraded, or no replica acknowledged): bring it back"
+            "only the last primary{last} is known to have all acknowledged writes (durability is degraded or the \
+             sync set is empty); hint: bring the last primary back"
         ));
     }
     let needed = durability.votes_needed();
@@ -89,7 +90,7 @@ pub fn quorum_missing(counted: &[Lock<'_>], durability: &Durability, last_writer
     if have >= needed {
         return None;
     }
-    let mut text = format!("{have} of {needed} votes of {}", durability.sync.join(", "));
+    let mut text = format!("{have} of {needed} votes received from the sync set ({})", durability.sync.join(", "));
     let absent: Vec<&str> = durability.sync.iter().map(String::as_str).filter(|name| vote(name).is_none()).collect();
     if !absent.is_empty() {
         text.push_str(&format!(", missing: {}", absent.join(", ")));
@@ -111,12 +112,14 @@ fn not_counted(counted: &[Lock<'_>], durability: &Durability, last_writer: Optio
         return None;
     }
     let helps = match last_writer {
-        Some(name) if !all.contains(&name) => format!("bring the last primary, {name}, back; if it is lost for good"),
-        _ => "at the last".to_owned(),
+        Some(name) if !all.contains(&name) => {
+            format!("bring the last primary ({name}) back or, if it is permanently lost")
+        }
+        _ => "as a last resort".to_owned(),
     };
     Some(format!(
-        "; not counted: {} (its host was restarted or its data was replaced, and it may have lost what it had acknowledged): {helps}, 'promote NAME \
-         --allow-data-loss'",
+        "; not counted: {} (may have lost acknowledged writes in a reboot or restore); \
+         hint: {helps}, run 'promote NAME --allow-data-loss'",
         all.join(", ")
     ))
 }
@@ -233,7 +236,7 @@ mod tests {
         };
         assert_eq!(quorum_missing(&locks, &in_lives(&[("b", "life"), ("c", "life")]), Some("a")), None);
         let missing = quorum_missing(&locks, &in_lives(&[("b", "life"), ("c", "earlier")]), Some("a")).unwrap();
-        for part in ["1 of 2", "not counted: c (", "bring the last primary, a, back", "--allow-data-loss"] {
+        for part in ["1 of 2", "not counted: c (", "last primary (a) back", "--allow-data-loss"] {
             assert!(missing.contains(part), "{missing}");
         }
         assert!(!missing.contains("missing"), "it is there: {missing}");

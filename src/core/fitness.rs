@@ -148,24 +148,23 @@ impl Progress {
 pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Unfit> {
     let mut all = Vec::new();
     if facts.no_binary_log {
-        let why = "its binary log is off: once promoted it could hand nothing on; remove skip_log_bin from the server's file and restart it";
+        let why = "binary logging is disabled; hint: remove skip_log_bin from my.cnf and restart mysqld";
         all.push(Unfit::new(Fault::BinaryLog, why));
     } else if facts.no_replica_updates {
-        let why = "log_replica_updates is OFF: once promoted it could not hand on what it has received; set it to ON in the server's \
-                   file and restart it";
+        let why = "log_replica_updates is OFF; hint: set log_replica_updates=ON in my.cnf and restart mysqld";
         all.push(Unfit::new(Fault::BinaryLog, why));
     }
     if !facts.channels.is_empty() {
         let why = format!(
-            "it has replication channels besides the cluster's ({}); a server of a replica set has one source: STOP REPLICA and RESET \
-             REPLICA ALL FOR CHANNEL each of them",
+            "the server has extra replication channels ({}); \
+             hint: run STOP REPLICA FOR CHANNEL and RESET REPLICA ALL FOR CHANNEL on each",
             facts.channels.join(", ")
         );
         all.push(Unfit::new(Fault::SeveralSources, why));
     }
     if durability == DurabilityMode::Lossless && facts.no_performance_schema {
-        let why = "performance_schema is OFF: a commit that waits for its acknowledgement cannot be seen, nor told from a dead engine; remove that \
-                   from the server's file and restart it";
+        let why = "performance_schema is OFF, but lossless durability requires it; \
+             hint: set performance_schema=ON in my.cnf and restart mysqld";
         all.push(Unfit::new(Fault::PerformanceSchema, why));
     }
     all
@@ -178,14 +177,15 @@ pub fn own(case: &Case<'_>, memory: &Memory) -> Vec<Unfit> {
     let mut all = settings(facts, case.view.own.durability);
     all.extend(filters(case, facts));
     if let Some((problem, fix)) = &facts.heartbeat_not_logged {
-        all.push(Unfit::new(Fault::BinaryLog, format!("{problem}; {fix}")));
+        all.push(Unfit::new(Fault::BinaryLog, format!("{problem}; hint: {fix}")));
     }
     all.extend(anothers_address(case, facts));
     if let Some(delay) = facts.channel.as_ref().map(|channel| channel.delay).filter(|delay| !delay.is_zero()) {
         let why = format!(
-            "it applies with a delay of {} s; to let it lead: STOP REPLICA SQL_THREAD, CHANGE REPLICATION SOURCE TO SOURCE_DELAY=0, \
-             START REPLICA SQL_THREAD; where no primary is left not so, but as docs/recovery.md says ('Promote a delayed replica'): MySQL would throw away \
-             what it has received",
+            "replication has a delay of {} s; \
+             hint: if the primary is up, run STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO \
+             SOURCE_DELAY=0; START REPLICA SQL_THREAD (without a primary this discards relay logs: see \
+             docs/recovery.md#promote-a-delayed-replica)",
             delay.as_secs()
         );
         all.push(Unfit::new(Fault::SourceDelay, why));
@@ -195,7 +195,7 @@ pub fn own(case: &Case<'_>, memory: &Memory) -> Vec<Unfit> {
     all.extend(no_progress(case, memory));
     all.extend(case.view.server.room.as_ref().and_then(nearly_full));
     all.extend(case.view.server.login_refused.as_ref().map(|why| {
-        let why = format!("it lets its agent in no more, whose open sessions end with the next restart: {why}");
+        let why = format!("MySQL refuses new connections from the agent: {why}");
         Unfit::new(Fault::LoginRefused, why)
     }));
     all
@@ -217,8 +217,8 @@ fn filters(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
     let all: BTreeSet<&str> = replication.iter().chain(log).map(String::as_str).collect();
     if let Some(known) = known.filter(|_| all.is_empty()) {
         let why = format!(
-            "it has filtered what it applied ({}), so it lacks data that its GTIDs claim, though the filter is gone: rebuild it ('rejoin --clone'; \
-             after a rebuild from a backup, or where you know that nothing is missing: 'rejoin --data-complete')",
+            "data may be missing because of an earlier replication filter ({}); \
+             hint: run 'rejoin --clone', or 'rejoin --data-complete' if the data is known to be complete",
             known.filters
         );
         return Some(Unfit::new(Fault::Filters, why));
@@ -226,8 +226,9 @@ fn filters(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
     (!all.is_empty()).then(|| {
         let list = all.into_iter().collect::<Vec<_>>().join(", ");
         let why = format!(
-            "it filters what it applies or logs ({list}), so it lacks data that its GTIDs claim: remove the filters (CHANGE REPLICATION \
-             FILTER, and the server's file) and rebuild it ('rejoin --clone', or from a backup and then 'rejoin --data-complete')"
+            "data may be missing because of replication or binlog filters ({list}); \
+             hint: remove the filters (CHANGE REPLICATION FILTER and my.cnf), then run 'rejoin --clone', or \
+             restore a backup and run 'rejoin --data-complete'"
         );
         Unfit::new(Fault::Filters, why)
     })
@@ -244,8 +245,8 @@ fn anothers_address(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
     let another = |uuid: &str| !uuid.is_empty() && uuid != facts.server_uuid;
     if facts.channel.as_ref().is_some_and(|channel| channel.source == *address && another(&channel.source_uuid)) {
         let why = format!(
-            "its mysql.advertise {address} leads to the server that it replicates from, and replicas and clients would go there: write \
-             this server's own host:port into its agent's file and restart the agent"
+            "mysql.advertise {address} is the address of the server's replication source; \
+             hint: set mysql.advertise to the server's own host:port and restart the agent"
         );
         return Some(Unfit::new(Fault::Address, why));
     }
@@ -254,8 +255,8 @@ fn anothers_address(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
     };
     let name = &case.others().find(has_it)?.name;
     let why = format!(
-        "{name} has the same mysql.advertise {address}, and one of the two is wrong: 'mysql-ha-agent check' on both hosts says which; write \
-         that server's own host:port into its agent's file and restart the agent"
+        "{name} has the same mysql.advertise {address}; \
+         hint: run 'mysql-ha-agent check' on both hosts, fix the wrong address and restart that agent"
     );
     Some(Unfit::new(Fault::SharedAddress, why))
 }
@@ -265,9 +266,9 @@ fn anothers_address(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
 fn commits_could_not_wait(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
     let durability = &case.topology()?.record.durability;
     (durability.mode == DurabilityMode::Lossless && facts.semi_sync.source.is_none()).then(|| {
-        let why = "failover.durability is lossless and its semi-sync source plugin is not loaded, so no commit of it could wait for an \
-                   acknowledgement: its agent loads it once it follows; where that fails (its log says why) include \
-                   packaging/mysql-ha.cnf in my.cnf and restart mysqld";
+        let why = "the semi-sync source plugin is not loaded, but failover.durability is lossless; \
+             hint: if the agent fails to load it (see its log), include packaging/mysql-ha.cnf in my.cnf and \
+             restart mysqld";
         Unfit::new(Fault::SemiSync, why)
     })
 }
@@ -275,7 +276,10 @@ fn commits_could_not_wait(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit>
 fn could_not_open(case: &Case<'_>, memory: &Memory) -> Option<Unfit> {
     let (at, why) = memory.cannot_open.as_ref().filter(|(at, _)| case.now < *at + OPENS_AGAIN)?;
     let ago = case.now.since(*at).as_secs();
-    Some(Unfit::new(Fault::CannotOpen, format!("{ago} s ago it was promoted and could not be made writable: {why}")))
+    Some(Unfit::new(
+        Fault::CannotOpen,
+        format!("the server could not be made writable when promoted {ago} s ago: {why}"),
+    ))
 }
 
 fn no_progress(case: &Case<'_>, memory: &Memory) -> Option<Unfit> {
@@ -286,12 +290,12 @@ fn no_progress(case: &Case<'_>, memory: &Memory) -> Option<Unfit> {
     let progress = &memory.progress;
     let why = match (for_long(progress.applies_nothing), for_long(progress.receives_nothing)) {
         (Some(seconds), _) => format!(
-            "its applier runs and has finished nothing for {seconds} s: long-running DDL, a lock, or a full disk (look at the server's \
-             error log and at SHOW PROCESSLIST)"
+            "the applier has made no progress for {seconds} s; \
+             hint: check SHOW PROCESSLIST and the error log for long-running DDL, a lock or a full disk"
         ),
         (_, Some(seconds)) => format!(
-            "its IO thread runs and has received nothing for {seconds} s although the primary has more: a full disk, as a rule (look at the \
-             server's error log)"
+            "the IO thread has received nothing for {seconds} s although the primary is ahead; \
+             hint: check the MySQL error log for a full disk"
         ),
         _ => return None,
     };
@@ -303,7 +307,7 @@ fn nearly_full(room: &Room) -> Option<Unfit> {
     let little = (room.free < room.total / 20 && room.free < 2 << 30) || room.free < 64 << 20;
     little.then(|| {
         let why = format!(
-            "the disk under {} is nearly full ({} MiB of {} MiB are free): make room there",
+            "the disk for {} is nearly full ({} MiB of {} MiB free); hint: free up disk space",
             room.path,
             room.free >> 20,
             room.total >> 20
@@ -356,7 +360,7 @@ pub fn steps_back(case: &Case<'_>, memory: &Memory) -> Option<String> {
     }
     let unfit = own.first()?;
     let better = another_could_lead(case, topology)?;
-    Some(format!("{} could lead, and of this server: {}", better.name, unfit.why))
+    Some(format!("{} is preferred over this server: {}", better.name, unfit.why))
 }
 
 /// An agent whose server could take the role over, with nothing speaking against it.
@@ -407,8 +411,8 @@ pub fn too_new(ensemble: &Ensemble, topology: &Topology, to: &str, lost: Option<
         .collect();
     (!older.is_empty()).then(|| {
         format!(
-            "it runs MySQL {text}, which {} cannot follow: upgrade those first, or 'promote NAME --allow-newer' where that is meant (they follow \
-             again once they are upgraded)",
+            "{} cannot replicate from the newer MySQL {text}; \
+             hint: upgrade the older members first, or run 'promote NAME --allow-newer'",
             older.join(", ")
         )
     })

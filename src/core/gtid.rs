@@ -202,25 +202,24 @@ impl FromStr for GtidSet {
             let mut tokens = part.split(':').map(str::trim);
             let uuid = tokens.next().unwrap_or_default().to_ascii_lowercase();
             if !is_uuid(&uuid) {
-                return Err(fail("an entry starts with a UUID"));
+                return Err(fail("each entry must start with a UUID"));
             }
             let mut current = set.origins.entry(Origin { uuid: uuid.clone(), tag: String::new() }).or_default();
             let mut intervals = 0;
             for token in tokens {
                 if token.starts_with(|c: char| c.is_ascii_digit()) {
-                    let interval =
-                        parse_interval(token).ok_or_else(|| fail("an interval is 'n' or 'n-m' with 1 ≤ n ≤ m"))?;
+                    let interval = parse_interval(token).ok_or_else(|| fail("expected 'n' or 'n-m' with 1 ≤ n ≤ m"))?;
                     current.push(interval);
                     intervals += 1;
                 } else if is_tag(token) {
                     let origin = Origin { uuid: uuid.clone(), tag: token.to_ascii_lowercase() };
                     current = set.origins.entry(origin).or_default();
                 } else {
-                    return Err(fail("neither an interval nor a tag"));
+                    return Err(fail("expected an interval or a tag"));
                 }
             }
             if intervals == 0 {
-                return Err(fail("an entry has at least one interval"));
+                return Err(fail("each entry needs at least one interval"));
             }
         }
         set.origins.retain(|_, intervals| !intervals.is_empty());

@@ -204,19 +204,19 @@ pub fn step(memory: &mut Memory, sight: &Sight, now: Moment) -> Verdict {
         memory.note(answer, ended.as_ref().filter(|_| over), now);
     }
     if sight.observe {
-        return verdict("G1", "failover.mode is observe: nothing is touched", Action::Rest(None));
+        return verdict("G1", "failover.mode is observe: fencing is disabled", Action::Rest(None));
     }
     if let Some(start) = until.map(|until| until - sight.budget).filter(|start| now < *start) {
-        return verdict("G2", "the lease holds", Action::Rest(Some(start)));
+        return verdict("G2", "the lease is valid", Action::Rest(Some(start)));
     }
     match (&sight.marker, &memory.uuid) {
         (Marker::Absent, _) => {
-            return verdict("G4", "this server is not under our care: it is left alone", Action::Rest(None));
+            return verdict("G4", "the server is unmanaged: fencing is disabled", Action::Rest(None));
         }
         // Another server has the socket: asked on, since the right one may come back.
         (Marker::Of(ours), Some(uuid)) if ours != uuid => {
             let action = if sight.answer.is_some() { Action::Rest(None) } else { Action::Ask };
-            return verdict("G5", "another server than the one under our care: it is left alone", action);
+            return verdict("G5", "server_uuid does not match the managed server: fencing is disabled", action);
         }
         _ => {}
     }
@@ -225,22 +225,22 @@ pub fn step(memory: &mut Memory, sight: &Sight, now: Moment) -> Verdict {
     match (&sight.answer, unproven) {
         // The ladder asks first by itself; a question of ours would only cost time.
         (None, Some(lease)) if memory.down == Some(false) => {
-            verdict("G6", "the lease has ended and was not renewed", fence(Some(lease)))
+            verdict("G6", "the lease was not renewed in time", fence(Some(lease)))
         }
-        (None, _) => verdict("G0", "no lease: asks the server", Action::Ask),
+        (None, _) => verdict("G0", "no lease; checking the server", Action::Ask),
         // It was open under that lease, and nobody can say that it is not any more.
         (Some(Answer::Silent(_)), Some(lease)) => {
-            verdict("G7", "the lease has ended and the server does not answer", fence(Some(lease)))
+            verdict("G7", "the lease has expired and the server is not responding", fence(Some(lease)))
         }
         (Some(Answer::Silent(_)), None) => {
-            verdict("G8", "the server does not answer, and was not seen writable without a lease", Action::Rest(None))
+            verdict("G8", "the server is not responding, but was not seen writable without a lease", Action::Rest(None))
         }
         // The marker may be unreadable: then only a lease says that this server is ours.
         (Some(Answer::Writable { .. }), None) if sight.marker == Marker::Unknown && until.is_none() => {
-            verdict("G9", "it is not known whether this server is under our care", Action::Rest(None))
+            verdict("G9", "cannot determine whether the server is managed", Action::Rest(None))
         }
         (Some(Answer::Writable { .. }), lease) => {
-            verdict("G10", "the server takes writes without a lease that holds", fence(lease))
+            verdict("G10", "the server was found writable without a valid lease", fence(lease))
         }
         (Some(Answer::ReadOnly { .. }), _) => {
             verdict("G11", "no lease, and the server is read-only", Action::Rest(None))

@@ -67,7 +67,7 @@ impl LeftOut {
     /// What an earlier process has noted. A note that was cut off by a full disk still says that there was a filter.
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
-        let (uuid, filters) = text.split_once(' ').unwrap_or((text, "not known which"));
+        let (uuid, filters) = text.split_once(' ').unwrap_or((text, "unknown"));
         (!uuid.is_empty()).then(|| Self { uuid: uuid.to_owned(), filters: filters.to_owned() })
     }
 }

@@ -40,7 +40,7 @@ pub(super) fn step(memory: &mut Memory, view: &View, now: Moment) -> Decision {
 fn only_said(mut decision: Decision) -> Decision {
     let would: Vec<String> = decision.outcome.actions.drain(..).map(|action| in_words(&action)).collect();
     let said = if would.is_empty() { "nothing".to_owned() } else { would.join(", ") };
-    decision.outcome.detail = format!("observes only; would do: {said} ({})", decision.outcome.detail);
+    decision.outcome.detail = format!("observe mode; would do: {said}; decision: {}", decision.outcome.detail);
     // What is not done brings no next step.
     decision.outcome.urgent = false;
     Decision {
@@ -61,10 +61,10 @@ fn in_words(action: &Action) -> String {
         Action::Mysql(MysqlAction::Follow { address, .. }) => format!("replicate from {address}"),
         Action::Mysql(action) => format!("{:?} on MySQL", action.kind()),
         Action::Write(write) => format!("{:?} in ZooKeeper", write.purpose),
-        Action::Rejoined(_) => "end a rejoin".to_owned(),
-        Action::AskHook(_) => "ask hooks.pre_promote".to_owned(),
+        Action::Rejoined(_) => "finish the rejoin".to_owned(),
+        Action::AskHook(_) => "run hooks.pre_promote".to_owned(),
         Action::StartUnit => "start mysqld's systemd unit".to_owned(),
-        Action::Refuse(_) => "end with exit code 5".to_owned(),
+        Action::Refuse(_) => "exit with code 5".to_owned(),
     }
 }
 

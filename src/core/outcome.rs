@@ -23,13 +23,15 @@ pub struct Outcome {
     pub actions: Vec<Action>,
     /// Something is under way whose next step may come at any moment: look again within milliseconds.
     pub urgent: bool,
+    /// A periodic check that is not a change of state. It is not logged.
+    pub routine: bool,
 }
 
 impl Outcome {
     /// Nothing to do.
     #[must_use]
     pub fn wait(role: Role, reason: Reason, detail: impl Into<String>) -> Self {
-        Self { reason, detail: detail.into(), role, actions: Vec::new(), urgent: false }
+        Self { reason, detail: detail.into(), role, actions: Vec::new(), urgent: false, routine: false }
     }
 
     /// Adds an action.
@@ -55,6 +57,13 @@ impl Outcome {
     #[must_use]
     pub fn urgent(mut self) -> Self {
         self.urgent = true;
+        self
+    }
+
+    /// Marks a periodic check that is not logged.
+    #[must_use]
+    pub fn routine(mut self) -> Self {
+        self.routine = true;
         self
     }
 }
@@ -91,4 +100,16 @@ pub struct Decision {
     pub proof: Option<Duration>,
     /// Until when acknowledgements let our server take writes, whatever becomes of the lease: the later of both counts.
     pub acknowledged_until: Option<Moment>,
+}
+
+/// The last rule and reason that were reported to the log and to systemd.
+#[derive(Debug, Default)]
+pub struct Reported(Option<(&'static str, Reason)>);
+
+impl Reported {
+    /// Records a decision and returns true if it changes the state. Routine checks are ignored.
+    pub fn update(&mut self, decision: &Decision) -> bool {
+        let state = (decision.row, decision.outcome.reason);
+        !decision.outcome.routine && self.0.replace(state) != Some(state)
+    }
 }

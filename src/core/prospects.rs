@@ -101,6 +101,14 @@ pub struct Forecast {
     pub would_be_lost: Option<u64>,
 }
 
+impl Forecast {
+    /// Returns the readiness and its reason code, as `status` shows them.
+    #[must_use]
+    pub fn verdict(&self) -> String {
+        if self.ready { "failover ready".to_owned() } else { format!("failover NOT READY ({})", self.reason) }
+    }
+}
+
 /// Were the primary lost now. `cooling`: `failover.cooldown` is not over.
 #[must_use]
 pub fn failover(case: &Case<'_>, cooling: bool) -> Prospect {
@@ -227,42 +235,40 @@ pub fn forecast(case: &Case<'_>, cooling: bool) -> Forecast {
 fn in_words(case: &Case<'_>, prospect: Prospect, lost: Option<u64>) -> String {
     let topology = case.topology().map(|seen| &seen.record);
     let text = match prospect {
-        Prospect::NoPrimary if consent::paused_lease(case) => {
-            "no server takes writes, and paused: nobody is promoted before 'resume', or the pause's end"
-        }
+        Prospect::NoPrimary if consent::paused_lease(case) => "no server is writable, and automatic failover is paused",
         Prospect::Ready => {
             let names = topology.zip(topology.and_then(|topology| topology.primary.as_ref()));
             let names = names.map(|(topology, primary)| takers(case, topology, primary)).unwrap_or_default();
             let names: Vec<&str> = names.iter().map(|agent| agent.name.as_str()).collect();
             let lost = match lost {
                 Some(0) if has_filters(case) => "only writes that the filters exclude would be lost".to_owned(),
-                Some(0) => "nothing that was acknowledged would be lost".to_owned(),
-                Some(count) => format!("about {count} transactions would be lost, by what was last published"),
-                None => "what would be lost is not known".to_owned(),
+                Some(0) => "no acknowledged writes would be lost".to_owned(),
+                Some(count) => format!("about {count} transactions would be lost, as of the last reports"),
+                None => "the possible data loss is unknown".to_owned(),
             };
-            return format!("{} would take over by itself; {lost}", names.join(" or "));
+            return format!("{} would be promoted automatically; {lost}", names.join(" or "));
         }
-        Prospect::NoZookeeper => "ZooKeeper cannot be used at this moment: nobody knows",
-        Prospect::NotAdopted => "the replica set is not adopted yet",
-        Prospect::NoPrimary => "no server takes writes: a failover is under way, or waits for something",
-        Prospect::Paused => "paused: nobody is promoted before 'resume', or the pause's end",
-        Prospect::Degraded => "degraded: acknowledged writes may be on the primary alone",
+        Prospect::NoZookeeper => "ZooKeeper is unavailable, so failover readiness is unknown",
+        Prospect::NotAdopted => "the replica set has not been adopted yet",
+        Prospect::NoPrimary => "no server is writable: a failover is in progress or blocked",
+        Prospect::Paused => "automatic failover is paused",
+        Prospect::Degraded => "durability is degraded: acknowledged writes may exist only on the primary",
         Prospect::UnmanagedReplica => "writes acknowledged only by an unmanaged semi-sync replica would be lost",
-        Prospect::LoginRefused => "a password is expired or wrong on every candidate: run 'mysql-ha-agent check'",
-        Prospect::NoCandidate => "no other server could take over",
-        Prospect::NotAutomatic => "failover.mode lets nobody of those that could promote itself",
-        Prospect::TooFarBehind => "async: all that could are older than failover.max_lag",
+        Prospect::LoginRefused => "a password is expired or wrong on every candidate; hint: mysql-ha-agent check",
+        Prospect::NoCandidate => "no replica is eligible for promotion",
+        Prospect::NotAutomatic => "no candidate has failover.mode set to automatic",
+        Prospect::TooFarBehind => "every candidate lags by more than failover.max_lag",
         Prospect::NoQuorum => {
             let Some(topology) = topology else { return String::new() };
             let durability = &topology.durability;
             return format!(
-                "{} of the sync set ({}) could vote, {} are needed",
+                "too few voters: {} available in the sync set ({}), {} required",
                 voters(case, topology).count(),
                 durability.sync.join(", "),
                 durability.votes_needed()
             );
         }
-        Prospect::Cooldown => "failover.cooldown: the last failover was just before; it would wait for its end",
+        Prospect::Cooldown => "failover.cooldown has not elapsed since the last failover",
     };
     text.to_owned()
 }

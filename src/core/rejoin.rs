@@ -253,30 +253,30 @@ pub fn counted_on(case: &Case<'_>, topology: &Topology) -> bool {
 /// Why a rebuild cannot be begun at this moment; nothing is touched meanwhile.
 #[must_use]
 pub fn hindered(case: &Case<'_>, wanted: &Wanted<'_>) -> Option<String> {
-    let Some(topology) = case.topology() else { return Some("there is no topology".to_owned()) };
+    let Some(topology) = case.topology() else { return Some("the cluster has no topology".to_owned()) };
     let topology = &topology.record;
     if topology.primary.as_deref() == Some(case.me()) || case.own_master().is_some() {
-        return Some("this server is the primary: promote another first".to_owned());
+        return Some("this server is the primary; hint: promote another member first".to_owned());
     }
     let master = case.others_master().filter(|master| master.record.epoch == topology.epoch);
     if master.is_none() || topology.primary.is_none() {
-        return Some("there is no primary at this moment".to_owned());
+        return Some("the cluster has no primary".to_owned());
     }
     let switch = case.view.ensemble.switchover.record().filter(|request| request.epoch == topology.epoch);
     let asked = |request: &&super::records::SwitchoverRequest| {
         matches!(request.progress, Progress::Requested | Progress::Released)
     };
     if topology.handover.is_some() || switch.filter(asked).is_some() {
-        return Some("a planned switch is under way".to_owned());
+        return Some("a switchover is in progress".to_owned());
     }
     if !wanted.by_hand && case.view.ensemble.pause.here().is_some() {
-        return Some("paused".to_owned());
+        return Some("failover is paused".to_owned());
     }
     if case.facts().is_some_and(ServerFacts::writable) {
-        return Some("this server takes writes: make it read-only first".to_owned());
+        return Some("this server is writable; hint: SET GLOBAL super_read_only=ON".to_owned());
     }
     if case.own_locks().next().is_some() {
-        return Some("a race is being decided".to_owned());
+        return Some("an election is in progress".to_owned());
     }
     if let Some(why) = only_copy(case).filter(|_| !wanted.by_hand) {
         return Some(why);
@@ -287,7 +287,8 @@ pub fn hindered(case: &Case<'_>, wanted: &Wanted<'_>) -> Option<String> {
     let others = others_acknowledge(&case.view.ensemble, topology, case.me());
     (!topology.durability.is_enough(others)).then(|| {
         format!(
-            "commits wait for {} acknowledgements, and only {others} other replicas acknowledge: bring another replica first",
+            "commits need {} semi-sync acknowledgement(s), but only {others} other replica(s) acknowledge; \
+             hint: add or repair another replica first",
             topology.durability.k()
         )
     })
@@ -308,7 +309,7 @@ fn only_copy(case: &Case<'_>) -> Option<String> {
     let server = &case.view.server;
     // Written since it was compared last, or never compared: one that lacks what is purged was not, as a rule.
     if !changes::held_beyond_published(case).is_some_and(|extra| server.errant.contains(&extra)) {
-        return Some("what it holds is yet to be compared with the primary".to_owned());
+        return Some("the server has not been checked for errant transactions yet".to_owned());
     }
     if server.errant.is_empty() {
         return None;
@@ -316,10 +317,12 @@ fn only_copy(case: &Case<'_>) -> Option<String> {
     let Some(examined) =
         server.examined.as_ref().filter(|examined| examined.extra == server.errant && !server.scanning_no_ops)
     else {
-        return Some("its binary log is being looked through for them".to_owned());
+        return Some("the binlog scan for the errant transactions has not finished".to_owned());
     };
     (!examined.can_be_spared()).then(|| {
-        "they may have been acknowledged, and no whole copy of them is kept: 'rejoin --clone' on this host".to_owned()
+        "the errant transactions may have been acknowledged and no complete copy was saved; \
+         hint: run 'rejoin --clone' on this host to discard them"
+            .to_owned()
     })
 }
 
@@ -341,7 +344,7 @@ pub fn holds_other_data(server: &Server, copy: &Copy) -> bool {
 /// # Errors
 /// Why there is none, each member with its reason.
 pub fn donor<'a>(case: &Case<'a>, from: Option<&str>, avoid: Option<&str>) -> Result<&'a AgentRecord, String> {
-    let Some(topology) = case.topology() else { return Err("there is no topology".to_owned()) };
+    let Some(topology) = case.topology() else { return Err("the cluster has no topology".to_owned()) };
     let topology = &topology.record;
     let mut fit = Vec::new();
     let mut against = Vec::new();
@@ -359,44 +362,44 @@ pub fn donor<'a>(case: &Case<'a>, from: Option<&str>, avoid: Option<&str>) -> Re
         (avoid == Some(agent.name.as_str()), topology.primary.as_ref() == Some(&agent.name), lag, agent.name.clone())
     };
     fit.into_iter().min_by_key(key).ok_or_else(|| match from {
-        Some(from) if against.is_empty() => format!("{from} is no other member of the cluster"),
-        _ => format!("no server can be copied from at this moment ({})", against.join("; ")),
+        Some(from) if against.is_empty() => format!("{from} is not another member of the cluster"),
+        _ => format!("no clone donor is available ({})", against.join("; ")),
     })
 }
 
 /// The member's agent, or what speaks against copying from its server.
 fn unfit<'a>(case: &Case<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'static str> {
-    let agent = case.agent(name).ok_or("its agent is not running")?;
+    let agent = case.agent(name).ok_or("the agent is not running")?;
     // It would be refused only after `super_read_only` was lifted for it.
     if agent.address.starts_with('[') {
-        return Err("its mysql.advertise is an IPv6 address, which CLONE does not take: give it a name there");
+        return Err("mysql.advertise is an IPv6 address, but CLONE needs a host name or IPv4 address");
     }
-    let server = agent.server.as_ref().filter(|server| server.healthy).ok_or("its server does not answer")?;
+    let server = agent.server.as_ref().filter(|server| server.healthy).ok_or("MySQL is not responding")?;
     if agent.rejoin.as_ref().is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying || rejoin.dropped) {
-        return Err("is being rebuilt itself");
+        return Err("the server is being rebuilt");
     }
     if !server.errant.is_empty() {
-        return Err("holds transactions of its own");
+        return Err("the server has errant transactions");
     }
     // The hole would be copied, and forgotten with it. The last writer's data is the truth.
     if fitness::lacks_data(agent) && topology.last_writer.as_deref() != Some(name) {
-        return Err("lacks data that a replication filter left out");
+        return Err("data may be missing because of a replication filter");
     }
     // CLONE copies within a series alone (8.0 within one version, which the server itself refuses).
     if case.facts().is_some_and(|facts| series(&facts.version) != series(&server.version)) {
-        return Err("its server is of another version");
+        return Err("the server runs a different MySQL release series");
     }
     if topology.primary.as_deref() == Some(name) {
-        return if server.writable { Ok(agent) } else { Err("takes no writes at this moment") };
+        return if server.writable { Ok(agent) } else { Err("the primary is not writable") };
     }
     let primary = topology.primary.as_ref().and_then(|primary| topology.members.get(primary));
     if !primary.is_some_and(|primary| changes::follows(agent, &primary.server_uuid)) {
-        return Err("does not follow the primary");
+        return Err("the server does not replicate from the primary");
     }
     let running = server.source.as_ref().is_some_and(|source| source.io_running && source.sql_running);
     match server.lag_ms {
         Some(lag) if running && lag <= DONOR_LAG_MS => Ok(agent),
-        _ => Err("lags behind, or its replication does not run"),
+        _ => Err("replication is lagging or stopped"),
     }
 }
 

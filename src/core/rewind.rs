@@ -294,10 +294,10 @@ pub fn on_this_host(site: &Site<'_>) -> Result<Wrote, Leave> {
     if seen.cluster != site.cluster || site.server_uuid != Some(&seen.server_uuid) {
         // The agent takes the UUID away only when CLONE has dropped the data.
         if site.copied && seen.cluster == site.cluster {
-            return Err(Leave::nothing("L18", "this data is a new copy of another server's (rejoin --clone)"));
+            return Err(Leave::nothing("L18", "the data directory is a fresh clone (rejoin --clone)"));
         }
         let text = format!(
-            "the agent has noted server {} of cluster '{}', and the data directory {} is of another",
+            "the state file (server {}, cluster '{}') does not match this cluster or the data directory {}",
             seen.server_uuid, seen.cluster, seen.files.datadir
         );
         return Err(Leave::refused("L4", text));
@@ -307,38 +307,35 @@ pub fn on_this_host(site: &Site<'_>) -> Result<Wrote, Leave> {
     if !site.in_use {
         return Err(Leave::nothing(
             "L6",
-            format!("{} was closed: what waited when mysqld ended was answered and committed", site.file),
+            format!("{} was closed cleanly, so all its transactions are committed", site.file),
         ));
     }
     // An orderly end answers what waits for an acknowledgement; a SIGKILL that cuts it short leaves the file open all the same.
     if seen.ending {
-        let text =
-            "mysqld was told to end, which answers the commits that wait, and was killed before it had closed its file";
+        let text = "mysqld was killed during shutdown, which may have released commits waiting for semi-sync";
         return Err(Leave::refused("L17", text));
     }
     let Some(wrote) = seen.wrote else {
         return Err(Leave::nothing(
             "L7",
-            "as far as its agent has noted, this server took no writes of its own in its last life",
+            "the agent has no record that this server was writable since mysqld last started",
         ));
     };
     // A start that died while it recovered leaves the flag as it was, and may have committed what it found here.
     if site.tried() {
         return Err(Leave::refused(
             "L8",
-            format!("a start on {} has been tried before: it may have committed what stands there", site.file),
+            format!("an earlier mysqld start may already have committed the transactions in {}", site.file),
         ));
     }
     // The same for a start that nobody told us of. Also where the agent has not seen this life: then its note says nothing of it.
     if site.life != Some(seen.life) {
-        let text = format!(
-            "{} is not the one that the agent has seen: mysqld was started since, or its last life without an agent",
-            seen.files.temporary
-        );
+        let text = format!("mysqld was restarted since the agent last saw it ({} has changed)", seen.files.temporary);
         return Err(Leave::refused("L9", text));
     }
     if !wrote.lossless || !wrote.waited {
-        let text = "commits did not wait for acknowledgements at the end (not lossless, degraded, or semi-sync off): they may have been answered";
+        let text = "commits may have returned without a semi-sync acknowledgement (durability was async or degraded, \
+             or semi-sync was off)";
         return Err(Leave::refused("L10", text));
     }
     // Without syncing, what is on the disk after a crash of the host is no prefix of what was acknowledged.
@@ -347,7 +344,7 @@ pub fn on_this_host(site: &Site<'_>) -> Result<Wrote, Leave> {
     }
     if !seen.strangers.is_empty() {
         let text = format!(
-            "replicas that are no members of the cluster were connected and may have received them: {}",
+            "unmanaged replicas were connected and may have received the in-flight commits: {}",
             seen.strangers.join(", ")
         );
         return Err(Leave::refused("L12", text));
@@ -386,11 +383,11 @@ pub fn cut(
         // The next file is begun only when everything in the one before is committed.
         return Err(Leave::refused(
             "T2",
-            format!("the new primary lacks {committed}, which stand in an earlier file and are committed"),
+            format!("the new primary lacks {committed}, already committed in an earlier binlog file"),
         ));
     }
     let Some(first) = tail.transactions.first() else {
-        return Err(Leave::nothing("T3", "the new primary has everything that stands here"));
+        return Err(Leave::nothing("T3", "the new primary has every transaction in this server's binlog"));
     };
     for transaction in &tail.transactions {
         let gtid = &transaction.gtid;
@@ -398,7 +395,7 @@ pub fn cut(
         if !transaction.missing {
             return Err(Leave::refused(
                 "T4",
-                format!("the new primary has {gtid} and lacks {}, which stands before it", first.gtid),
+                format!("the new primary has {gtid} but lacks the earlier transaction {}", first.gtid),
             ));
         }
         // What a replica applies it commits without waiting.
@@ -415,11 +412,11 @@ pub fn cut(
                 let (a, b, c) = version;
                 return Err(Leave::refused(
                     "T7",
-                    format!("{gtid} is an XA PREPARE, which MySQL {a}.{b}.{c} would keep"),
+                    format!("{gtid} is an XA PREPARE, which MySQL {a}.{b}.{c} would not roll back"),
                 ));
             }
             Ending::Other(what) => {
-                return Err(Leave::refused("T6", format!("{gtid} is {what}: the engine would not take it back")));
+                return Err(Leave::refused("T6", format!("{gtid} is {what}: MySQL might not roll it back")));
             }
         }
     }
@@ -434,8 +431,8 @@ pub fn cut(
     }
     let cut = Cut { at: first.at, head: tail.head, whole: tail.whole, count: tail.transactions.len(), gtids };
     // In release builds too: whatever is cut is missing on the new primary, ours, and the end of the file.
-    assert!(cut.gtids.subtract(executed) == cut.gtids, "would cut what the new primary has");
-    assert!(cut.head <= cut.at && cut.at < cut.whole && cut.whole <= tail.length, "would cut beyond the file");
-    assert!(u64::try_from(cut.count) == Ok(cut.gtids.count()), "a GTID stands twice in the file");
+    assert!(cut.gtids.subtract(executed) == cut.gtids, "rewind would remove transactions that the new primary has");
+    assert!(cut.head <= cut.at && cut.at < cut.whole && cut.whole <= tail.length, "rewind offset is out of range");
+    assert!(u64::try_from(cut.count) == Ok(cut.gtids.count()), "duplicate GTID in the binlog");
     Ok(cut)
 }

@@ -83,10 +83,10 @@ impl<'a> Question<'a> {
     fn just_seen(&self) -> Result<&'a ServerFacts, String> {
         match self.server.process {
             Process::Exited { .. } => return Err("mysqld has exited".to_owned()),
-            Process::Started => return Err("mysqld has been started and has not answered yet".to_owned()),
+            Process::Started => return Err("mysqld has started but has not responded yet".to_owned()),
             Process::Alive | Process::Unknown => {}
         }
-        let (facts, asked) = self.server.facts.as_ref().ok_or("the server has not been seen yet")?;
+        let (facts, asked) = self.server.facts.as_ref().ok_or("the agent has not reached MySQL yet")?;
         let age = self.now.since(*asked);
         // A slow server may delay the facts while it answers the liveness query. It must stay in the load balancer.
         let slow = matches!(self.server.health, Health::Slow { .. }) && !self.server.wavering;
@@ -103,10 +103,10 @@ impl<'a> Question<'a> {
     pub fn answers(&self) -> Verdict {
         self.just_seen()?;
         match &self.server.health {
-            Health::Healthy => Ok("the server answers".to_owned()),
-            Health::Slow { why } => Ok(format!("the server answers, but is slow: {why}")),
-            Health::Blocked { by } => Ok(format!("the server answers; a write waits: {by}")),
-            Health::Unknown => Err("the server has not answered yet".to_owned()),
+            Health::Healthy => Ok("MySQL is responding".to_owned()),
+            Health::Slow { why } => Ok(format!("MySQL is responding slowly: {why}")),
+            Health::Blocked { by } => Ok(format!("MySQL is responding, but writes are blocked: {by}")),
+            Health::Unknown => Err("MySQL has not responded yet".to_owned()),
             Health::Unreachable { why } | Health::Failed { why, .. } => Err(why.clone()),
         }
     }
@@ -122,11 +122,11 @@ impl<'a> Question<'a> {
         }
         // The lease or, with the failsafe, acknowledgements; both less the budget, in which the server is being fenced.
         if !self.case().may_write() {
-            return Err("its lease has ended, or is about to".to_owned());
+            return Err("the lease has expired or is about to expire".to_owned());
         }
         let facts = self.just_seen()?;
         if self.server.fence_begun.is_some() || self.server.fenced.is_some() {
-            return Err("it is being made read-only".to_owned());
+            return Err("the server is being fenced".to_owned());
         }
         if let Health::Failed { why, .. } = &self.server.health {
             return Err(why.clone());
@@ -149,22 +149,22 @@ impl<'a> Question<'a> {
         let outcome = &self.sight.decision.outcome;
         // Without ZooKeeper no role is certain, and what was a replica goes on being one for those who read.
         if outcome.role != Role::Replica && outcome.reason != Reason::NoZookeeper {
-            return Err(format!("its role is {}", outcome.role));
+            return Err(format!("the server's role is {}", outcome.role));
         }
         self.answers()?;
         let facts = self.just_seen()?;
         if facts.writable() || facts.offline_mode {
-            return Err("the server takes writes, or is offline".to_owned());
+            return Err("the server is writable or in offline_mode".to_owned());
         }
         if self.case().member().is_none() {
-            return Err("this server is not recorded in topology".to_owned());
+            return Err("the server is not a cluster member".to_owned());
         }
         if !self.server.errant.is_empty() {
-            return Err(format!("it holds transactions that the primary does not have: {}", self.server.errant));
+            return Err(format!("the server has errant transactions: {}", self.server.errant));
         }
-        let Some(channel) = &facts.channel else { return Err("it replicates from nobody".to_owned()) };
+        let Some(channel) = &facts.channel else { return Err("replication is not configured".to_owned()) };
         if !channel.sql_running {
-            return Err("its applier does not run".to_owned());
+            return Err("the applier is not running".to_owned());
         }
         self.fits(wish)?;
         Ok(self.sight.decision.outcome.detail.clone())
@@ -193,8 +193,8 @@ impl<'a> Question<'a> {
     fn fits(&self, wish: &Wish) -> Result<(), String> {
         if let Some(most) = wish.lag {
             match self.lag() {
-                None => return Err("its lag is not known".to_owned()),
-                Some(lag) if lag > most => return Err(format!("it lags {}", written(lag))),
+                None => return Err("replication lag is unknown".to_owned()),
+                Some(lag) if lag > most => return Err(format!("replication lag is {}", written(lag))),
                 Some(_) => {}
             }
         }
@@ -204,7 +204,7 @@ impl<'a> Question<'a> {
     fn has_tags(&self, wish: &Wish) -> Result<(), String> {
         let tags = &self.own().tags;
         let other = wish.tags.iter().find(|(name, value)| tags.get(*name) != Some(value));
-        other.map_or(Ok(()), |(name, value)| Err(format!("its tag {name} is not {value}")))
+        other.map_or(Ok(()), |(name, value)| Err(format!("tag {name} is not {value}")))
     }
 
     /// The decision loop turns.
@@ -214,9 +214,9 @@ impl<'a> Question<'a> {
     pub fn lives(&self) -> Verdict {
         let age = self.now.since(self.sight.at);
         if age <= TURNS_WITHIN {
-            return Ok("the agent's loop turns".to_owned());
+            return Ok("the control loop is running".to_owned());
         }
-        Err(format!("the agent's loop has not turned for {}", written(age)))
+        Err(format!("the control loop has stalled for {}", written(age)))
     }
 
     /// The agent knows what its server is.

@@ -79,7 +79,7 @@ impl MemberStatus {
     pub fn says(&self) -> String {
         let detail = self.agent.as_ref().map_or("-", |agent| &agent.detail);
         match self.last_word_ms {
-            Some(ms) => format!("its agent's last word, {:.0} s ago: {detail}", ms as f64 / 1000.0),
+            Some(ms) => format!("last report {:.0} s ago: {detail}", ms as f64 / 1000.0),
             None => detail.to_owned(),
         }
     }
@@ -123,7 +123,7 @@ pub fn status(cluster: &str, ensemble: &Ensemble, ages: &Ages) -> Status {
     let problems = problems(ensemble, &others);
     let returning = returning
         .iter()
-        .map(|member| format!("{}: comes back as a replica after the switch: {}", member.name, member.says()));
+        .map(|member| format!("{}: rejoining as a replica after the switchover: {}", member.name, member.says()));
     let warnings = silent_primary(ensemble, &members)
         .into_iter()
         .chain(returning)
@@ -196,8 +196,8 @@ fn returns(member: &MemberStatus) -> bool {
 }
 
 /// What to do with a `topology` that is no valid record (the node can be written by whoever may).
-pub const UNREADABLE_TOPOLOGY: &str = "no role changes until it can: put the record back, or delete the node while \
-     the primary takes writes, and the running set is adopted anew";
+pub const UNREADABLE_TOPOLOGY: &str =
+    "restore the znode, or delete it while the primary is writable to adopt the cluster again";
 
 fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
     let mut problems = Vec::new();
@@ -205,19 +205,22 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
     match &ensemble.topology {
         Node::Absent => problems.push("no topology yet: the replica set has not been adopted".to_owned()),
         Node::Unreadable { why, .. } => {
-            problems.push(format!("the node topology cannot be read: {why}; {UNREADABLE_TOPOLOGY}"));
+            problems.push(format!(
+                "role changes are blocked: cannot read the topology znode: {why}; hint: {UNREADABLE_TOPOLOGY}"
+            ));
         }
         Node::Here(topology) if topology.record.primary.is_none() => {
-            let last = topology.record.last_writer.as_ref().map(|name| format!("; the last was {name}"));
-            problems.push(format!("no server takes writes ({}){}", topology.record.reason, last.unwrap_or_default()));
+            let last = topology.record.last_writer.as_ref().map(|name| format!("; the last primary was {name}"));
+            problems.push(format!("no server is writable ({}){}", topology.record.reason, last.unwrap_or_default()));
         }
         // What `topology` says of a primary is of before: each server is read-only once its agent's lease is over.
         Node::Here(_) if ensemble.agents.is_empty() && paused(ensemble).is_none() => {
-            problems.push("no agent runs, so that no server takes writes: start them (systemctl start mysql-ha-agent)".to_owned());
+            let hint = "run 'systemctl start mysql-ha-agent' on each host";
+            problems.push(format!("no agent is running, so no server is writable; hint: {hint}"));
         }
         Node::Here(topology) if topology.record.durability.degraded => problems.push(
-            "degraded: writes are not acknowledged by a replica, and nobody takes over by itself; it is restored some 20 s \
-             (degrade.check_period × degrade.allow_times) after enough of them follow"
+            "durability is degraded: commits do not wait for replicas, and automatic failover is disabled; hint: \
+             restore the replicas; semi-sync resumes after degrade.check_period × degrade.allow_times"
                 .to_owned(),
         ),
         Node::Here(_) => {}
@@ -231,7 +234,7 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
         match (&member.agent, member.state) {
             (None, _) => {
                 let more = kept_out.get(&member.name).map(|text| format!("; {text}")).unwrap_or_default();
-                problems.push(format!("{}: its agent is not running{more}", member.name));
+                problems.push(format!("{}: the agent is not running{more}", member.name));
             }
             (Some(agent), _)
                 if matches!(
@@ -247,7 +250,7 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
             }
             (Some(agent), _) if agent.fenced_by_hand => {
                 problems.push(format!(
-                    "{}: fenced by hand, no candidate until 'unfence'; {}",
+                    "{}: manually fenced, not eligible until 'mysql-ha-agent unfence'; {}",
                     member.name,
                     member.says()
                 ));
@@ -279,9 +282,9 @@ fn receives_nothing(agent: &AgentRecord) -> Option<String> {
     let server = agent.server.as_ref()?;
     let source = server.source.as_ref().filter(|source| !source.io_running)?;
     match &source.error {
-        Some(error) => Some(format!("receives nothing from {}: {error}", source.address)),
+        Some(error) => Some(format!("not replicating from {}: {error}", source.address)),
         None if server.lag_ms.is_none_or(|lag| lag > RECEIVES_AGAIN) => {
-            Some(format!("receives nothing from {}: its IO thread does not run", source.address))
+            Some(format!("not replicating from {}: the IO thread is not running", source.address))
         }
         None => None,
     }
@@ -297,8 +300,7 @@ fn silent_primary(ensemble: &Ensemble, members: &[MemberStatus]) -> Option<Strin
     let silent = members.iter().find(|member| member.name == *primary)?.last_word_ms?;
     let seconds = |ms: u64| Duration::from_millis(ms).as_secs_f64();
     Some(format!(
-        "{primary} (primary) has not renewed its lease for {:.0} s: unless it does, the lease ends in {:.0} s, and another server may \
-         take over",
+        "{primary} (primary) has not renewed its lease for {:.0} s; the lease expires in {:.0} s",
         seconds(silent),
         seconds(lease.ttl_ms.saturating_sub(silent))
     ))
@@ -311,8 +313,8 @@ fn warnings(members: &[MemberStatus]) -> Vec<String> {
     unguarded
         .map(|member| {
             format!(
-                "{}: no guard runs there: should its agent fail while it is the primary, nobody on that host makes it \
-                 read-only (start mysql-ha-guard.service)",
+                "{0}: the guard is not running, so the server would not be fenced if its agent failed; hint: \
+                 run 'systemctl start mysql-ha-guard.service' on {0}",
                 member.name
             )
         })
@@ -341,11 +343,11 @@ fn distrusted(topology: Option<&Topology>, ensemble: &Ensemble) -> Vec<String> {
     let mut all = Vec::new();
     for (name, seen) in &ensemble.agents {
         let unfit = seen.record.server.iter().flat_map(|server| &server.unfit);
-        all.extend(unfit.map(|unfit| format!("{name} is not to be trusted with the role: {}", unfit.why)));
+        all.extend(unfit.map(|unfit| format!("{name} has an eligibility problem: {}", unfit.why)));
         let primary = topology.and_then(|topology| topology.primary.as_ref());
         let newer = topology.filter(|topology| topology.members.contains_key(name) && primary != Some(name));
         let newer = newer.and_then(|topology| too_new(ensemble, topology, name, topology.last_writer.as_deref()));
-        all.extend(newer.map(|why| format!("{name} is not to be trusted with the role: {why}")));
+        all.extend(newer.map(|why| format!("{name} has an eligibility problem: {why}")));
     }
     all
 }
@@ -357,10 +359,9 @@ fn paused(ensemble: &Ensemble) -> Option<String> {
         (Some(lease), Some(pause)) if lease.paused.as_ref() == Some(&pause.operation) => {
             Some(consent::in_words(lease, Some(pause)))
         }
-        (_, Some(pause)) => Some(format!(
-            "a pause was asked for at {} and is NOT in force: the primary has not acknowledged it",
-            pause.at.0
-        )),
+        (_, Some(pause)) => {
+            Some(format!("the pause requested at {} is NOT in effect: the primary has not acknowledged it", pause.at.0))
+        }
         (Some(lease), None) if !lease.released => Some(consent::in_words(lease, None)),
         _ => None,
     }
@@ -383,7 +384,7 @@ fn other_terms(ensemble: &Ensemble) -> Option<String> {
         .map(|seen| &seen.record)
         .filter(|agent| agent.mode != Mode::Observe)
         .filter_map(|agent| Some((&agent.name, agent.proposes.filter(|terms| !durability.is_as(terms))?)))
-        .map(|(name, terms)| format!("{name} {} with {}", terms.durability, terms.sync_replicas))
+        .map(|(name, terms)| format!("{name} {} with sync_replicas {}", terms.durability, terms.sync_replicas))
         .collect();
     let in_force = match durability.mode {
         DurabilityMode::Lossless => format!("lossless with failover.sync_replicas {}", durability.k()),
@@ -391,8 +392,8 @@ fn other_terms(ensemble: &Ensemble) -> Option<String> {
     };
     (!list.is_empty()).then(|| {
         format!(
-            "failover.durability: {in_force} is in force, the files of some hosts say otherwise: {}; make them alike and reload \
-             (the primary's file decides)",
+            "failover.durability is {in_force}, but some hosts are configured differently: {}; \
+             hint: use the same settings on every host and reload; the primary's settings apply",
             list.join(", ")
         )
     })
@@ -407,7 +408,7 @@ impl Status {
     #[must_use]
     pub fn with_failover(mut self, forecast: Forecast) -> Self {
         if !forecast.ready && SAID_ALREADY.iter().all(|prospect| prospect.code() != forecast.reason) {
-            self.warnings.insert(0, format!("not ready for a failover ({}): {}", forecast.reason, forecast.text));
+            self.warnings.insert(0, format!("{}: {}", forecast.verdict(), forecast.text));
         }
         self.failover = Some(forecast);
         self
@@ -417,9 +418,8 @@ impl Status {
     /// when, where that is known.
     #[must_use]
     pub fn seen_last(mut self, ago: Option<Duration>) -> Self {
-        let since = ago.map(|ago| format!(", since {:.0} s", ago.as_secs_f64())).unwrap_or_default();
-        self.problems
-            .insert(0, format!("ZooKeeper cannot be used at this moment{since}: what follows is what was seen last"));
+        let since = ago.map(|ago| format!(" for {:.0} s", ago.as_secs_f64())).unwrap_or_default();
+        self.problems.insert(0, format!("ZooKeeper unavailable{since}: showing the last known state"));
         self.healthy = false;
         self
     }
@@ -432,7 +432,7 @@ impl Status {
         };
         self.lost = record.lost.clone();
         self.warnings.push(format!(
-            "epoch {} began without {} transactions that {} had executed: {}",
+            "the promotion in epoch {} lost {} transactions that {} had executed: {}",
             record.epoch,
             record.lost.count(),
             record.from.as_deref().unwrap_or("the old primary"),

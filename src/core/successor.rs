@@ -148,13 +148,13 @@ pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
     let Ours { name: me, seen, wrote, .. } = ours;
     let topology = match &ensemble.topology {
         Node::Here(topology) => topology,
-        _ => return Roles::Never(Leave::refused("C2", "there is no topology that can be read")),
+        _ => return Roles::Never(Leave::refused("C2", "the topology znode is missing or unreadable")),
     };
     let record = &topology.record;
     if record.members.get(me).is_none_or(|member| member.server_uuid != seen.server_uuid) {
         return Roles::Never(Leave::refused(
             "C2",
-            format!("topology has no member {me} with the server {}", seen.server_uuid),
+            format!("the topology has no member {me} with server_uuid {}", seen.server_uuid),
         ));
     }
     let other = record.primary.as_deref().filter(|primary| *primary != me);
@@ -163,16 +163,15 @@ pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
             return Roles::Unsettled(leave);
         }
         // Nobody else has been promoted, and may never be: then what stands here is the truth.
-        let leave = Leave::nothing(
-            "C3",
-            "no other server has taken over: the commits in flight stay, this server has the newest data",
-        );
+        let leave =
+            Leave::nothing("C3", "no other server has been promoted, so this server keeps its in-flight commits");
         let paused = ensemble.lease.record().is_some_and(|lease| lease.paused.is_some());
         return if may_move.0 && !paused { Roles::Unsettled(leave) } else { Roles::Never(leave) };
     }
     if !record.has_kept_all_since(wrote.epoch) {
         let text = format!(
-            "an epoch after {} was forced, or began without proof that it has all that was acknowledged: some of these may be such",
+            "a promotion after epoch {} was forced or not proven lossless, so a rewind could discard acknowledged \
+             commits",
             wrote.epoch
         );
         return Roles::Never(Leave::refused("C4", text));
@@ -183,20 +182,17 @@ pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
         let taking = taking_over(ensemble, topology, me);
         let writer = ensemble.last_writer().filter(|writer| *writer != me && another_could(ensemble, me));
         let gone = writer.map(|writer| {
-            Leave::refused(
-                "C11",
-                format!("{writer} has had the role since this server had it, and takes no writes now"),
-            )
+            Leave::refused("C11", format!("{writer} was promoted after this server but is not writable now"))
         });
         Roles::Unsettled(taking.or(gone).unwrap_or_else(|| Leave::refused("C5", why)))
     };
     let Some((name, member)) = other.and_then(|other| record.members.get_key_value(other)) else {
-        return not_yet("no server takes writes yet".to_owned());
+        return not_yet("no server is writable yet".to_owned());
     };
     let holds = |master: &Seen<Master>| master.record.name == *name && master.record.epoch == record.epoch;
     if member.state != MemberState::ReadWrite || !ensemble.master.here().is_some_and(holds) || record.handover.is_some()
     {
-        return not_yet(format!("{name} is named as the primary and does not hold the role"));
+        return not_yet(format!("{name} is recorded as the primary but is not active"));
     }
     let primary =
         NewPrimary { name: name.clone(), address: member.address.clone(), server_uuid: member.server_uuid.clone() };
@@ -204,7 +200,7 @@ pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
         None => Roles::Settled(primary),
         Some(unknown) => {
             let text = format!(
-                "what the server of {unknown} has received of the commits in flight is not known, and their numbers would be used again"
+                "cannot determine whether {unknown} received the in-flight commits, whose GTIDs would be reused"
             );
             Roles::Doubtful(primary, Leave::refused("C9", text))
         }
@@ -222,7 +218,7 @@ fn taking_over(ensemble: &Ensemble, topology: &Seen<Topology>, me: &str) -> Opti
     let durability = &topology.record.durability;
     let holds = |master: &&Seen<Master>| master.record.name != me && master.record.epoch == topology.record.epoch;
     if let Some(master) = ensemble.master.here().filter(holds) {
-        let why = format!("{} has taken over, and takes writes in a moment", master.record.name);
+        let why = format!("{} is being promoted and is not writable yet", master.record.name);
         return Some(Leave::refused("C8", why));
     }
     let locks = ensemble.locks.iter().map(|(sequence, lock)| (*sequence, lock));
@@ -230,12 +226,7 @@ fn taking_over(ensemble: &Ensemble, topology: &Seen<Topology>, me: &str) -> Opti
     let (_, leader) = election::leader(&counted).filter(|(_, lock)| lock.record.name != me)?;
     election::quorum_missing(&counted, durability, topology.record.last_writer.as_deref()).is_none().then(|| {
         let name = &leader.record.name;
-        Leave::refused(
-            "C8",
-            format!(
-                "{name} leads the race with enough votes, and takes over as soon as it has applied what it has received"
-            ),
-        )
+        Leave::refused("C8", format!("{name} has won the election and is applying its relay log"))
     })
 }
 

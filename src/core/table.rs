@@ -37,96 +37,92 @@ const fn row(id: &'static str, says: &'static str, decide: fn(&Case<'_>, &mut Me
 
 /// All rows in their order.
 pub static TABLE: &[Row] = &[
-    row("S1", "a server that cannot be managed: leave, nothing changed", safety::unsupported),
-    row("S2", "another server has our UUID: leave, nothing changed", safety::duplicate_uuid),
-    row("S3", "a writable stranger in an existing cluster: leave, nothing changed", safety::foreign_writable),
-    row("S4", "writable without a lease that holds: fence", safety::writable_without_lease),
+    row("S1", "unsupported server: exit without changes", safety::unsupported),
+    row("S2", "duplicate server_uuid: exit without changes", safety::duplicate_uuid),
+    row("S3", "writable non-member in an existing cluster: exit without changes", safety::foreign_writable),
+    row("S4", "writable without a valid lease: fence", safety::writable_without_lease),
     row("U1", "primary with an unmanaged semi-sync replica: raise the ack count", unmanaged::raise_ack_count),
     row("F11", "ZooKeeper just lost, and the primary does not answer: stop the IO thread early", outage::freeze_blind),
-    row("S5", "ZooKeeper cannot be asked: decide nothing", safety::no_zookeeper),
-    row("S6", "topology cannot be read: roles stay", safety::unreadable_topology),
-    row("S7", "a master node of ours without a lease: remove it", safety::stray_master),
-    row("A1", "not adopted, own server not seen yet: wait", adoption::not_seen_yet),
+    row("S5", "ZooKeeper unavailable: wait", safety::no_zookeeper),
+    row("S6", "unreadable topology: keep the current roles", safety::unreadable_topology),
+    row("S7", "own master node without a lease: remove it", safety::stray_master),
+    row("A1", "not adopted, no response from MySQL yet: wait", adoption::not_seen_yet),
     row("A2", "not adopted, two writable servers: refuse", adoption::two_writable),
-    row("A3", "not adopted, ours is writable: adopt, or say what is missing", adoption::adopt),
-    row("A4", "not adopted, ours is read-only: wait", adoption::wait_for_adoption),
-    row("P12", "primary on acknowledgements, ZooKeeper is back: master is made anew", outage::take_back),
-    row("P1", "our dead predecessor's nodes: take the role over", primary::take_over),
-    row("O1", "paused, our node master is gone: make it anew", operator::take_again),
+    row("A3", "not adopted, writable: adopt, or report what is missing", adoption::adopt),
+    row("A4", "not adopted, read-only: wait", adoption::wait_for_adoption),
+    row("P12", "primary in failsafe, ZooKeeper is back: recreate master", outage::take_back),
+    row("P1", "nodes of the previous session: take over the role", primary::take_over),
+    row("O1", "paused, master node lost: recreate it", operator::take_again),
     row("P2", "primary, mysqld has exited: release", primary::mysqld_exited),
-    row("P3", "primary, mysqld silent: fence, then release", primary::mysqld_silent),
-    row("O3", "primary, fenced by hand: fence, then release", operator::fenced_primary),
-    row("W0", "a switch that is over: forget it", switchover::forget),
-    row("W1", "a switch is asked for: refuse, wait for the target, or go on", switchover::consider),
-    row("W4", "switch: lead clients away, unless somebody is in the way", switchover::lead_away),
-    row("W2", "switch: become read-only", switchover::close),
-    row("W3", "switch: read-only, release to the target", switchover::release),
-    row("P4", "promoted: wait until the old lease cannot be in use", primary::wait_old_lease),
-    row("P5", "read-only by hand cleared: name it again", primary::name_again),
-    row("P6", "primary, read-only: open again, or respect the operator", primary::read_only_primary),
-    row("P7", "promoted: open", primary::open),
+    row("P3", "primary, mysqld unresponsive: fence, then release", primary::mysqld_silent),
+    row("O3", "primary, manually fenced: fence, then release", operator::fenced_primary),
+    row("W0", "switchover finished: clear its state", switchover::forget),
+    row("W1", "switchover requested: refuse, wait for the target, or proceed", switchover::consider),
+    row("W4", "switchover: drain clients unless a session blocks read-only", switchover::lead_away),
+    row("W2", "switchover: disable writes", switchover::close),
+    row("W3", "switchover: release the lease to the target", switchover::release),
+    row("P4", "promoted: wait for the old lease to expire", primary::wait_old_lease),
+    row("P5", "manual read-only cleared: publish the primary again", primary::name_again),
+    row("P6", "primary, read-only: enable writes unless set manually", primary::read_only_primary),
+    row("P7", "promoted: enable writes", primary::open),
     row("P8", "promoted and writable: publish", primary::publish),
     row("P9", "promoted and published: write history", primary::record_history),
-    row("P10", "primary with a lock left: remove it", primary::drop_own_locks),
-    row("D11", "primary: a member that was shut out is back: let it in", shut_out::let_in),
-    row("D0", "primary: counts acknowledgements that came and that are missing", durability::count),
-    row("D7", "primary: its file asks for async, or for lossless again", terms::change_mode),
-    row("D8", "primary: its file asks for another number of acknowledgements", terms::change_k),
-    row("D5", "primary: acknowledgements are missing: degrade, or stop waiting", durability::degrade),
+    row("P10", "primary with a leftover vote: withdraw it", primary::drop_own_locks),
+    row("D11", "primary: readmit an evicted member", shut_out::let_in),
+    row("D0", "primary: count received and missed acknowledgements", durability::count),
+    row("D7", "primary: apply a change of failover.durability", terms::change_mode),
+    row("D8", "primary: apply a change of failover.sync_replicas", terms::change_k),
+    row("D5", "primary, acknowledgements missing: degrade and disable semi-sync", durability::degrade),
     row("U2", "primary: unmanaged replicas block commits: disconnect them", unmanaged::disconnect_stalled),
-    row("D6", "primary: commits wait, a replica acknowledges again: a marker", durability::mark),
-    row("D1", "primary: commits do not wait as recorded: switch semi-sync on", durability::keep_waiting),
-    row("D2", "primary: degraded, and enough acknowledge: restore", durability::restore),
-    row("D3", "primary: a member of S that fails is to leave it", durability::retire),
-    row("D4", "primary: a member certainly acknowledges nothing more: out of S", durability::remove),
-    row("D12", "primary: a member of S was restarted and has caught up: counted on again", durability::count_anew),
-    row("D9", "primary: by which accounts a member of S connects is recorded", shut_out::learn),
-    row("D10", "primary: a member of S whose agent is gone is shut out: out of S", shut_out::shut_out),
-    row(
-        "D13",
-        "primary: a replica is refused: whether it is locked out here is looked up, and recorded",
-        shut_out::take_over_locks,
-    ),
-    row("O4", "primary, a pause is over: remove it", operator::end_pause),
+    row("D6", "primary, commits blocked, a replica resumed semi-sync: write a marker", durability::mark),
+    row("D1", "primary: enforce the recorded semi-sync settings", durability::keep_waiting),
+    row("D2", "primary, degraded, enough replicas acknowledge: restore semi-sync", durability::restore),
+    row("D3", "primary: ask a failing member to leave the sync set", durability::retire),
+    row("D4", "primary: remove a member that disabled semi-sync from the sync set", durability::remove),
+    row("D12", "primary, a restarted member caught up: count its vote again", durability::count_anew),
+    row("D9", "primary: record a sync set member's replication accounts", shut_out::learn),
+    row("D10", "primary: evict a sync set member whose agent is down", shut_out::shut_out),
+    row("D13", "primary, a replica cannot connect: find and record locked accounts", shut_out::take_over_locks),
+    row("O4", "primary: remove an expired pause", operator::end_pause),
     row("P11", "primary: steady", primary::steady),
-    row("C5", "its copy is complete, and mysqld has ended: start its unit, within bounds", restart::after_copy),
-    row("C1", "its data is being replaced, or was dropped: no part in anything", rejoin::copying),
-    row("O2", "no primary seen, its lease is paused: roles stay", operator::paused),
-    row("R1", "no primary, session just back: settle", race::settle),
-    row("R2", "no primary, one is still named: name nobody", race::name_nobody),
-    row("R3", "planned switch names another: hold back", race::held_back),
-    row("R4", "planned switch names us: catch up, claim", race::take_handover),
-    row("R5", "planned switch past its deadline: take the role back", race::undo_handover),
-    row("R16", "no primary, mysqld was ended by a fence: start its unit, within bounds", restart::without_primary),
-    row("R6", "no primary, unfit: take no part", race::unfit),
-    row("O6", "no primary, not to be promoted now, nobody leads: wait unfrozen", operator::not_told),
-    row("O8", "to lead by hand past a paused lease: prove the old primary read-only", operator::prove_fenced),
-    row("R15", "no primary, its server may still write: make it read-only over the network first", outage::close_first),
+    row("C5", "clone complete, mysqld exited: start its unit, with backoff", restart::after_copy),
+    row("C1", "clone running or failed: monitor or retry it, and do not vote", rejoin::copying),
+    row("O2", "no primary, lease paused: keep the current roles", operator::paused),
+    row("R1", "no primary, just reconnected: wait for a renewal", race::settle),
+    row("R2", "no primary: clear topology.primary", race::name_nobody),
+    row("R3", "switchover to another server: wait", race::held_back),
+    row("R4", "switchover to this server: catch up, claim", race::take_handover),
+    row("R5", "switchover timed out: reclaim the role", race::undo_handover),
+    row("R16", "no primary, mysqld stopped by a fence: start its unit, with backoff", restart::without_primary),
+    row("R6", "no primary, ineligible: do not vote", race::unfit),
+    row("O6", "no primary or leader, promotion not allowed: wait without voting", operator::not_told),
+    row("O8", "manual promotion under a paused lease: fence the old primary", operator::prove_fenced),
+    row("R15", "no primary, the old one may be writable: fence it remotely", outage::close_first),
     row("R7", "no primary: stop the IO thread", race::freeze),
     row("R8", "no primary: vote", race::vote),
-    row("R9", "no primary, another leads: wait, and apply what was received", race::another_leads),
-    row("R10", "leads: wait for enough votes", lead::quorum),
-    row("R11", "leads, but is behind another voter or cannot apply or fetch: yield", lead::give_way),
-    row("R12", "leads: apply what was received", lead::catch_up),
-    row("R13", "leads: fetch what another has received more", lead::fetch),
-    row("R17", "leads with everything, its hook pre_promote has not agreed: wait, or give way", lead::permitted),
-    row("R14", "leads with everything: claim", lead::win),
-    row("F1", "another is primary: withdraw our lock", replica::withdraw),
-    row("F13", "mysqld was ended by a fence: start its unit, within bounds", restart::beside_primary),
-    row("F2", "replica, server does not answer: wait", replica::unhealthy),
-    row("F10", "the primary neither renews nor answers: stop the IO thread early", outage::freeze_early),
-    row("C2", "to be rebuilt: out of the sync set first, then the copy", rejoin::rebuild),
-    row("F14", "replica, not recorded as one that acknowledges: does so no more", durability::acknowledge_no_more),
-    row("F16", "replica whose own transactions are heartbeats of an agent: the primary gets them", heartbeats::give),
-    row("C3", "to rejoin: point it at the primary, or say why not", rejoin::follow),
-    row("F3", "no member: say how to join", replica::stranger),
-    row("F4", "replica with transactions of its own: stay out", replica::diverged),
-    row("F15", "replica with what the primary is not known to have: compare", replica::compare),
-    row("C4", "a returning server, rejoin.policy is manual: left alone", replica::left_alone),
-    row("F12", "replica that had replicated and does not any more: mend it, within bounds", repair::repair),
-    row("F5", "replica not replicating from the primary: re-point", replica::repoint),
-    row("F9", "replica: acknowledges exactly while it is recorded", durability::acknowledge),
-    row("F6", "replica with a stopped thread: say so", replica::broken),
+    row("R9", "another candidate leads: wait and apply the relay log", race::another_leads),
+    row("R10", "leader: wait for a quorum", lead::quorum),
+    row("R11", "leader, behind another voter or unable to apply or fetch: yield", lead::give_way),
+    row("R12", "leader: apply the relay log", lead::catch_up),
+    row("R13", "leader: fetch missing transactions", lead::fetch),
+    row("R17", "leader, pre_promote has not succeeded: wait or yield", lead::permitted),
+    row("R14", "leader, caught up: claim the role", lead::win),
+    row("F1", "another server is primary: withdraw the vote", replica::withdraw),
+    row("F13", "mysqld stopped by a fence: start its unit, with backoff", restart::beside_primary),
+    row("F2", "replica, MySQL unavailable: wait", replica::unhealthy),
+    row("F10", "ageing lease: probe the primary, and stop the IO thread if unreachable", outage::freeze_early),
+    row("C2", "rebuild requested: leave the sync set, then clone", rejoin::rebuild),
+    row("F14", "replica outside the sync set: disable semi-sync", durability::acknowledge_no_more),
+    row("F16", "replica with only errant heartbeats: copy them to the primary", heartbeats::give),
+    row("C3", "rejoin requested: replicate from the primary, or report why not", rejoin::follow),
+    row("F3", "not a member: report how to join", replica::stranger),
+    row("F4", "replica with errant transactions: stay read-only", replica::diverged),
+    row("F15", "replica with possibly errant transactions: compare with the primary", replica::compare),
+    row("C4", "returning server, rejoin.policy is manual: wait", replica::left_alone),
+    row("F12", "replication stopped or was changed: repair it, with backoff", repair::repair),
+    row("F5", "replica not replicating from the primary: change the source", replica::repoint),
+    row("F9", "replica: enable semi-sync only while in the sync set", durability::acknowledge),
+    row("F6", "replication is broken: report the error", replica::broken),
     row("F7", "replica: steady", replica::following),
     row("F8", "roles are changing: wait", replica::between),
 ];
@@ -156,7 +152,7 @@ pub(super) fn decide(memory: &mut Memory, view: &View, now: Moment) -> Decision 
     let (row, outcome) = TABLE
         .iter()
         .find_map(|row| Some((row.id, (row.decide)(&case, memory)?)))
-        .unwrap_or_else(|| ("none", Outcome::wait(Role::Unknown, Reason::Starting, "nothing decided")));
+        .unwrap_or_else(|| ("none", Outcome::wait(Role::Unknown, Reason::Starting, "no rule matched")));
     // Beside whatever else is to be done: nothing of that waits for it.
     let outcome = match permission::to_ask(&case, memory) {
         Some(occasion) => outcome.act(Action::AskHook(occasion)),
@@ -192,17 +188,17 @@ pub(super) fn decide(memory: &mut Memory, view: &View, now: Moment) -> Decision 
 fn assert_safe(case: &Case<'_>, decision: &Decision) {
     for action in &decision.outcome.actions {
         if let Action::Mysql(MysqlAction::Open { not_after, .. }) = action {
-            let held = case.lease().expect("invariant: a server is opened under a lease that holds");
+            let held = case.lease().expect("invariant: enabling writes requires a valid lease");
             assert!(
                 held.opened && *not_after < held.until,
-                "invariant: opened is recorded first, and the statement ends before the lease"
+                "invariant: enabling writes requires a lease marked opened and a deadline before its expiry"
             );
         }
         if *action == Action::StartUnit {
             let server = &case.view.server;
             assert!(
                 server.own_end.is_some() && server.is_down() && !consent::asked_to_pause(case),
-                "invariant: only a mysqld that our own hand has ended is started, and none during a pause"
+                "invariant: mysqld is started only after a fence or clone stopped it, and never during a pause"
             );
         }
         if let Action::Mysql(MysqlAction::Clone(_)) = action {
@@ -211,12 +207,12 @@ fn assert_safe(case: &Case<'_>, decision: &Decision) {
             let stands = case.own_master().is_some() || case.may_write() || case.own_locks().next().is_some();
             assert!(
                 closed && !stands && (case.view.server.copy.is_some() || !counted),
-                "invariant: data is dropped on a read-only server that nobody counts on"
+                "invariant: a clone requires a read-only server outside the sync set, with no lease or vote"
             );
         }
     }
     assert!(
         !decision.heartbeat_write || case.may_write(),
-        "invariant: the heartbeat is written by a server that may take writes"
+        "invariant: only a server that is allowed to be writable writes the heartbeat"
     );
 }

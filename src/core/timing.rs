@@ -148,7 +148,8 @@ impl TimingFault {
     pub fn what(&self) -> String {
         let t = self.timing;
         format!(
-            "renew_interval {} + {SLOW_CALLS} × op_timeout {} + fencing.budget {} + drift {} = {} > T {}",
+            "renew_interval {} + {SLOW_CALLS} × op_timeout {} + fencing.budget {} + drift {} = {} > session_timeout \
+             {}",
             Seconds(t.renew_interval),
             Seconds(t.op_timeout),
             Seconds(t.fencing_budget),
@@ -162,7 +163,7 @@ impl TimingFault {
     #[must_use]
     pub fn mend(&self) -> String {
         let raise = format!(
-            "raise zookeeper.session_timeout to {}ms or more (the ensemble's maxSessionTimeout caps what is granted)",
+            "raise zookeeper.session_timeout to {}ms or more (capped by ZooKeeper's maxSessionTimeout)",
             self.timing.least_session_timeout().as_millis(),
         );
         match self.timing.largest_op_timeout() {
@@ -176,7 +177,7 @@ impl TimingFault {
 
 impl fmt::Display for TimingFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.what(), self.mend())
+        write!(f, "{}; hint: {}", self.what(), self.mend())
     }
 }
 
@@ -214,9 +215,9 @@ mod tests {
         let fault = timing(5000, 1000, 1200, 1000).check().unwrap_err();
         assert_eq!(
             fault.to_string(),
-            "renew_interval 1s + 3 × op_timeout 1.2s + fencing.budget 1s + drift 0.1s = 5.7s > T 5s: \
+            "renew_interval 1s + 3 × op_timeout 1.2s + fencing.budget 1s + drift 0.1s = 5.7s > session_timeout 5s; hint: \
              lower zookeeper.op_timeout to 960ms or less, or raise zookeeper.session_timeout to 5800ms or more \
-             (the ensemble's maxSessionTimeout caps what is granted)"
+             (capped by ZooKeeper's maxSessionTimeout)"
         );
     }
 

@@ -81,7 +81,7 @@ impl Unit {
         match active {
             "" => Self::Silent(format!("no ActiveState in '{}'", text.trim().replace('\n', " "))),
             _ if load != "loaded" => Self::Unusable(load.to_owned()),
-            _ if waits => Self::Busy(format!("{active}, a job for it waits")),
+            _ if waits => Self::Busy(format!("{active}, job pending")),
             "active" => Self::Active,
             "failed" => Self::Failed,
             "inactive" => Self::Inactive,
@@ -160,11 +160,8 @@ mod tests {
         assert_eq!(of("loaded", "inactive", "dead", ""), Unit::Inactive);
         assert_eq!(of("loaded", "active", "running", ""), Unit::Active);
         assert_eq!(of("loaded", "activating", "auto-restart", ""), Unit::Busy("activating, auto-restart".into()));
-        assert_eq!(
-            of("loaded", "deactivating", "stop", "Job=7\n"),
-            Unit::Busy("deactivating, a job for it waits".into())
-        );
-        assert_eq!(of("loaded", "failed", "failed", "Job=7\n"), Unit::Busy("failed, a job for it waits".into()));
+        assert_eq!(of("loaded", "deactivating", "stop", "Job=7\n"), Unit::Busy("deactivating, job pending".into()));
+        assert_eq!(of("loaded", "failed", "failed", "Job=7\n"), Unit::Busy("failed, job pending".into()));
         assert_eq!(of("not-found", "inactive", "dead", ""), Unit::Unusable("not-found".into()));
         assert_eq!(of("masked", "failed", "failed", ""), Unit::Unusable("masked".into()));
         assert!(matches!(Unit::of(""), Unit::Silent(_)));

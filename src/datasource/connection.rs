@@ -45,7 +45,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// #     // Nobody listens there.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     let group = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
-/// #     assert!(example(&group).await.unwrap_err().to_string().contains("none within"));
+/// #     assert!(example(&group).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
 /// # async fn example(group: &GroupDataSource) -> Result<(), Box<dyn std::error::Error>> {
 /// let mut connection = group.get_connection().await?.ending_when_lost();
@@ -171,7 +171,7 @@ impl Origin {
             biased;
             result = call => result,
             () = self.gone() => {
-                let why = format!("{} was lost during the statement, whose outcome is not known", self.source.name());
+                let why = format!("{} became unavailable; statement outcome unknown", self.source.name());
                 Err(io::Error::new(io::ErrorKind::ConnectionAborted, why).into())
             }
         }
@@ -450,6 +450,6 @@ pub(super) fn close(conn: Conn) {
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Connection({} {}, good: {})", self.server().unwrap_or("elsewhere"), self.id(), self.is_good())
+        write!(f, "Connection({} {}, good: {})", self.server().unwrap_or("unmanaged"), self.id(), self.is_good())
     }
 }

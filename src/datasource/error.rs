@@ -24,7 +24,7 @@ use mysql_async::{DriverError, Error as Mysql};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Nothing of the kind came up in time.
-    #[error("{wanted}: none within {:.1} s ({seen})", .waited.as_secs_f64())]
+    #[error("timed out after {:.1} s waiting for {wanted}: {seen}", .waited.as_secs_f64())]
     NoneInTime {
         /// What was asked for.
         wanted: String,
@@ -43,7 +43,7 @@ pub enum Error {
         error: Mysql,
     },
     /// No data source is known under this key.
-    #[error("no data source is known as `{key}`; known are {known}")]
+    #[error("unknown data source `{key}` (known: {known})")]
     UnknownKey {
         /// What was asked for.
         key: String,
@@ -51,7 +51,9 @@ pub enum Error {
         known: String,
     },
     /// A transaction is under way, on its own connection.
-    #[error("`{key}` cannot be chosen inside a transaction on `{to}`: open the scope before the transaction begins")]
+    #[error(
+        "cannot switch to `{key}` inside a transaction on `{to}`; hint: open the scope before the transaction begins"
+    )]
     Bound {
         /// What was asked for.
         key: String,
@@ -59,7 +61,7 @@ pub enum Error {
         to: String,
     },
     /// A write inside a scope for reading. It comes inside of `mysql_async::Error::Other`.
-    #[error("a write inside the reading scope `{key}`: {what}")]
+    #[error("cannot write in read-only scope `{key}`: {what}")]
     WriteWhileReading {
         /// The scope's.
         key: String,

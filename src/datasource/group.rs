@@ -38,7 +38,7 @@ pub type Opening<'a, T> = Pin<Box<dyn Future<Output = Result<(T, Origin), Error>
 /// # async fn main() {
 /// #     // Nobody listens there.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-/// #     assert!(example(&watcher).await.unwrap_err().to_string().contains("none within"));
+/// #     assert!(example(&watcher).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
 /// # async fn example(watcher: &ZkWatcher) -> Result<(), Box<dyn std::error::Error>> {
 /// let account = mysql_async::OptsBuilder::default().user(Some("app")).pass(Some("secret")).db_name(Some("shop"));
@@ -145,8 +145,8 @@ impl GroupDataSource {
         let Group { watcher, selector, doubts, .. } = &*self.group;
         let search = Search { watcher, writes: selector.writes(), patience: self.patience, doubts };
         let wanted = || {
-            let what = if selector.writes() { "that takes writes" } else { "that its selector accepts" };
-            format!("a server of cluster {} {what}", watcher.cluster())
+            let what = if selector.writes() { "a writable server" } else { "a server matching the selector" };
+            format!("{what} in cluster {}", watcher.cluster())
         };
         search.run(wanted, || self.group.select(), open).await
     }

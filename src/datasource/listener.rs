@@ -100,7 +100,7 @@ impl Line {
             let Some(change) = change else { return };
             let told = catch_unwind(AssertUnwindSafe(|| self.listener.on_change(change.clone())));
             if told.is_err() {
-                error!(?change, "a listener of a data source panicked; it will hear of the next change");
+                error!(?change, "a data source listener panicked and stays registered");
             }
         }
     }

@@ -16,7 +16,7 @@
 //! # #[tokio::main]
 //! # async fn main() {
 //! #     // Nobody listens there.
-//! #     assert!(example("127.0.0.1:1").await.unwrap_err().to_string().contains("none within"));
+//! #     assert!(example("127.0.0.1:1").await.unwrap_err().to_string().contains("timed out after"));
 //! # }
 //! # async fn example(hosts: &str) -> Result<(), Box<dyn std::error::Error>> {
 //! let watcher = ZkWatcher::start(WatchOptions::new("orders", hosts));

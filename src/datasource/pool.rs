@@ -100,7 +100,7 @@ impl PoolOptions {
 /// # async fn main() {
 /// #     // Nobody listens there.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-/// #     assert!(example(&watcher, Default::default()).await.unwrap_err().to_string().contains("none within"));
+/// #     assert!(example(&watcher, Default::default()).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
 /// # async fn example(watcher: &ZkWatcher, account: mysql_async::OptsBuilder) -> Result<(), Box<dyn std::error::Error>> {
 /// let options = PoolOptions::default().min(5).waiting_up_to(Duration::from_secs(1));
@@ -202,7 +202,7 @@ impl Manager for Maker {
         // Asked again after the answer: its server may have been lost meanwhile.
         let alive = self.wants(opened)
             && (fresh || matches!(timeout(ANSWER, opened.ping()).await, Ok(Ok(()))) && self.wants(opened));
-        if alive { Ok(()) } else { Err(RecycleError::message("its server is lost")) }
+        if alive { Ok(()) } else { Err(RecycleError::message("the connection is no longer usable")) }
     }
 }
 
@@ -215,7 +215,7 @@ impl ConnectionPool {
     pub fn new(source: impl DataSource + 'static, options: PoolOptions) -> Self {
         let source: Arc<dyn DataSource> = Arc::new(source);
         let pool = Pool::builder(Maker(Arc::clone(&source))).max_size(options.max).queue_mode(QueueMode::Fifo).build();
-        let pool = pool.expect("only limits of its own would need to know the runtime");
+        let pool = pool.expect("a pool without timeouts needs no runtime");
         let pooled = Arc::new(Pooled { pool, options, runtime: Handle::current(), filling: Mutex::default() });
         // Before the first filling: a change in between is heard of.
         source.add_listener(Arc::new(PoolListener(Arc::downgrade(&pooled))));
@@ -251,7 +251,7 @@ impl ConnectionPool {
             Ok(Err(PoolError::Backend(error))) => Err(error),
             // Nothing else is set up that could fail.
             Ok(Err(_)) | Err(_) => Err(last.unwrap_or_else(|| Error::NoneInTime {
-                wanted: "a connection of the pool".to_owned(),
+                wanted: "a pooled connection".to_owned(),
                 waited: begun.elapsed(),
                 seen: format!("{self:?}"),
             })),
@@ -281,7 +281,7 @@ impl Pooled {
             while let Ok(Some(one)) = timeout_at(soon, opening.join_next()).await {
                 all.push(one);
             }
-            debug!(open = all.iter().flatten().flatten().count(), "the pool is filled");
+            debug!(open = all.iter().flatten().flatten().count(), "connection pool filled");
             drop(all);
             close_unwanted(&pooled.pool);
         });
@@ -377,7 +377,7 @@ impl fmt::Debug for ConnectionPool {
         let source = &self.pooled.pool.manager().0;
         write!(
             f,
-            "{} connections of {}, {} callers wait, from {source:?}",
+            "{} of {} connections open, {} waiting, source {source:?}",
             status.size, status.max_size, status.waiting
         )
     }

@@ -39,7 +39,7 @@ impl Reading {
         match &error {
             // Cannot execute statement in a READ ONLY transaction.
             Mysql::Server(refusal) if refusal.code == 1792 || is_read_only(&error) => {
-                self.refusal(format!("the server says: {}", refusal.message))
+                self.refusal(format!("rejected by the server: {}", refusal.message))
             }
             _ => error,
         }

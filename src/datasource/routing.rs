@@ -41,7 +41,7 @@ const SLAVE: &str = "slave";
 /// # async fn main() {
 /// #     // Nobody listens there.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-/// #     assert!(example(&watcher, Default::default()).await.unwrap_err().to_string().contains("none within"));
+/// #     assert!(example(&watcher, Default::default()).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
 /// # async fn example(watcher: &ZkWatcher, account: mysql_async::OptsBuilder) -> Result<(), Box<dyn std::error::Error>> {
 /// let shop = RoutingDataSource::of_cluster(watcher, account, PoolOptions::default().waiting_up_to(Duration::from_secs(1)));
@@ -155,7 +155,7 @@ impl RoutingDataSource {
         let mut pictures = watcher.picture();
         let known = pictures.wait_for(|picture| !picture.servers.is_empty());
         timeout(patience, known).await.map(drop).map_err(|_| Error::NoneInTime {
-            wanted: format!("the servers of cluster {}, for the key `{key}`", watcher.cluster()),
+            wanted: format!("the members of cluster {} (to resolve `{key}`)", watcher.cluster()),
             waited: patience,
             seen: watcher.describe(),
         })

@@ -113,7 +113,7 @@ impl DerefMut for Transaction {
     }
 }
 
-const LENT: &str = "a connection is lent until its transaction is dropped";
+const LENT: &str = "a transaction holds its connection until it is dropped";
 
 /// Gives the connection back. Where nobody waits for it any more it is dropped, which rolls back.
 impl Drop for Transaction {
@@ -207,7 +207,9 @@ where
         None => work.await,
     };
     let Ok(mut connection) = returned.try_recv() else {
-        let error = result.err().unwrap_or_else(|| Mysql::Other("the work has kept its transaction".into()));
+        let error = result
+            .err()
+            .unwrap_or_else(|| Mysql::Other("the closure returned without dropping its Transaction".into()));
         return Err((Failure { error, begun: true, lost: false, at }, None));
     };
     let error = match result {

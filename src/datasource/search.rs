@@ -139,12 +139,12 @@ impl Search<'_> {
                     Ok(Some(opened)) => return Ok(opened),
                     Ok(None) => {}
                     Err((at, error)) if may_pass(&error) => {
-                        last = Some(format!("; {at}: {error}"));
+                        last = Some(format!("{at}: {error}; "));
                         pause = RETRY_PAUSE;
                     }
                     // A server that is full for this account, or does not let this host in: another may.
                     Err((at, error)) if !self.patience.is_zero() && self.names_another(&name, &pick) => {
-                        last = Some(format!("; {at}: {error}"));
+                        last = Some(format!("{at}: {error}; "));
                         pause = Duration::ZERO;
                     }
                     Err((at, error)) => return Err(Error::Mysql { at, error }),
@@ -153,7 +153,7 @@ impl Search<'_> {
             // Ends in the moment of a change, or after the pause; which of them does not matter.
             let _ = timeout_at(deadline.min(Instant::now() + pause), pictures.changed()).await;
             if Instant::now() >= deadline {
-                let seen = self.watcher.describe() + &last.unwrap_or_default();
+                let seen = format!("{}{}", last.unwrap_or_default(), self.watcher.describe());
                 return Err(Error::NoneInTime { wanted: wanted(), waited: begun.elapsed(), seen });
             }
         }
@@ -209,7 +209,7 @@ impl Search<'_> {
 
 /// What is said of a server that accepts and says nothing, or that no packet reaches.
 fn silence() -> Mysql {
-    std::io::Error::new(std::io::ErrorKind::TimedOut, "no answer to a new connection").into()
+    std::io::Error::new(std::io::ErrorKind::TimedOut, "connection attempt timed out").into()
 }
 
 #[cfg(test)]

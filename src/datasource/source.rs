@@ -39,7 +39,7 @@ pub type Connecting<'a> = Pin<Box<dyn Future<Output = Result<Connection, Error>>
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     let db1 = ZkStateDataSource::new(&watcher, "db1", Default::default());
 /// #     let db1 = db1.waiting_up_to(std::time::Duration::from_millis(10));
-/// #     assert!(count(&db1).await.unwrap_err().to_string().contains("none within"));
+/// #     assert!(count(&db1).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
 ///
 /// async fn count(source: &dyn DataSource) -> Result<Option<u64>, Box<dyn std::error::Error>> {
@@ -218,7 +218,7 @@ impl ZkStateDataSource {
             let _ = timeout(limit, pictures.wait_for(|picture| !picture.servers.is_empty())).await.map(drop);
             let patience = self.patience.saturating_sub(begun.elapsed());
             let search = Search { watcher: self.watcher(), writes: false, patience, doubts: &self.server.doubts };
-            let wanted = || format!("a connection to {} of cluster {}", self.name(), self.watcher().cluster());
+            let wanted = || format!("a connection to {} in cluster {}", self.name(), self.watcher().cluster());
             let pick = || self.is_available().then(|| self.clone());
             let (conn, origin) = search.run(wanted, pick, |address| driver::connect(at(&account, &address))).await?;
             Ok(Connection::new(conn, Some(origin)))

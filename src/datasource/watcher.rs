@@ -245,8 +245,8 @@ impl ZkWatcher {
     pub(super) fn describe(&self) -> String {
         let mut text = self.0.picture.borrow().to_string();
         let trouble = match self.0.link.why_down() {
-            Some(why) => Some(("ZooKeeper is lost", why)),
-            None => self.contact(|contact| contact.unreadable.clone()).map(|why| ("`topology` is unreadable", why)),
+            Some(why) => Some(("ZooKeeper unreachable", why)),
+            None => self.contact(|contact| contact.unreadable.clone()).map(|why| ("`topology` unreadable", why)),
         };
         if let Some((what, why)) = trouble {
             text.push_str(&format!("; {what} for {:.1} s: {why}", self.age().as_secs_f64()));
@@ -330,7 +330,7 @@ impl Following {
     fn recall(&mut self) {
         let Some((last, age)) = self.kept.take() else { return };
         self.contact.write().unwrap_or_else(PoisonError::into_inner).lost = Some(now() - age);
-        warn!(?age, "ZooKeeper does not tell of `topology`: begins with the one that was kept");
+        warn!(?age, "cannot read `topology` from ZooKeeper; starting with the cached topology");
         self.take(last.stamp, &last.topology);
     }
 
@@ -371,8 +371,8 @@ impl Following {
         drop(contact);
         if let Some(why) = unreadable.as_ref().filter(|_| unreadable != before) {
             let known = self.picture.borrow().last.is_some();
-            let meanwhile = if known { "the last one stays in use" } else { "there is none in use yet" };
-            warn!(why, "`topology` cannot be read: {meanwhile}");
+            let meanwhile = if known { "using the last known topology" } else { "no topology is known yet" };
+            warn!(why, "cannot read `topology`; {meanwhile}");
         }
     }
 
@@ -387,7 +387,7 @@ impl Following {
             Verdict::LookAgain => {
                 let same = before.filter(|(doubted, _)| *doubted == stamp);
                 if same.is_none() {
-                    warn!(?in_use, read = ?stamp, "`topology` seems to be older than the one in use: reads it again");
+                    warn!(?in_use, read = ?stamp, "ZooKeeper returned an older `topology`; reading it again");
                 }
                 self.doubted = same.or_else(|| Some((stamp, now())));
             }
@@ -409,7 +409,9 @@ impl Following {
 fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
     match topology {
         Node::Here(_) => None,
-        Node::Absent => Some("there is none yet, or `cluster` or `zookeeper.root` is wrong".to_owned()),
+        Node::Absent => {
+            Some("the node does not exist; hint: start the agents, or check `cluster` and `zookeeper.root`".to_owned())
+        }
         Node::Unreadable { why, .. } => Some(why.clone()),
     }
 }

@@ -42,7 +42,7 @@ pub type End = (Exit, String);
 pub async fn run(config: Config, path: &Path) -> End {
     let boot_id = match clock::boot_id() {
         Ok(boot_id) => boot_id,
-        Err(error) => return (Exit::Usage, format!("this host cannot be examined: {error}")),
+        Err(error) => return (Exit::Usage, format!("cannot read host information: {error}")),
     };
     if let Err(end) = trusted_directories(&config) {
         return end;
@@ -54,11 +54,14 @@ pub async fn run(config: Config, path: &Path) -> End {
             // Our predecessor, killed: a disk that hangs keeps it alive, and the lock with it. systemd is to try again, also where it has just gone.
             let ends = presence::holder(&own_path).is_none_or(is_dying);
             let exit = if ends { Exit::No } else { Exit::Refused };
-            return (exit, format!("another guard of this server runs: {error}; nothing was done"));
+            return (exit, format!("another guard is already running for this server: {error}"));
         }
         // It can guard without, and nobody sees that it does.
         Err(error) => {
-            warn!(event = "presence", %error, "the guard's own file cannot be used: its agent will report it as missing");
+            warn!(
+                event = "presence", %error,
+                "cannot use the guard's state file; the agent will report the guard as missing"
+            );
             None
         }
     };
@@ -66,7 +69,7 @@ pub async fn run(config: Config, path: &Path) -> End {
     let mut reloads = reloads(path.to_owned());
     let mut stop = std::pin::pin!(notify::told_to_stop());
     let mut elsewhere = std::pin::pin!(watcher::socket_elsewhere(&config));
-    info!(event = "guarding", "the guard watches over the lease of this host's server");
+    info!(event = "guarding", "the guard is watching the lease");
     loop {
         let pause = guard.turn().await;
         guard.settle();
@@ -79,7 +82,10 @@ pub async fn run(config: Config, path: &Path) -> End {
             Some(next) = reloads.recv() => guard.reload(&next),
             () = &mut stop => {
                 notify::stopping();
-                warn!(event = "stopped", "the guard stops: if the agent fails too, nothing on this host fences its server");
+                warn!(
+                    event = "stopped",
+                    "stopping the guard; nothing on this host fences the server if the agent fails"
+                );
                 return (Exit::Done, String::new());
             }
         }
@@ -215,8 +221,11 @@ impl Guard {
         }
         self.footprint = Footprint::Settled;
         if let Err(error) = memory::settle() {
-            warn!(event = "memory", %error, "the guard cannot keep itself in memory (LimitMEMLOCK of its unit): where memory is short a \
-                fence may have to wait for the disk that holds its program");
+            warn!(
+                event = "memory", %error,
+                "cannot lock the guard's memory; fencing may be slow under memory pressure; \
+                 hint: set LimitMEMLOCK=infinity"
+            );
         }
     }
 
@@ -255,7 +264,7 @@ impl Guard {
             if open && rehearses && self.fence.rehearse(limit).await.is_ok() {
                 // What a fence does beside the ladder: a reading on a thread of its own, and a line of the log.
                 let marker = self.files.marker().await;
-                info!(event = "rehearsed", ?marker, "has all in memory that a fence needs");
+                info!(event = "rehearsed", ?marker, "preloaded the fencing code");
                 self.footprint = Footprint::Rehearsed;
             }
         }
@@ -314,16 +323,23 @@ impl Guard {
         match &report.fenced {
             Fenced::Failed(why) => {
                 error!(event = "fence_failed", %reason, row = verdict.row, rung, ms, %why, trouble,
-                    "{}, and the server could not be made read-only; trying again", verdict.says);
+                    "cannot make the server read-only, retrying: {}", verdict.says);
                 return;
             }
             Fenced::Withdrawn => {
-                info!(event = "fence_withdrawn", %reason, row = verdict.row, rung, ms, "the lease was renewed: fences no more");
+                info!(
+                    event = "fence_withdrawn", %reason, row = verdict.row, rung, ms,
+                    "fencing cancelled: the lease was renewed"
+                );
                 return;
             }
             // The agent was faster, or there was nothing to do: not worth a warning.
             fenced if report.rung.is_none() => {
-                info!(event = "fenced", %reason, row = verdict.row, rung, ms, ?fenced, "{}; it takes no writes", verdict.says);
+                info!(
+                    event = "fenced", %reason, row = verdict.row, rung, ms, ?fenced,
+                    "the server is already read-only or down: {}",
+                    verdict.says
+                );
             }
             fenced => warn!(
                 event = "fenced",
@@ -335,7 +351,7 @@ impl Guard {
                 ?fenced,
                 ?answer,
                 trouble,
-                "{}: the guard has made the server read-only or ended it",
+                "the guard fenced the server: {}",
                 verdict.says
             ),
         }
@@ -352,7 +368,10 @@ impl Guard {
         self.told.clone_from(&self.memory.told);
         let written = presence.write(&self.told.text(&self.boot_id));
         if let Err(error) = &written {
-            warn!(event = "presence", %error, "the agent cannot be told of a fence: a read-only primary may count as set by hand");
+            warn!(
+                event = "presence", %error,
+                "cannot report the fence to the agent, which may mistake it for a manual read-only setting"
+            );
         }
         written.is_ok()
     }
@@ -380,10 +399,11 @@ impl Guard {
         self.agent = Some((holder, now));
         match (seen, holder) {
             (Some(before), now) if before == now => {}
-            (_, Some(pid)) => info!(event = "agent_present", pid, "an agent writes the lease file"),
+            (_, Some(pid)) => info!(event = "agent_present", pid, "the agent is running"),
             (_, None) => warn!(
                 event = "agent_missing",
-                "no agent runs on this host; its server is fenced at the end of its lease, and stays read-only without one"
+                "the agent is not running; the server will be read-only once it has no lease; \
+                 hint: systemctl start mysql-ha-agent"
             ),
         }
     }
@@ -395,8 +415,8 @@ impl Guard {
         self.footprint = Footprint::Start;
         info!(
             event = "reloaded",
-            "mysql.user and mysql.password are used from the next connection on, hooks.* and \
-             fencing.kill_connections at once; all other keys at the next start of the guard"
+            "reloaded hooks.*, fencing.kill_connections and, for new connections, mysql.user and mysql.password; \
+             other keys require a guard restart"
         );
     }
 }

@@ -72,7 +72,7 @@ impl Files {
         };
         if let Some(why) = trouble.as_ref().filter(|_| !self.complained) {
             warn!(event = "lease_file", path = %self.lease_path.display(), %why,
-                "the lease file cannot be read; what it said last stays in force until its end");
+                "cannot read the lease file; using the last known expiry");
         }
         self.complained = trouble.is_some();
         self.lease.clone()
@@ -87,7 +87,8 @@ impl Files {
         }
         let Some(path) = self.lease_elsewhere(now) else { return lease };
         warn!(event = "another_name", path = %path.display(),
-            "the agent of this server has another name than its guard, which goes by that lease: restart the guard, with `name` in the file");
+            "the agent and the guard have different names; using the agent's lease file; \
+             hint: set `name` in the configuration and restart the guard");
         self.lease_path = path;
         self.lease()
     }
@@ -138,7 +139,7 @@ impl Files {
                 Ok(marker) => self.marker = marker,
                 // Read four times a second beside a replica.
                 Err(_) if complained => {}
-                Err(error) => warn!(event = "marker", %error, "the marker of this server cannot be read"),
+                Err(error) => warn!(event = "marker", %error, "cannot read member.json or copy.json in state_dir"),
             }
             self.agent = agent.or(self.agent);
         }

@@ -55,7 +55,7 @@ pub fn new_instance() -> io::Result<String> {
 
 fn read_id(path: &str) -> io::Result<String> {
     let text = fs::read_to_string(path)
-        .map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}; is /proc mounted?")))?;
+        .map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}; hint: check that /proc is mounted")))?;
     Ok(text.trim().to_owned())
 }
 

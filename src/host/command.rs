@@ -39,7 +39,7 @@ impl fmt::Display for Ended {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Ended::Exit(status) => write!(f, "{status}"),
-            Ended::TooLong(limit) => write!(f, "killed, it took longer than {} ms", limit.as_millis()),
+            Ended::TooLong(limit) => write!(f, "timed out after {} ms and was killed", limit.as_millis()),
             Ended::NotStarted(error) => write!(f, "could not be started: {error}"),
         }
     }
@@ -158,7 +158,7 @@ async fn all_of(pipe: Option<impl AsyncRead + Unpin>) -> String {
 
 async fn begin(words: &[String], output: fn() -> Stdio) -> Result<Group, Ended> {
     let Some((program, arguments)) = words.split_first() else {
-        return Err(Ended::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "no program is named")));
+        return Err(Ended::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty")));
     };
     let mut command = Command::new(program);
     command.args(arguments).stdout(output()).stderr(output());

@@ -22,7 +22,7 @@ const MAX_INDEX: u64 = 16 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum DatadirError {
     /// mysqld has it.
-    #[error("mysqld runs, or is just starting or ending: {} is locked", .path.display())]
+    #[error("mysqld is running, starting or stopping: {} is locked", .path.display())]
     InUse {
         /// The engine's system tablespace.
         path: PathBuf,
@@ -36,7 +36,7 @@ pub enum DatadirError {
         source: io::Error,
     },
     /// A file made anew cannot be told from the one before.
-    #[error("{}: its file system does not tell when a file was made", .path.display())]
+    #[error("{}: the file system does not report file creation times", .path.display())]
     NoBirthTime {
         /// The file.
         path: PathBuf,
@@ -89,12 +89,12 @@ fn owned_by_mysqld(files: &ServerFiles, file: RegularFile) -> io::Result<Regular
 fn find_binary_log(files: &ServerFiles, path: &Path) -> io::Result<RegularFile> {
     let base = Path::new(&files.datadir).join(if files.basename.is_empty() { &files.index } else { &files.basename });
     let (Some(expected), Some(listed), Some(name)) = (base.parent(), path.parent(), path.file_name()) else {
-        return Err(io::Error::other("it is not a binary log file"));
+        return Err(io::Error::other("not a binary log file"));
     };
     let directory = untrusted::directory(expected)?;
     let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
     if identity(directory.metadata()?) != identity(fs::metadata(listed)?) {
-        return Err(io::Error::other(format!("it is outside the binary log directory {}", expected.display())));
+        return Err(io::Error::other(format!("the file is outside the binary log directory {}", expected.display())));
     }
     owned_by_mysqld(files, RegularFile::find(directory, name.as_ref())?)
 }
@@ -190,7 +190,7 @@ pub fn binary_logs(index: &Path, datadir: &Path) -> Result<Vec<PathBuf>, Datadir
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let paths = lines.map(|line| datadir.join(line.strip_prefix("./").unwrap_or(line)));
     let valid: Option<_> = paths.map(|path| has_binary_log_name(&path).then_some(path)).collect();
-    let why = "it lists an invalid file name; use only letters, digits and . _ - + @ in log_bin";
+    let why = "the index lists an invalid file name (log_bin may use only letters, digits and . _ - + @)";
     valid.ok_or_else(|| DatadirError::Index { path: index.to_owned(), why })
 }
 
@@ -206,15 +206,15 @@ fn has_binary_log_name(path: &Path) -> bool {
 /// There is none, or a newer file stands beside it, which a crash has left between making and listing it.
 pub fn newest_binary_log(index: &Path, datadir: &Path) -> Result<PathBuf, DatadirError> {
     let wrong = |why| DatadirError::Index { path: index.to_owned(), why };
-    let path = binary_logs(index, datadir)?.pop().ok_or_else(|| wrong("it lists no file"))?;
+    let path = binary_logs(index, datadir)?.pop().ok_or_else(|| wrong("the index is empty"))?;
     let (folder, stem) = (path.parent(), path.file_stem());
     let (Some(folder), Some(stem), Some(number)) = (folder, stem, number(&path)) else {
-        return Err(wrong("its last line is no binary log file"));
+        return Err(wrong("the last index entry is not a binlog"));
     };
     for entry in fs::read_dir(folder).map_err(failed(folder))? {
         let beside = entry.map_err(failed(folder))?.path();
         if beside.file_stem() == Some(stem) && self::number(&beside).is_some_and(|other| other > number) {
-            return Err(DatadirError::Index { path: beside, why: "it is newer than what the index lists" });
+            return Err(DatadirError::Index { path: beside, why: "the file is newer than the last index entry" });
         }
     }
     Ok(path)
@@ -231,9 +231,9 @@ fn number(path: &Path) -> Option<u64> {
 /// It has not the length it was read with, or the file system says no.
 pub fn cut(file: &File, at: u64, length: u64) -> io::Result<()> {
     if file.metadata()?.len() != length {
-        return Err(io::Error::other("it has changed while it was looked at"));
+        return Err(io::Error::other("the file changed while it was being read"));
     }
-    assert!(at >= 4 && at < length, "a cut that is none");
+    assert!(at >= 4 && at < length, "truncation offset is out of range");
     file.set_len(at)?;
     file.sync_all()
 }
@@ -259,7 +259,7 @@ pub(super) fn excerpt(
     let mut first = Vec::new();
     copy(&mut from, &mut first, head, late)?;
     // Closed, as far as this file goes; the checksum counts the flag as cleared.
-    let flags = first.get_mut(FLAGS).ok_or_else(|| io::Error::other("no first event"))?;
+    let flags = first.get_mut(FLAGS).ok_or_else(|| io::Error::other("the format description event is missing"))?;
     *flags &= !1;
     to.write_all(&first)?;
     let mut unsynced = 0;
@@ -289,7 +289,7 @@ fn copy(from: &mut impl Read, to: &mut impl Write, mut left: u64, late: &dyn Fn(
     let mut chunk = vec![0; CHUNK];
     while left > 0 {
         if late() {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "not copied in time"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "copying timed out"));
         }
         let part = usize::try_from(left).unwrap_or(chunk.len()).min(chunk.len());
         from.read_exact(&mut chunk[..part])?;
@@ -321,7 +321,7 @@ mod tests {
         fs::write(&index, "./binlog.000002\n").unwrap();
         assert!(newest().is_ok());
         fs::write(folder.path().join("binlog.1000000"), "").unwrap();
-        assert!(newest().unwrap_err().to_string().contains("newer than what the index lists"));
+        assert!(newest().unwrap_err().to_string().contains("newer than the last index entry"));
         fs::write(&index, "./binlog\n").unwrap();
         assert!(newest().is_err());
     }

@@ -92,11 +92,11 @@ impl<'a> Decrypted<'a> {
 
     /// Until the tool has ended, or `enough` says so of what is there. `length`: so much room it takes.
     fn read(&self, encrypted: &Path, length: u64, enough: &dyn Fn(&Path) -> bool) -> Result<PathBuf, String> {
-        let name = encrypted.file_name().ok_or("a binary log file without a name")?;
+        let name = encrypted.file_name().ok_or("the binlog path has no file name")?;
         private_folder(&self.folder).map_err(|error| format!("{}: {error}", self.folder.display()))?;
         // What the agent keeps there is to have room, too.
         if room(&self.folder).is_ok_and(|room| room.free / 2 < length) {
-            return Err(format!("{} has no room for {} MiB", self.folder.display(), length >> 20));
+            return Err(format!("not enough disk space in {} for {} MiB", self.folder.display(), length >> 20));
         }
         let path = self.folder.join(format!("{PREFIX}{}", name.display()));
         // What was left there would pass for what the tool is about to write.
@@ -125,7 +125,7 @@ impl<'a> Decrypted<'a> {
 
     /// The password goes through a pipe: arguments and environments can be read by others.
     fn log_in(&self, running: &mut Child) -> Result<(), String> {
-        let mut input = running.stdin.take().ok_or("it has no input")?;
+        let mut input = running.stdin.take().ok_or("cannot open mysqlbinlog's stdin")?;
         input.write_all(self.client.login.as_bytes()).map_err(|error| format!("{TOOL}: {error}"))
     }
 }
@@ -140,7 +140,7 @@ fn end(running: &mut Child, output: &Path, enough: &dyn Fn(&Path) -> bool) -> Re
             Some(status) if status.success() => return Ok(()),
             Some(status) => {
                 let said = running.stderr.take().and_then(|stderr| io::read_to_string(stderr).ok()).unwrap_or_default();
-                return Err(format!("{TOOL} ended with {status}: {}", said.trim()));
+                return Err(format!("{TOOL} failed with {status}: {}", said.trim()));
             }
             None if enough(output) => return Ok(()),
             None if grew.elapsed() > STALL => return Err(format!("{TOOL} made no progress for {} s", STALL.as_secs())),

@@ -126,7 +126,7 @@ fn private_file(path: &Path) -> io::Result<File> {
 fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Result<()> {
     private_folder(draft)?;
     for part in parts {
-        let name = part.file.file_name().ok_or_else(|| io::Error::other("a binary log file without a name"))?;
+        let name = part.file.file_name().ok_or_else(|| io::Error::other("the binlog path has no file name"))?;
         let raw = draft.join(name);
         excerpt(&part.source, part.head, &part.ranges, private_file(&raw)?, &|| false)?;
         let mut text = name.to_owned();
@@ -148,7 +148,7 @@ fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Re
 fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     // The tool holds each event in memory, beside a running mysqld.
     if fs::metadata(raw)?.len() > MOST_BYTES {
-        return Ok(Some(format!("it is too large to decode automatically; run {TOOL} on it")));
+        return Ok(Some(format!("the copy is too large to decode automatically; hint: run {TOOL} on the copy")));
     }
     let mut command = Command::new(tool);
     command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]);
@@ -163,15 +163,13 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
                 _ => error.to_string(),
             };
             // It stands behind "a copy is kept in …": nothing has failed that matters.
-            return Ok(Some(format!(
-                "as it stands in the binary log; to have it as text, run {TOOL} on it where there is one ({why})"
-            )));
+            return Ok(Some(format!("the copy was not decoded ({why}); hint: run {TOOL} on the copy")));
         }
     };
     let mut file = private_file(text)?;
     let result = match running.stdout.take() {
         Some(mut out) => pour(&mut out, &mut file),
-        None => Ok(Some(format!("{TOOL} has no output"))),
+        None => Ok(Some(format!("cannot open the output of {TOOL}"))),
     };
     let _ = running.kill();
     let ended = running.wait();
@@ -179,7 +177,7 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     file.sync_all()?;
     Ok(said.or_else(|| match ended {
         Ok(status) if status.success() => None,
-        Ok(status) => Some(format!("{TOOL} ended with {status}")),
+        Ok(status) => Some(format!("{TOOL} failed with {status}")),
         Err(error) => Some(format!("{TOOL}: {error}")),
     }))
 }
@@ -192,11 +190,11 @@ fn pour(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<String>>
             Ok(0) => return Ok(None),
             Ok(length) => length,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Ok(Some(format!("{TOOL} cannot be read from: {error}"))),
+            Err(error) => return Ok(Some(format!("cannot read the output of {TOOL}: {error}"))),
         };
         let length64 = length as u64;
         if length64 > left {
-            return Ok(Some(format!("the text is cut after {} bytes", MOST_BYTES - left)));
+            return Ok(Some(format!("the decoded text is truncated after {} bytes", MOST_BYTES - left)));
         }
         to.write_all(&chunk[..length])?;
         left -= length64;
@@ -285,7 +283,7 @@ mod tests {
         let about = About { not_decoded: None, ..about(&format!("{UUID}:1")) };
         let part = part(folder.path());
         let (_, kept) = keep(folder.path(), "1", about, &[part], "no-such-tool".as_ref()).unwrap();
-        assert!(kept.not_decoded.unwrap().ends_with("(mysqlbinlog is not on the PATH)"));
+        assert!(kept.not_decoded.unwrap().contains("(mysqlbinlog is not on the PATH)"));
     }
 
     #[test]

@@ -51,10 +51,10 @@ impl Hook<'_> {
     /// How it has failed, in words.
     pub async fn run(self) -> Result<(), String> {
         let Self { name, limit, .. } = self;
-        info!(event = "hook", hook = name, "runs hooks.{name}");
+        info!(event = "hook", hook = name, "running hooks.{name}");
         let ended = self.run_silently().await;
         if ended.is_success() {
-            info!(event = "hook_done", hook = name, "hooks.{name} has done its work");
+            info!(event = "hook_done", hook = name, "hooks.{name} succeeded");
             return Ok(());
         }
         warn!(event = "hook_failed", hook = name, limit_ms = limit.as_millis(), "hooks.{name}: {ended}");
@@ -63,10 +63,10 @@ impl Hook<'_> {
 
     async fn run_silently(self) -> Ended {
         let Some((program, arguments)) = self.words.split_first() else {
-            return Ended::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "no program is named"));
+            return Ended::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"));
         };
         let Ok(mark) = clock::new_instance() else {
-            return Ended::NotStarted(io::Error::other("the kernel gives no UUID"));
+            return Ended::NotStarted(io::Error::other("cannot get a UUID from the kernel"));
         };
         let ready = io::pipe().and_then(|(reader, writer)| {
             let mut command = Command::new(program);
@@ -173,7 +173,7 @@ impl Printed {
     fn end(mut self, mut say: impl FnMut(&str)) {
         self.tell(&mut say);
         if self.passed_over > 0 {
-            say(&format!("({} more bytes are not in the log)", self.passed_over));
+            say(&format!("({} more bytes omitted)", self.passed_over));
         }
     }
 }
@@ -219,7 +219,7 @@ mod tests {
         assert_eq!(lines[..3], ["one".to_owned(), "two and a half".to_owned(), "x".repeat(LINE)]);
         assert!(lines.iter().map(String::len).sum::<usize>() < TOLD + 100, "too much was told");
         let rest = lines.last().unwrap();
-        assert!(rest.ends_with("more bytes are not in the log)"), "{rest}");
+        assert!(rest.ends_with("more bytes omitted)"), "{rest}");
     }
 
     /// The number in the file, once it is there whole.
@@ -259,7 +259,7 @@ mod tests {
         std::fs::remove_file(&file).unwrap();
         // Ended for its time, which is over once the child is there.
         let (ended, pid) = tokio::join!(run(&hangs, Duration::from_secs(3)), told(&file));
-        assert_eq!(ended, Err("killed, it took longer than 3000 ms".to_owned()));
+        assert_eq!(ended, Err("timed out after 3000 ms and was killed".to_owned()));
         has_ended(&pid).await;
     }
 }

@@ -54,7 +54,10 @@ impl KilledNote {
         let note = self.clone();
         drop(tokio::task::spawn_blocking(move || {
             if let Err(error) = note.note(now, Noted::Fenced) {
-                tracing::warn!(event = "not_noted", %error, "it cannot be noted that a fence has ended mysqld: 'prestart' will let it start at once");
+                tracing::warn!(
+                    event = "not_noted", %error,
+                    "cannot record that fencing killed mysqld; 'prestart' will not delay its restart"
+                );
             }
         }));
     }

@@ -57,10 +57,10 @@ pub struct LeaseState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     /// Another file, or another version of the layout.
-    #[error("not a lease file of this version")]
+    #[error("unrecognised lease file format")]
     Foreign,
     /// Met in the middle of a write, or spoiled: read again.
-    #[error("a wrong checksum: met in the middle of a write, or spoiled")]
+    #[error("checksum mismatch: partial write or corrupt file")]
     Torn,
 }
 

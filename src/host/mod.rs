@@ -13,6 +13,7 @@ pub mod command;
 pub mod datadir;
 pub mod decrypted;
 pub mod diverged;
+pub mod hint;
 pub mod hook;
 pub mod killed;
 pub mod lease_file;

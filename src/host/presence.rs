@@ -139,7 +139,7 @@ impl Presence {
         if !lock(&file).map_err(named)? {
             let held = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok().flatten();
             let pid = held.and_then(|held| held.pid).map_or(0, |pid| pid.as_raw_nonzero().get());
-            let text = format!("{}: held by another process (pid {pid})", path.display());
+            let text = format!("{}: locked by another process (pid {pid})", path.display());
             return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
         }
         let found = line_in(&file).map_err(named)?.unwrap_or_default();

@@ -20,7 +20,7 @@ const STICKY: u32 = 0o1000;
 
 /// Why a directory cannot be trusted, and what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{} {what}: {mend}", path.display())]
+#[error("{} {what}; hint: {mend}", path.display())]
 pub struct Exposed {
     path: PathBuf,
     what: String,
@@ -41,13 +41,15 @@ pub fn look(folder: &Path, prefix: &str) -> Result<(), Exposed> {
     }
     let Ok(named) = fs::symlink_metadata(folder) else { return Ok(()) };
     owner(folder, &named)?;
-    let Ok(found) = fs::metadata(folder) else { return exposed(folder, "leads nowhere", "remove the symbolic link") };
+    let Ok(found) = fs::metadata(folder) else {
+        return exposed(folder, "is a dangling symbolic link", "remove the symbolic link");
+    };
     owner(folder, &found)?;
     if writers(&found) {
         return exposed(
             folder,
-            "can be written by other users",
-            "chmod go-w it, or name a directory of the agent's own",
+            "is writable by other users",
+            "run chmod go-w on the directory, or configure a dedicated one",
         );
     }
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
@@ -55,11 +57,11 @@ pub fn look(folder: &Path, prefix: &str) -> Result<(), Exposed> {
         let path = entry.path();
         let Ok(found) = fs::symlink_metadata(&path) else { continue };
         if found.file_type().is_symlink() {
-            return exposed(&path, "is a symbolic link", "remove it: the agent makes its files itself");
+            return exposed(&path, "is a symbolic link", "remove the link; the agent creates its own files");
         }
         owner(&path, &found)?;
         if writers(&found) {
-            return exposed(&path, "can be written by other users", "chmod go-w it, or remove it");
+            return exposed(&path, "is writable by other users", "run chmod go-w on the file, or remove it");
         }
     }
     Ok(())
@@ -80,9 +82,11 @@ fn way(path: &Path) -> Result<(), Exposed> {
         owner(path, &named)?;
     }
     match fs::metadata(path) {
-        Ok(found) if found.mode() & ALL_WRITE != 0 && found.mode() & STICKY == 0 => {
-            exposed(path, "leads there and can be written by everyone", "chmod o-w it, or name another directory")
-        }
+        Ok(found) if found.mode() & ALL_WRITE != 0 && found.mode() & STICKY == 0 => exposed(
+            path,
+            "is a world-writable parent directory",
+            "run chmod o-w on the directory, or configure another path",
+        ),
         _ => Ok(()),
     }
 }
@@ -94,8 +98,8 @@ fn owner(path: &Path, found: &Metadata) -> Result<(), Exposed> {
     }
     exposed(
         path,
-        format!("belongs to user {} and not to root or user {own}, as whom this runs", found.uid()),
-        "remove it if nobody needs it, or chown it; if the agent is meant to run as that user, start it so",
+        format!("is owned by uid {}, not by root or the current user (uid {own})", found.uid()),
+        "chown the path, remove it if unused, or run the agent as its owner",
     )
 }
 
@@ -155,11 +159,11 @@ mod tests {
         assert_eq!(look(&state, ""), Ok(()));
         mode(&state, 0o777);
         let said = look(&state, "").unwrap_err().to_string();
-        assert!(said.contains("state can be written by other users: chmod go-w"), "{said}");
+        assert!(said.contains("state is writable by other users") && said.contains("chmod go-w"), "{said}");
         mode(&state, 0o750);
         mode(folder.path(), 0o777);
         let said = look(&state, "").unwrap_err().to_string();
-        assert!(said.contains("leads there and can be written by everyone"), "{said}");
+        assert!(said.contains("world-writable parent"), "{said}");
         // As /tmp: nobody can rename what is another's.
         mode(folder.path(), 0o1777);
         assert_eq!(look(&state, ""), Ok(()));
@@ -172,7 +176,7 @@ mod tests {
         fs::write(&victim, "precious").unwrap();
         symlink(&victim, &link).unwrap();
         let said = look(folder.path(), "orders-db1.").unwrap_err().to_string();
-        assert!(said.contains("orders-db1.lease is a symbolic link: remove it"), "{said}");
+        assert!(said.contains("orders-db1.lease is a symbolic link") && said.contains("remove the link"), "{said}");
         assert_eq!(look(folder.path(), "orders-db2."), Ok(()), "another agent's files are its own business");
         assert!(open(&link).is_err());
         create_new(&link).unwrap();
@@ -191,10 +195,10 @@ mod tests {
         fs::write(&file, "{}").unwrap();
         chown(&file, Some(12_345), None).unwrap();
         let said = look(&state, "").unwrap_err().to_string();
-        assert!(said.contains("member.json belongs to user 12345") && said.contains("chown"), "{said}");
+        assert!(said.contains("member.json is owned by uid 12345") && said.contains("chown"), "{said}");
         chown(&file, Some(0), None).unwrap();
         chown(&state, Some(12_345), None).unwrap();
-        assert!(look(&state, "").unwrap_err().to_string().contains("state belongs to user 12345"));
+        assert!(look(&state, "").unwrap_err().to_string().contains("state is owned by uid 12345"));
         assert_eq!(foreign_parent(&state.join("a/b")), Some(state.clone()));
         // Somebody else's link in a directory for all, to a directory of ours.
         let shared = folder.path().join("shared");
@@ -205,7 +209,7 @@ mod tests {
         symlink(&state, &link).unwrap();
         assert_eq!(look(&link, ""), Ok(()), "root's own");
         std::os::unix::fs::lchown(&link, Some(12_345), None).unwrap();
-        assert!(look(&link, "").unwrap_err().to_string().contains("belongs to user 12345"));
-        assert!(look(&link.join("deeper"), "").unwrap_err().to_string().contains("belongs to user 12345"));
+        assert!(look(&link, "").unwrap_err().to_string().contains("is owned by uid 12345"));
+        assert!(look(&link.join("deeper"), "").unwrap_err().to_string().contains("is owned by uid 12345"));
     }
 }

@@ -30,7 +30,10 @@ const MAX_PID_FILE: u64 = 64;
 #[derive(Debug, thiserror::Error)]
 pub enum FindError {
     /// Nobody listens on the socket, or it is not there.
-    #[error("nobody listens on {socket}: {source}; is mysqld running, and is mysql.socket its socket?", socket = socket.display())]
+    #[error(
+        "cannot connect to {socket}: {source}; hint: check that mysqld is running and mysql.socket is correct",
+        socket = socket.display()
+    )]
     NobodyListens {
         /// The socket.
         socket: PathBuf,
@@ -38,7 +41,11 @@ pub enum FindError {
         source: io::Error,
     },
     /// The listener is there and is not a process that may be watched as mysqld.
-    #[error("the process behind {socket} cannot be told ({why}); set fencing.mysqld_pid_file to mysqld's pid_file", socket = socket.display())]
+    #[error(
+        "cannot identify the process listening on {socket}: {why}; \
+         hint: set fencing.mysqld_pid_file to mysqld's pid_file",
+        socket = socket.display()
+    )]
     NotTold {
         /// The socket.
         socket: PathBuf,
@@ -46,7 +53,7 @@ pub enum FindError {
         why: String,
     },
     /// The same, and the next look may tell.
-    #[error("the process behind {socket} cannot be told at this moment: {why}", socket = socket.display())]
+    #[error("cannot identify the process listening on {socket} right now: {why}", socket = socket.display())]
     NotNow {
         /// The socket.
         socket: PathBuf,
@@ -54,7 +61,7 @@ pub enum FindError {
         why: &'static str,
     },
     /// `fencing.mysqld_pid_file` does not lead to a process.
-    #[error("no mysqld by fencing.mysqld_pid_file {path}: {why}", path = path.display())]
+    #[error("cannot find mysqld from fencing.mysqld_pid_file {path}: {why}", path = path.display())]
     PidFile {
         /// The file.
         path: PathBuf,
@@ -93,16 +100,16 @@ impl Mysqld {
     /// See [`FindError`].
     pub fn behind(socket: &Path) -> Result<Self, FindError> {
         let not_told = |why: String| FindError::NotTold { socket: socket.to_owned(), why };
-        let pid = listener(socket)?.ok_or_else(|| not_told("it lives in another PID namespace".into()))?;
+        let pid = listener(socket)?.ok_or_else(|| not_told("the process is in another PID namespace".into()))?;
         if pid.is_init() {
-            return Err(not_told("systemd opened the socket for it".into()));
+            return Err(not_told("systemd opened the socket".into()));
         }
         let found = Self::open(pid).map_err(|error| not_told(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
         // The pid may have passed to another process between the two calls. Whoever has it now is held by the pidfd;
         // if it still is the listener, it is the right one.
         let owner_matches = fs::symlink_metadata(socket).and_then(|socket| found.check_named_by(socket.uid()));
         if listener(socket)? != Some(pid) || found.has_exited() {
-            return Err(FindError::NotNow { socket: socket.to_owned(), why: "it was replaced while we looked" });
+            return Err(FindError::NotNow { socket: socket.to_owned(), why: "the process changed during the lookup" });
         }
         owner_matches.map_err(|error| not_told(error.to_string()))?;
         Ok(found)
@@ -120,7 +127,7 @@ impl Mysqld {
             // Never taken for mysqld without more: a proxy that is restarted would pass for a dead server, and the role would move
             // while clients go on writing to the real one.
             Ok(other) if !is_mysqld(other.pid) => {
-                let why = format!("pid {} is no mysqld", other.pid());
+                let why = format!("pid {} is not mysqld", other.pid());
                 (Some(other.pid), FindError::NotTold { socket: socket.to_owned(), why })
             }
             Err(unsure @ (FindError::NotTold { .. } | FindError::NotNow { .. })) => (None, unsure),
@@ -141,15 +148,15 @@ impl Mysqld {
         let (owner, mode) = (file.metadata.uid(), file.metadata.mode());
         // Root's file may name any process, so no other group may write to it either.
         if mode & 0o002 != 0 || (mode & 0o020 != 0 && owner == 0 && file.metadata.gid() != 0) {
-            return Err(wrong("other users can write to it; run chmod go-w on it".into()));
+            return Err(wrong("the file is writable by other users; hint: run chmod go-w on the file".into()));
         }
         let text = file.text(MAX_PID_FILE).map_err(failed)?;
         let pid = text.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw);
-        let pid = pid.ok_or_else(|| wrong("there is no pid in it".into()))?;
+        let pid = pid.ok_or_else(|| wrong("the file contains no pid".into()))?;
         let found = Self::open(pid).map_err(|error| wrong(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
         // A pid file outlives a crash, and its number may belong to anybody by now. Where socket and file name the same process it is mysqld.
         if listener != Some(pid) && !is_mysqld(pid) {
-            return Err(wrong(format!("pid {} is no mysqld", pid.as_raw_nonzero())));
+            return Err(wrong(format!("pid {} is not mysqld", pid.as_raw_nonzero())));
         }
         found.check_named_by(owner).map_err(failed)?;
         Ok(found)
@@ -161,7 +168,7 @@ impl Mysqld {
         if owner == 0 || owner == uid {
             return Ok(());
         }
-        Err(io::Error::other(format!("its owner is uid {owner}, but pid {pid} runs as uid {uid}")))
+        Err(io::Error::other(format!("the file's owner is uid {owner}, but pid {pid} runs as uid {uid}")))
     }
 
     /// Returns the real uid of the process. Unlike the effective uid, a setuid program does not change it.
@@ -223,7 +230,7 @@ impl Mysqld {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
             Err(error) => {
                 let text = format!(
-                    "SIGKILL to mysqld (pid {}): {error}; the agent must run as root or as mysqld's user",
+                    "cannot send SIGKILL to mysqld (pid {}): {error}; hint: run the agent as root or as mysqld's user",
                     self.pid()
                 );
                 Err(io::Error::new(io::Error::from(error).kind(), text))
@@ -254,7 +261,7 @@ fn listener(socket: &Path) -> Result<Option<Pid>, FindError> {
     match SocketAddrUnix::new(socket).and_then(|address| connect(&stream, &address)) {
         Ok(()) => {}
         Err(Errno::AGAIN) => {
-            return Err(FindError::NotNow { socket: socket.to_owned(), why: "its queue of new connections is full" });
+            return Err(FindError::NotNow { socket: socket.to_owned(), why: "the listen backlog is full" });
         }
         Err(error) => return Err(nobody(error)),
     }
@@ -369,7 +376,7 @@ mod tests {
             waiting.push(client);
         }
         let error = Mysqld::behind(&socket).unwrap_err().to_string();
-        assert!(error.contains("queue of new connections is full"), "{error}");
+        assert!(error.contains("backlog is full"), "{error}");
     }
 
     #[tokio::test]
@@ -390,7 +397,7 @@ mod tests {
         let path = folder.path().join("pid");
         let child = sleeper();
         for (text, part) in
-            [(child.0.id().to_string(), "is no mysqld"), ("x".into(), "is no pid"), ("1".into(), "is no pid")]
+            [(child.0.id().to_string(), "is not mysqld"), ("x".into(), "no pid"), ("1".into(), "no pid")]
         {
             fs::write(&path, text).unwrap();
             let error = Mysqld::by_pid_file(&path, None).unwrap_err().to_string();

@@ -76,7 +76,7 @@ pub fn keep_copy(state_dir: &Path, name: &str, file: &File, cut: &Cut, late: &dy
     remove_oldest(&folder)?;
     let size = cut.head + (cut.whole - cut.at);
     if size > copy_budget(&folder) {
-        let text = format!("{size} bytes exceed half of the free space; move state_dir to a larger disk");
+        let text = format!("{size} bytes exceed half of the free space; hint: move state_dir to a larger disk");
         return Err(io::Error::new(io::ErrorKind::StorageFull, text));
     }
     let path = folder.join(name);

@@ -18,7 +18,10 @@ use crate::core::rejoin::{Copy, Wish};
 #[derive(Debug, thiserror::Error)]
 pub enum StateDirError {
     /// Another agent runs on it, or another router.
-    #[error("another process{} runs with state_dir {}; end it, or give this one a state_dir of its own", .pid.map_or(String::new(), |pid| format!(" (pid {pid})")), .path.display())]
+    #[error(
+        "another process{} is using state_dir {}; hint: stop that process, or configure a separate state_dir",
+        .pid.map_or(String::new(), |pid| format!(" (pid {pid})")), .path.display()
+    )]
     InUse {
         /// The directory.
         path: PathBuf,
@@ -26,7 +29,7 @@ pub enum StateDirError {
         pid: Option<u32>,
     },
     /// The file system says no.
-    #[error("{what} {}: {source}; state_dir must be a directory that the agent may write to", .path.display())]
+    #[error("{what} {}: {source}; hint: state_dir must be a directory that the agent can write to", .path.display())]
     Io {
         /// What was tried.
         what: &'static str,
@@ -36,7 +39,7 @@ pub enum StateDirError {
         source: io::Error,
     },
     /// The marker is there and says nothing that can be understood.
-    #[error("{} cannot be read: {source}; remove it if this server is to be adopted anew", .path.display())]
+    #[error("cannot parse {}: {source}; hint: remove the file to have this server adopted again", .path.display())]
     Marker {
         /// The file.
         path: PathBuf,
@@ -44,7 +47,7 @@ pub enum StateDirError {
         source: serde_json::Error,
     },
     /// A file of the agent's own is there and says nothing that can be understood.
-    #[error("{} cannot be read: {source}; 'rejoin --clone' on this host writes it anew", .path.display())]
+    #[error("cannot parse {}: {source}; hint: run 'mysql-ha-agent rejoin --clone' on this host", .path.display())]
     Json {
         /// The file.
         path: PathBuf,
@@ -147,7 +150,8 @@ fn open_lock(file: &Path) -> io::Result<File> {
             warn!(
                 event = "state_dir_read_only",
                 lock = %file.display(),
-                "state_dir is read-only: nothing outlives a restart; is it in ReadWritePaths= of the unit, or did its disk fail?"
+                "state_dir is read-only, so state cannot be persisted; \
+                 hint: check the disk and the unit's ReadWritePaths="
             );
             Ok(lock)
         }
@@ -189,9 +193,9 @@ pub fn belongs_elsewhere(state_dir: &Path, cluster: &str) -> Option<String> {
     let member = member_in(state_dir).ok()??;
     (member.adopted && member.cluster != cluster).then(|| {
         format!(
-            "this host's server belongs to cluster '{}' ({}/member.json), and the file says '{cluster}': mend `cluster`. A second server on this \
-             host needs a `state_dir` of its own. To move this one: 'mysql-ha-agent leave' with the old name in the file; where the old cluster is \
-             gone, remove that member.json",
+            "this server belongs to cluster '{}' ({}/member.json), but `cluster` is '{cluster}'; \
+             hint: correct `cluster`, or give a second server its own `state_dir`; to move this server, run \
+             'mysql-ha-agent leave' with the old name, or remove member.json if the old cluster is gone",
             member.cluster,
             state_dir.display()
         )

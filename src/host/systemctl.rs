@@ -50,7 +50,7 @@ impl Systemctl {
     pub async fn start(&self, unit: &str, may: impl Fn(&Unit) -> bool) -> Result<(), String> {
         let seen = self.look(unit).await;
         if !may(&seen) {
-            return Err(format!("left alone, since the unit has changed ({seen:?})"));
+            return Err(format!("the unit's state has changed ({seen:?})"));
         }
         // Nothing to be reset is no fault: the start says what is.
         let _ = self.said(&["reset-failed", unit], ASK).await;
@@ -142,7 +142,7 @@ mod tests {
             let folder = tempfile::tempdir().unwrap();
             let systemctl = systemctl(folder.path(), &FAILED.replace("=failed", &format!("={state}")), "true");
             let left = systemctl.start("mysql.service", |unit| unit.may_start(Hand::Fence)).await;
-            assert!(left.unwrap_err().contains("left alone"), "{state}");
+            assert!(left.unwrap_err().contains("state has changed"), "{state}");
             assert_eq!(calls(folder.path()), ["show"], "{state}");
         }
     }

@@ -32,10 +32,10 @@ impl RegularFile {
         let handle = open(directory, path, OFlags::PATH | OFlags::NOFOLLOW)?;
         let metadata = handle.metadata()?;
         if metadata.is_symlink() {
-            return Err(io::Error::other("it is a symbolic link; link its directory instead"));
+            return Err(io::Error::other("the file is a symbolic link (only its directory may be one)"));
         }
         if !metadata.is_file() {
-            return Err(io::Error::other("it is not a regular file"));
+            return Err(io::Error::other("not a regular file"));
         }
         Ok(Self { handle, metadata })
     }
@@ -44,7 +44,7 @@ impl RegularFile {
     pub(super) fn owned_by(self, uid: u32) -> io::Result<Self> {
         match self.metadata.uid() {
             owner if owner == uid => Ok(self),
-            owner => Err(io::Error::other(format!("its owner is uid {owner}, but mysqld runs as uid {uid}"))),
+            owner => Err(io::Error::other(format!("the file's owner is uid {owner}, but mysqld runs as uid {uid}"))),
         }
     }
 
@@ -52,7 +52,7 @@ impl RegularFile {
     pub(super) fn without_hard_links(self) -> io::Result<Self> {
         match self.metadata.nlink() {
             0 | 1 => Ok(self),
-            links => Err(io::Error::other(format!("it has {links} hard links; remove the others"))),
+            links => Err(io::Error::other(format!("the file has {links} hard links (only one is allowed)"))),
         }
     }
 
@@ -65,7 +65,7 @@ impl RegularFile {
     pub(super) fn text(&self, limit: u64) -> io::Result<String> {
         let text = io::read_to_string(self.open(OFlags::RDONLY)?.take(limit + 1))?;
         if text.len() as u64 > limit {
-            return Err(io::Error::other(format!("it is larger than {limit} bytes")));
+            return Err(io::Error::other(format!("the file is larger than {limit} bytes")));
         }
         Ok(text)
     }

@@ -73,7 +73,7 @@ impl Answer {
     pub fn json(status: u16, value: &impl Serialize) -> Self {
         match serde_json::to_string_pretty(value) {
             Ok(body) => Self { media_type: JSON, ..Self::line(status, body) },
-            Err(error) => Self::line(500, format!("the answer cannot be written as JSON: {error}")),
+            Err(error) => Self::line(500, format!("cannot encode the response as JSON: {error}")),
         }
     }
 
@@ -96,15 +96,15 @@ pub fn read_only(method: &str, page: impl FnOnce() -> Answer) -> Answer {
         "GET" | "OPTIONS" => true,
         "HEAD" => false,
         _ => {
-            let text = "nothing over HTTP changes anything: only GET, HEAD and OPTIONS are understood";
+            let text = "the HTTP API is read-only: only GET, HEAD and OPTIONS are allowed";
             return Answer { allow: true, ..Answer::line(405, text) };
         }
     };
     Answer { with_body, allow: method == "OPTIONS", ..page() }
 }
 
-const NOT_YET: &str = "the agent starts and has not seen anything yet";
-const NO_ZOOKEEPER: &str = "ZooKeeper cannot be used at this moment";
+const NOT_YET: &str = "the agent is starting";
+const NO_ZOOKEEPER: &str = "ZooKeeper is unavailable";
 
 fn page(target: &str, known: &Known<'_>) -> Answer {
     let (path, asked) = query::split(target);
@@ -124,8 +124,8 @@ fn page(target: &str, known: &Known<'_>) -> Answer {
         "/metrics" => metrics::page(known).answer(),
         _ => Answer::line(
             404,
-            "no such path: there are / /primary /read-write /replica /read-only /health /liveness /readiness /status \
-             /topology /history /metrics",
+            "no such path; valid paths: / /primary /read-write /replica /read-only /health /liveness /readiness \
+             /status /topology /history /metrics",
         ),
     }
 }
@@ -165,6 +165,6 @@ fn topology(known: &Known<'_>) -> Answer {
     match view.ensemble.topology.record() {
         _ if !view.ensemble.complete => Answer::error(503, NO_ZOOKEEPER),
         Some(topology) => Answer::json(200, topology),
-        None => Answer::error(503, "there is no topology that can be read: see 'mysql-ha-agent status'"),
+        None => Answer::error(503, "the topology is missing or unreadable; hint: mysql-ha-agent status"),
     }
 }

@@ -13,17 +13,13 @@ use crate::core::serving::Question;
 #[must_use]
 pub fn page(known: &Known<'_>) -> Page {
     let mut page = Page::begin();
-    page.gauge("guard_up", "Whether a guard runs beside the agent.", known.guard.map(flag));
+    page.gauge("guard_up", "Whether the guard is running.", known.guard.map(flag));
     if let Some(question) = known.question() {
         of_this_server(&mut page, &question);
         of_the_cluster(&mut page, &question);
     }
     let last = known.history.and_then(last_failover);
-    page.gauge(
-        "last_failover_timestamp_seconds",
-        "When the last failover of the cluster had ended, in Unix time.",
-        last,
-    );
+    page.gauge("last_failover_timestamp_seconds", "Unix time at which the cluster's last failover completed.", last);
     counted(&mut page, known.tally);
     page
 }
@@ -31,18 +27,18 @@ pub fn page(known: &Known<'_>) -> Page {
 fn of_this_server(page: &mut Page, question: &Question<'_>) {
     let Question { sight, server, now } = *question;
     let outcome = &sight.decision.outcome;
-    page.head("role", "gauge", "1 for the role that the agent takes its server for.");
+    page.head("role", "gauge", "1 for the server's current role.");
     for role in [Role::Primary, Role::Replica, Role::Unknown] {
         page.sample("role", &format!("{{role=\"{role}\"}}"), flag(role == outcome.role));
     }
     let phase = f64::from(phase_code(outcome.reason));
     page.gauge("phase_code", "The number of the reason code (docs/reference/reason-codes.md).", Some(phase));
     let lease = sight.view.held.as_ref().map(|held| held.until.until(now).as_secs_f64());
-    page.gauge("lease_remaining_seconds", "Until the lease of this server ends; absent without one.", lease);
+    page.gauge("lease_remaining_seconds", "Time until this server's lease expires; absent without a lease.", lease);
     let ensemble = &sight.view.ensemble;
-    page.gauge("zookeeper_connected", "Whether ZooKeeper can be used.", Some(flag(ensemble.is_usable())));
+    page.gauge("zookeeper_connected", "Whether ZooKeeper is available.", Some(flag(ensemble.is_usable())));
     let age = server.facts.as_ref().map(|(_, asked)| now.since(*asked).as_secs_f64());
-    page.gauge("probe_age_seconds", "Since the last complete reading of the server was asked for.", age);
+    page.gauge("probe_age_seconds", "Age of the last complete probe of MySQL.", age);
     let lag = question.lag().map(|lag| lag.as_secs_f64());
     page.gauge(
         "replication_lag_seconds",
@@ -50,24 +46,20 @@ fn of_this_server(page: &mut Page, question: &Question<'_>) {
         lag,
     );
     let errant = server.facts.as_ref().map(|_| server.errant.count() as f64);
-    page.gauge("errant_transactions", "Transactions here that the primary does not have.", errant);
+    page.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);
 }
 
 fn of_the_cluster(page: &mut Page, question: &Question<'_>) {
     let case = question.case();
     let topology = case.topology().map(|seen| &seen.record);
-    page.gauge(
-        "epoch",
-        "The epoch; grows by one with every promotion.",
-        topology.map(|topology| topology.epoch as f64),
-    );
+    page.gauge("epoch", "The epoch, incremented by every promotion.", topology.map(|topology| topology.epoch as f64));
     let degraded = topology.map(|topology| flag(topology.durability.degraded));
-    page.gauge("degraded", "Whether writes are acknowledged without a replica.", degraded);
-    page.gauge("paused", "Whether a pause is in force.", Some(flag(consent::paused_lease(&case))));
+    page.gauge("degraded", "Whether a lossless cluster is running without semi-sync.", degraded);
+    page.gauge("paused", "Whether automatic failover is paused.", Some(flag(consent::paused_lease(&case))));
     let acknowledging = prospects::acknowledging(&case).map(|count| count as f64);
     page.gauge(
         "sync_replicas_connected",
-        "Replicas that acknowledge to this primary at this moment; absent elsewhere.",
+        "Sync set members that currently acknowledge; only on a lossless primary.",
         acknowledging,
     );
     let unmanaged = question.sight.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
@@ -83,21 +75,12 @@ fn of_the_cluster(page: &mut Page, question: &Question<'_>) {
 }
 
 fn counted(page: &mut Page, tally: &Tally) {
-    page.histogram(
-        "lease_renewal_seconds",
-        "From sending a renewal of the lease to its acknowledgement.",
-        &tally.renewals,
-    );
-    page.histogram("probe_seconds", "One probe of the server, whatever it showed.", &tally.probes);
-    page.counts(
-        "failovers_total",
-        "reason",
-        "Promotions of this server that were no planned switch.",
-        &tally.failovers,
-    );
-    let help = "Planned switches: done counts where the role went to, refused and undone where it stayed.";
+    page.histogram("lease_renewal_seconds", "Latency of lease renewals.", &tally.renewals);
+    page.histogram("probe_seconds", "Duration of probes, including failed ones.", &tally.probes);
+    page.counts("failovers_total", "reason", "Unplanned promotions of this server.", &tally.failovers);
+    let help = "Switchovers: done on the new primary, refused or undone on the old one.";
     page.counts("switchovers_total", "result", help, &tally.switchovers);
-    page.counts("fences_total", "rung", "Fences of this server by its agent, by the last rung needed.", &tally.fences);
+    page.counts("fences_total", "rung", "Successful fences by the agent, by the last step needed.", &tally.fences);
 }
 
 fn last_failover(history: &[HistoryRecord]) -> Option<f64> {

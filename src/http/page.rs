@@ -17,7 +17,7 @@ impl Page {
     #[must_use]
     pub fn begin() -> Self {
         let mut page = Self(String::new());
-        page.head("build_info", "gauge", "The program; always 1.");
+        page.head("build_info", "gauge", "Build information; always 1.");
         page.sample("build_info", &format!("{{version=\"{}\"}}", env!("CARGO_PKG_VERSION")), 1.0);
         page
     }

@@ -31,10 +31,10 @@ pub fn wish(query: &str) -> Result<Wish, String> {
                 let lag = duration::parse(&value).map_err(|fault| format!("lag: {fault}"))?;
                 wish.lag.replace(lag).is_some()
             }
-            _ => return Err(format!("`{key}` is not known: write lag=5s, or tag_<name>=<value>")),
+            _ => return Err(format!("unknown parameter `{key}`; hint: use lag=5s or tag_<name>=<value>")),
         };
         if twice {
-            return Err(format!("`{key}` is given twice: write it once"));
+            return Err(format!("parameter `{key}` is given twice"));
         }
     }
     Ok(wish)
@@ -42,7 +42,8 @@ pub fn wish(query: &str) -> Result<Wish, String> {
 
 /// `%2F` and `+` as what they stand for.
 fn decoded(text: &str) -> Result<String, String> {
-    let fault = || format!("`{text}` is not encoded as a query has to be: write % and two hexadecimal digits");
+    let fault =
+        || format!("invalid percent-encoding in `{text}`; hint: use UTF-8, with two hexadecimal digits after each %");
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.bytes();
     while let Some(byte) = rest.next() {
@@ -96,12 +97,12 @@ mod tests {
     #[test]
     fn what_cannot_be_meant_is_refused() {
         for (query, says) in [
-            ("lga=5s", "not known"),
+            ("lga=5s", "unknown parameter"),
             ("lag", "lag"),
             ("lag=5", "5s"),
             ("lag=-5s", "whole number"),
             ("lag=5s&lag=6s", "twice"),
-            ("tag_=x", "not known"),
+            ("tag_=x", "unknown parameter"),
             ("tag_a=1&tag_a=2", "twice"),
             ("lag=%zz", "%"),
             ("tag_a=%f", "%"),

@@ -66,7 +66,7 @@ pub async fn serve(mut listen: watch::Receiver<Option<String>>, who: String, lim
         match TcpListener::bind(&address).await {
             Ok(listener) => {
                 complained = None;
-                info!(event = "http", address, "answers HTTP");
+                info!(event = "http", address, "listening for HTTP");
                 tokio::select! {
                     // It goes before the next one is bound, which may be the same port.
                     () = accept(listener, &who, limits, &handler) => {}
@@ -78,8 +78,9 @@ pub async fn serve(mut listen: watch::Receiver<Option<String>>, who: String, lim
                 if complained.as_ref() != Some(&address) {
                     warn!(
                         event = "http_failed", address, %error,
-                        "cannot listen for HTTP: load balancers and monitoring get no answer; free the port, or change http.listen and \
-                         reload (a router: route.http, and restart). Tried again every {} s; nothing else waits for it", AGAIN.as_secs()
+                        "cannot listen for HTTP, retrying every {} s; health checks and metrics are unavailable; \
+                         hint: free the port, or change http.listen and reload (router: change route.http and \
+                         restart)", AGAIN.as_secs()
                     );
                     complained = Some(address);
                 }
@@ -103,7 +104,7 @@ async fn accept(listener: TcpListener, who: &Arc<str>, limits: Limits, handler: 
             }
             // No file descriptor is left, as a rule: an error of one connection would have been its own.
             Err(error) => {
-                warn!(event = "http_failed", %error, "a connection could not be accepted");
+                warn!(event = "http_failed", %error, "cannot accept a connection");
                 sleep(Duration::from_millis(100)).await;
             }
         }
@@ -163,7 +164,7 @@ async fn head(stream: &mut TcpStream) -> Option<Result<(String, String), Answer>
     let mut bytes = Vec::with_capacity(FIRST);
     loop {
         if bytes.len() >= HEAD {
-            return Some(Err(Answer::line(431, format!("the head of the request has more than {HEAD} bytes"))));
+            return Some(Err(Answer::line(431, format!("the request headers exceed {HEAD} bytes"))));
         }
         let before = bytes.len();
         let room = (HEAD - before) as u64;
@@ -194,10 +195,10 @@ pub fn parsed(bytes: &[u8]) -> Result<Option<(String, String)>, Answer> {
             Ok(request.method.zip(request.path).map(|(m, t)| (m.to_owned(), t.to_owned())))
         }
         Err(httparse::Error::TooManyHeaders) => {
-            Err(Answer::line(431, format!("the head of the request has more than {LINES} lines")))
+            Err(Answer::line(431, format!("the request has more than {LINES} headers")))
         }
-        Err(httparse::Error::Version) => Err(Answer::line(505, "HTTP 1.0 and 1.1 are understood")),
-        Err(error) => Err(Answer::line(400, format!("this is no HTTP request: {error}"))),
+        Err(httparse::Error::Version) => Err(Answer::line(505, "only HTTP 1.0 and 1.1 are supported")),
+        Err(error) => Err(Answer::line(400, format!("invalid HTTP request: {error}"))),
     }
 }
 

@@ -47,11 +47,11 @@ struct Account {
 
 /// A session whose statements are in no binary log, holding the lock. It ends with the session, so nothing has to be undone.
 async fn session(control: &Control) -> Result<Connection, ControlError> {
-    const DOING: &str = "beginning to change accounts";
+    const DOING: &str = "preparing to change accounts";
     let mut session = Connection::open(control.line.target(), STEP).await.doing(DOING)?;
     let sql = format!("SELECT GET_LOCK({}, {MUTEX_WAIT}) AS got", literal(MUTEX));
     if !session.row(&sql, STEP).await.doing(DOING)?.is_on("got") {
-        return Err(ControlError::NotInForce("an earlier change of accounts is under way on this server".into()));
+        return Err(ControlError::NotInForce("another account change is in progress on this server".into()));
     }
     session.run("SET SESSION sql_log_bin=0", STEP).await.doing(DOING)?;
     Ok(session)
@@ -65,7 +65,8 @@ pub(crate) async fn shut_out(
 ) -> Result<Done, ControlError> {
     if users.contains(control.line.target().user()) {
         return Err(ControlError::NotInForce(format!(
-            "{member} replicates by the agents' own account (mysql.user), which cannot be locked; give it another one"
+            "{member} replicates as mysql.user, which cannot be locked; \
+             hint: set mysql.replication.user on {member} to a dedicated account"
         )));
     }
     let mut session = session(control).await?;
@@ -94,7 +95,7 @@ pub(crate) async fn let_in(control: &mut Control, member: &str) -> Result<Done, 
 
 /// See [`crate::core::action::MysqlAction::FindLocked`].
 pub(crate) async fn find_locked(line: &mut Line) -> Result<Done, ControlError> {
-    let locked = locked_for_members(line, STEP).await.doing("looking for locked replication accounts")?;
+    let locked = locked_for_members(line, STEP).await.doing("listing locked replication accounts")?;
     Ok(Done::Locked { members: locked.into_iter().map(|(_, member)| member).collect() })
 }
 
@@ -132,7 +133,7 @@ async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<
         "SELECT User AS user, Host AS host, account_locked = 'Y' AS locked FROM mysql.user WHERE User = '' OR User IN ({})",
         list(users)
     );
-    let rows = session.rows(&sql, STEP).await.doing("looking at the replication accounts")?;
+    let rows = session.rows(&sql, STEP).await.doing("reading the replication accounts")?;
     let account = |row: &Row| {
         let user = row.text_or_empty("user");
         Account { name: account_name(&user, &row.text_or_empty("host")), user, locked: row.is_on("locked") }
@@ -142,7 +143,8 @@ async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<
     let missing = users.iter().find(|user| !all.iter().any(|account| account.user == **user));
     match missing.filter(|_| anonymous.iter().any(|account| !account.locked)) {
         Some(missing) => Err(ControlError::NotInForce(format!(
-            "there is no account '{missing}' here that could be locked, and an anonymous account that lets it in; drop that one"
+            "account '{missing}' does not exist, but an anonymous account accepts its logins; \
+             hint: drop the anonymous account"
         ))),
         None => Ok(all),
     }
@@ -169,12 +171,12 @@ pub async fn lets_in(
         // One look after the other: whoever was logging in while the account was dropped shows in the second.
         let row = Connection::open(target, limit).await?.row(&sql, limit).await?;
         if !row.text_or_empty("uuid").eq_ignore_ascii_case(server_uuid) {
-            return Err(Fault::Lost { at: at.clone(), why: "another server answers there".into() });
+            return Err(Fault::Lost { at: at.clone(), why: "unexpected server_uuid".into() });
         }
         let connections = row.number("connections").unwrap_or(0);
         Ok(match row.text("accounts") {
             Some(accounts) => Some(format!("the account {accounts}")),
-            None if connections > 0 => Some(format!("{connections} connections of it, which stand")),
+            None if connections > 0 => Some(format!("{connections} open connection(s) from the replication account")),
             None => None,
         })
     };
@@ -183,7 +185,7 @@ pub async fn lets_in(
 
 async fn all_locked(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
     match accounts(session, users).await?.into_iter().find(|account| !account.locked) {
-        Some(open) => Err(ControlError::NotInForce(format!("{} was locked and is not", open.name))),
+        Some(open) => Err(ControlError::NotInForce(format!("account {} is unlocked despite ACCOUNT LOCK", open.name))),
         None => Ok(()),
     }
 }
@@ -195,7 +197,7 @@ fn list(users: &BTreeSet<String>) -> String {
 /// Ends every connection of these users, again and again, until a look shows none. Whoever was logging in when the accounts were
 /// locked may have passed that check without being known by a name yet: waited for a moment, then ended as well.
 async fn end_connections(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
-    const DOING: &str = "ending the connections of a replication account";
+    const DOING: &str = "killing the connections of a replication account";
     let sql = format!(
         "SELECT ID AS id, USER IN ({}) AS theirs FROM performance_schema.processlist \
          WHERE ID <> CONNECTION_ID() AND (USER IN ({0}) OR USER IS NULL OR USER = 'unauthenticated user')",
@@ -217,7 +219,7 @@ async fn end_connections(session: &mut Connection, users: &BTreeSet<String>) -> 
             return Ok(());
         }
         if began.elapsed() >= ENDING {
-            return Err(ControlError::NotInForce(format!("{} connections do not end", ending.len())));
+            return Err(ControlError::NotInForce(format!("{} connection(s) still open after KILL", ending.len())));
         }
         for id in ending {
             match session.run(&format!("KILL {id}"), STEP).await {

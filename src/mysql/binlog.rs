@@ -16,7 +16,7 @@ pub(crate) const WHILE_CLIENTS_WAIT: u64 = 16 << 20;
 
 /// Begins a new file where the present one is longer than `limit` bytes.
 pub(crate) async fn begin_new_file(line: &mut Line, limit: u64) -> Result<(), ControlError> {
-    const DOING: &str = "reading the binary log's position";
+    const DOING: &str = "reading the binlog position";
     let version = line.row("SELECT @@version AS version", STEP).await.doing(DOING)?.text_or_empty("version");
     let statement = Version::parse(&version).unwrap_or(Version::OLDEST).binary_log_status();
     let row = line.row(statement, STEP).await.doing(DOING)?;
@@ -24,5 +24,5 @@ pub(crate) async fn begin_new_file(line: &mut Line, limit: u64) -> Result<(), Co
         return Ok(());
     }
     // LOCAL: neither logged nor replicated.
-    line.run("FLUSH LOCAL BINARY LOGS", STEP).await.doing("beginning a new binary log file")
+    line.run("FLUSH LOCAL BINARY LOGS", STEP).await.doing("rotating the binlog")
 }

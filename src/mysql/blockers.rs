@@ -29,8 +29,8 @@ pub struct Session {
 pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-sync)";
 /// Appended if a blocked commit is an account statement. It holds the ACL lock, so bringing a replica back does not
 /// help (`docs/hazards.md#16-stuck-commits`).
-const NOBODY_LOGS_IN: &str = "an account statement waits for that too and lets nobody log in, a returning replica neither, until commits \
-                              need no acknowledgement (degrade.allow_times, which a reload may change) or mysqld is killed";
+const NOBODY_LOGS_IN: &str = "a blocked account statement prevents all logins, including replicas; \
+     hint: set degrade.allow_times above 0 and reload the agent, or kill -9 mysqld";
 /// How account statements begin.
 const ACCOUNT_STATEMENTS: [&str; 10] = [
     "CREATE USER",
@@ -107,7 +107,7 @@ impl Session {
 
     fn in_words(&self) -> String {
         let does = match (self.state.as_str(), self.statement.as_str()) {
-            ("", "") => "idle in a transaction or with locks".to_owned(),
+            ("", "") => "idle in a transaction or holding locks".to_owned(),
             (state, "") => state.to_owned(),
             _ if self.changes_accounts() => "an account statement".to_owned(),
             (_, statement) => statement.to_owned(),
@@ -183,11 +183,11 @@ pub fn holders_in_words(sessions: &[Session]) -> String {
 pub fn in_words(sessions: &[Session]) -> String {
     let waits: Vec<_> = sessions.iter().filter(|session| session.waits_for_ack()).collect();
     if !waits.is_empty() {
-        return format!("{} commits wait for a semi-sync acknowledgement", waits.len());
+        return format!("{} commit(s) waiting for a semi-sync acknowledgement", waits.len());
     }
     let busy = |session: &&Session| !session.is_systems() && (session.holds || session.command == "Query");
     let names: Vec<_> = sessions.iter().filter(busy).take(5).map(Session::in_words).collect();
-    if names.is_empty() { "no session that could be named".into() } else { names.join("; ") }
+    if names.is_empty() { "no blocking session found".into() } else { names.join("; ") }
 }
 
 #[cfg(test)]
@@ -217,7 +217,7 @@ mod tests {
         let account = session("waiting for handler commit", "create user late IDENTIFIED BY 'secret'");
         let commit = session("Waiting for semi-sync ACK from replica", "INSERT INTO grants VALUES (1)");
         let said = without_acknowledgement(&[commit.clone(), account.clone()]);
-        assert!(said.starts_with(NO_ACKNOWLEDGEMENT) && said.contains("log in") && !said.contains("secret"), "{said}");
+        assert!(said.starts_with(NO_ACKNOWLEDGEMENT) && said.contains("logins") && !said.contains("secret"), "{said}");
         assert_eq!(without_acknowledgement(&[commit]), NO_ACKNOWLEDGEMENT);
         assert_eq!(in_words(&[account]), "session 1 of root: an account statement");
     }
@@ -254,9 +254,9 @@ mod tests {
         assert!(!Session { holds: false, ..session("Sleep", "", 60) }.holds_up());
         assert_eq!(
             session("Sleep", "", 60).for_how_long(),
-            "session 7 of app: idle in a transaction or with locks (for 60 s)"
+            "session 7 of app: idle in a transaction or holding locks (for 60 s)"
         );
         let all = [session("Query", "Waiting for global read lock", 60), session("Sleep", "", 3)];
-        assert_eq!(holders_in_words(&all), "session 7 of app: idle in a transaction or with locks");
+        assert_eq!(holders_in_words(&all), "session 7 of app: idle in a transaction or holding locks");
     }
 }

@@ -184,7 +184,7 @@ impl OptionStore {
             _ => io::ErrorKind::TimedOut.into(),
         };
         if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(event = "channel_options", %error, "cannot access {STATE_FILE}; check state_dir");
+            tracing::warn!(event = "channel_options", %error, "cannot access {STATE_FILE}; hint: check state_dir");
         }
         None
     }

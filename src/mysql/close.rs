@@ -36,7 +36,7 @@ pub(crate) async fn close_for_switch(control: &mut Control, limit: Duration) -> 
     let begun = Instant::now();
     let done = close(control, limit).await?;
     // Asked now: no later branch can write. One from before mysqld's start has kept the switch from coming this far.
-    let counted = control.line.rows(COUNTED, STEP).await.doing("looking for two-phase commits")?;
+    let counted = control.line.rows(COUNTED, STEP).await.doing("checking for XA transactions")?;
     let count = |name: &str| {
         counted.iter().find(|row| row.text_or_empty("Variable_name") == name).and_then(|row| row.number("Value"))
     };
@@ -45,17 +45,17 @@ pub(crate) async fn close_for_switch(control: &mut Control, limit: Duration) -> 
         return Ok(done);
     }
     let left = limit.saturating_sub(begun.elapsed());
-    if !xa::settle(&mut control.line, left).await.doing("waiting for two-phase commits")? {
+    if !xa::settle(&mut control.line, left).await.doing("waiting for XA transactions")? {
         let limit = limit.as_millis();
-        let why = format!("two-phase commits (XA), which read-only does not stop, were not ended within {limit} ms");
+        let why = format!("XA transactions did not finish within {limit} ms");
         return Err(ControlError::NotInForce(why));
     }
-    let after = control.line.row(STATE, STEP).await.doing("reading the final set")?;
+    let after = control.line.row(STATE, STEP).await.doing("reading the final GTID set")?;
     if after.is_on("closed") { closed(control, &after) } else { Err(cleared()) }
 }
 
 fn cleared() -> ControlError {
-    ControlError::NotInForce("super_read_only was set and is off again; somebody else clears it".into())
+    ControlError::NotInForce("another client turned super_read_only off again".into())
 }
 
 /// Makes our server read-only.
@@ -78,7 +78,7 @@ pub(crate) async fn close(control: &mut Control, limit: Duration) -> Result<Done
         }
         Err(fault) => return Err(fault).doing("making the server read-only"),
     }
-    let after = control.line.row(STATE, STEP).await.doing("reading super_read_only back")?;
+    let after = control.line.row(STATE, STEP).await.doing("verifying super_read_only")?;
     if after.is_on("closed") {
         return closed(control, &after);
     }
@@ -88,12 +88,13 @@ pub(crate) async fn close(control: &mut Control, limit: Duration) -> Result<Done
 /// See [`crate::core::action::MysqlAction::LookBeforeClose`].
 pub(crate) async fn look_before_switch(control: &mut Control) -> Result<Done, ControlError> {
     look(control).await?;
-    match xa::left_behind(&mut control.line).await.doing("looking for two-phase commits")? {
+    match xa::left_behind(&mut control.line).await.doing("checking for XA transactions")? {
         0 => Ok(Done::Done),
         left => Err(ControlError::HeldUp {
             blockers: format!(
-                "{left} two-phase commits that were prepared and not ended: XA RECOVER names them, XA COMMIT or XA ROLLBACK ends each (where it \
-                 names none, InnoDB still takes back what a crash has left)"
+                "{left} prepared XA transaction(s); \
+                 hint: run XA RECOVER, then XA COMMIT or XA ROLLBACK (if none is listed, wait for InnoDB crash \
+                 recovery)"
             ),
         }),
     }
@@ -101,7 +102,7 @@ pub(crate) async fn look_before_switch(control: &mut Control) -> Result<Done, Co
 
 pub(crate) async fn look(control: &mut Control) -> Result<(), ControlError> {
     // The killer is opened before it is needed: 25 ms for a login are too long in the middle of a switch.
-    control.killer.open(STEP).await.doing("opening the connection that could end it")?;
+    control.killer.open(STEP).await.doing("opening a second connection for KILL QUERY")?;
     // Without the privilege to look it is tried, as far as its limit goes.
     let held_up_by = blockers::holding_up(&mut control.killer, STEP).await.unwrap_or_default();
     if held_up_by.is_empty() {
@@ -121,9 +122,9 @@ fn closed(control: &Control, row: &Row) -> Result<Done, ControlError> {
 async fn settle(control: &mut Control, limit: Duration, was_read_only: bool) -> Result<Done, ControlError> {
     let blockers = match blockers::sessions(&mut control.killer, STEP).await {
         Ok(sessions) => blockers::in_words(&sessions),
-        Err(fault) => format!("not known ({fault})"),
+        Err(fault) => format!("unknown: {fault}"),
     };
-    let after = control.line.row(STATE, STEP).await.doing("reading super_read_only back")?;
+    let after = control.line.row(STATE, STEP).await.doing("verifying super_read_only")?;
     if after.is_on("closed") {
         return closed(control, &after);
     }
@@ -143,7 +144,7 @@ pub(crate) async fn fence_remote(
     acknowledged: bool,
 ) -> Result<Done, ControlError> {
     const OFFLINE: &str = "SET GLOBAL offline_mode=ON";
-    const CUTTING: &str = "cutting the old primary's clients";
+    const CUTTING: &str = "disconnecting the old primary's clients";
     let work = async {
         let mut connection = connect_to(control, address, server_uuid, limit).await?;
         if acknowledged {
@@ -151,7 +152,7 @@ pub(crate) async fn fence_remote(
             // replicas too, and the heartbeat of an agent that is still there would wait for ever and keep read-only from coming.
             let mut killer = killer_for(control, address)?;
             if let Err(fault) = connection.run_or_kill(READ_ONLY, limit / 2, &mut killer).await {
-                tracing::debug!(%fault, "read-only did not come by itself on the old primary");
+                tracing::debug!(%fault, "cannot make the old primary read-only; enabling offline_mode");
             }
         }
         // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do

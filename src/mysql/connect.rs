@@ -41,7 +41,7 @@ pub enum Place {
 
 /// A text that is no `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("'{0}' is no address; write host:port, and an IPv6 address in brackets")]
+#[error("invalid address '{0}'; hint: use host:port, or [address]:port for IPv6")]
 pub struct BadAddress(String);
 
 impl Place {
@@ -286,11 +286,11 @@ struct InFlight(Option<Conn>);
 
 impl InFlight {
     async fn query(&mut self, sql: &[u8]) -> mysql_async::Result<Vec<mysql_async::Row>> {
-        driver::contained(self.0.as_mut().expect("present until finished").query(sql)).await
+        driver::contained(self.0.as_mut().expect("the connection is present until finish()").query(sql)).await
     }
 
     fn finish(mut self) -> Conn {
-        self.0.take().expect("present until finished")
+        self.0.take().expect("the connection is present until finish()")
     }
 }
 
@@ -434,7 +434,7 @@ impl Connection {
         match timeout(KILL_GRACE, statement).await {
             Ok(end) => end.map_err(interrupted),
             // Given up half way, which closes the connection.
-            Err(_) => Err(Fault::Lost { at, why: "a statement that cannot be ended".into() }),
+            Err(_) => Err(Fault::Lost { at, why: "statement still running after KILL QUERY".into() }),
         }
     }
 }
@@ -542,7 +542,7 @@ impl Line {
 }
 
 fn first(rows: Vec<Row>, at: &str) -> Result<Row, Fault> {
-    rows.into_iter().next().ok_or_else(|| Fault::Lost { at: at.to_owned(), why: "an empty answer".into() })
+    rows.into_iter().next().ok_or_else(|| Fault::Lost { at: at.to_owned(), why: "empty result set".into() })
 }
 
 /// Waits for `work` at the most until `limit`; for statements of several round trips that share one limit.

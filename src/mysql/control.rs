@@ -107,9 +107,7 @@ pub enum ControlError {
     #[error(transparent)]
     Address(#[from] BadAddress),
     /// Another server answers at that address.
-    #[error(
-        "{address} is server {found}, not {expected}; nothing was done there. Is mysql.advertise right on every host?"
-    )]
+    #[error("{address} has server_uuid {found}, expected {expected}; hint: check mysql.advertise on every host")]
     WrongServer {
         /// The address.
         address: String,
@@ -119,13 +117,16 @@ pub enum ControlError {
         found: String,
     },
     /// The lease was over when the server got the statement: it is still read-only.
-    #[error("the lease ended before the server could be opened; it stays read-only")]
+    #[error("the lease expired before writes were enabled; the server stays read-only")]
     TooLate,
     /// `prestop` has closed it.
-    #[error("mysqld is being stopped ('mysql-ha-agent prestop'): it is not made to take writes again")]
+    #[error("cannot enable writes: mysqld is being stopped (mysql-ha-agent prestop)")]
     BeingStopped,
     /// Something received is not executed, and the action would throw it away.
-    #[error("refused to {what}: received and not executed yet: {missing}; let the applier finish, or mend its error")]
+    #[error(
+        "cannot {what}: unapplied transactions in the relay log ({missing}); \
+         hint: wait for the applier, or fix the error in SHOW REPLICA STATUS"
+    )]
     Unapplied {
         /// What was refused.
         what: &'static str,
@@ -133,7 +134,8 @@ pub enum ControlError {
         missing: GtidSet,
     },
     /// The server did not become read-only in time; it is as writable as before.
-    #[error("the server did not become read-only within {} ms and takes writes again; in the way: {blockers}", limit.as_millis())]
+    #[error(
+        "the server did not become read-only within {} ms and stays writable; blockers: {blockers}", limit.as_millis())]
     NotClosed {
         /// The limit.
         limit: Duration,
@@ -141,13 +143,13 @@ pub enum ControlError {
         blockers: String,
     },
     /// Somebody would keep the server from becoming read-only, and all writes from finishing meanwhile: not even tried.
-    #[error("read-only would have to wait for {blockers}")]
+    #[error("super_read_only would be blocked by {blockers}")]
     HeldUp {
         /// Who is in the way.
         blockers: String,
     },
     /// A replication thread stopped with an error.
-    #[error("replication: {0}; see SHOW REPLICA STATUS")]
+    #[error("replication: {0}; hint: run SHOW REPLICA STATUS")]
     Replication(String),
     /// A change was made without an error and did not come about.
     #[error("{0}")]
@@ -352,7 +354,7 @@ impl Control {
             Ok(Err(error)) => Fault::Refused { at, why: error.to_string() },
             Err(_) => Fault::Timeout { at, after: limit },
         };
-        Err(fault).doing("looking whether the primary's host answers")
+        Err(fault).doing("checking that the primary's host is reachable")
     }
 
     pub(crate) async fn channel(&mut self) -> Result<Option<Channel>, ControlError> {
@@ -459,12 +461,12 @@ impl Control {
              JOIN performance_schema.threads holder ON holder.THREAD_ID = lock_waits.blocking \
              WHERE (applier.NAME LIKE 'thread/sql/slave%' OR applier.NAME LIKE 'thread/sql/replica%') \
              AND holder.NAME = 'thread/sql/one_connection'";
-        for row in self.line.rows(sql, STEP).await.doing("looking for what the applier waits for")? {
+        for row in self.line.rows(sql, STEP).await.doing("finding sessions that block the applier")? {
             let (id, user) = (row.number("id").unwrap_or(0), row.text_or_empty("user"));
             tracing::warn!(event = "applier_freed", id, user, "killing a session whose lock blocks the applier");
             match self.killer.run(&format!("KILL {id}"), STEP).await {
                 Err(Fault::Server { code: code::NO_SUCH_THREAD, .. }) => {}
-                other => other.doing("ending a session that holds the applier up")?,
+                other => other.doing("killing a session that blocks the applier")?,
             }
         }
         Ok(Done::Done)
@@ -513,8 +515,8 @@ impl Control {
             return Ok(Done::Done);
         }
         Err(ControlError::NotInForce(
-            "super_read_only and skip_replica_start were persisted, and a restart would not heed that: is persisted_globals_load off, or one of \
-             them on mysqld's command line?"
+            "a restart would ignore the persisted super_read_only or skip_replica_start; \
+             hint: enable persisted_globals_load and remove these options from mysqld's command line"
                 .into(),
         ))
     }
@@ -534,7 +536,7 @@ impl Control {
         match self.line.rows(&look, STEP).await {
             Ok(_) => return Ok(Done::Done),
             Err(fault) if missing(&fault) => {}
-            other => drop(other.doing("looking for the heartbeat table")?),
+            other => drop(other.doing("checking for the heartbeat table")?),
         }
         for sql in [
             format!("CREATE DATABASE IF NOT EXISTS {schema}"),
@@ -566,7 +568,7 @@ impl Control {
             self.markers
         );
         let mut line = Line::patient(self.line.target().clone());
-        heartbeats::open(&mut line, STEP, STEP).await.doing("connecting for a marker")?;
+        heartbeats::open(&mut line, STEP, STEP).await.doing("connecting to write a marker transaction")?;
         tokio::spawn(async move { line.run(&sql, Duration::from_secs(24 * 3600)).await });
         Ok(Done::Done)
     }
@@ -593,7 +595,7 @@ impl Control {
             tokio::time::sleep_until(drained).await;
             end_sessions(&mut line, busy).await
         });
-        end_sessions(&mut self.line, idle).await.doing("ending client connections")?;
+        end_sessions(&mut self.line, idle).await.doing("killing client connections")?;
         Ok(Done::Done)
     }
 }
@@ -617,7 +619,7 @@ pub(crate) async fn end_sessions(line: &mut Line, ids: Vec<u64>) -> Result<(), F
 
 fn runs_again() -> ControlError {
     ControlError::NotInForce(
-        "the IO thread was stopped and runs again; somebody else starts it (an operator, another tool)".into(),
+        "another client restarted the IO thread; hint: check for tools or operators running START REPLICA".into(),
     )
 }
 

@@ -47,7 +47,7 @@ pub async fn said(line: &mut Line, limit: Duration) -> Result<CopyStatus, Fault>
     let rows = match line.rows(STATUS, limit).await {
         Err(Fault::Server { code: code::NO_SUCH_TABLE, .. }) => {
             return Ok(none(
-                "the clone plugin is not loaded: include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
+                "the clone plugin is not loaded; hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
             ));
         }
         other => other?,
@@ -88,7 +88,7 @@ pub(crate) async fn begin(control: &mut Control, address: &str, server_uuid: &st
     // Refused while a commit waits: nobody is to be answered by what comes.
     semisync::stop_waiting(&mut control.line).await?;
     if !is_closed(control).await? {
-        return Err(ControlError::NotInForce("this server is not read-only: nothing was dropped".into()));
+        return Err(ControlError::NotInForce("clone not started: this server is not read-only".into()));
     }
     // The copy leaves it as it is, and the restart comes up read-only by it.
     control.persist_read_only().await?;
@@ -116,14 +116,11 @@ const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
 
 /// Loads the plugin on the donor where it is missing: refused by a read-only one, which `packaging/mysql-ha.cnf` loads it on.
 async fn load_at(donor: &mut Connection) -> Result<(), ControlError> {
-    let looked = donor.row(LOADED, STEP).await.doing("looking for the clone plugin on the other server")?;
+    let looked = donor.row(LOADED, STEP).await.doing("checking for the clone plugin on the donor")?;
     if looked.number("loaded") == Some(1) {
         return Ok(());
     }
-    donor
-        .run(INSTALL, STEP)
-        .await
-        .doing("loading the clone plugin on the other server (packaging/mysql-ha.cnf does it at its start)")
+    donor.run(INSTALL, STEP).await.doing("loading the clone plugin on the donor (see packaging/mysql-ha.cnf)")
 }
 
 /// With `super_read_only` lifted and `read_only` left: begins, and waits until that is certain.
@@ -131,17 +128,17 @@ async fn load_at(donor: &mut Connection) -> Result<(), ControlError> {
 async fn lifted(control: &mut Control, address: &str) -> Result<bool, ControlError> {
     let Place::Tcp { host, port } = Place::tcp(address)? else { return Ok(false) };
     let before = last_begun(control).await?;
-    let looked = control.line.row(LOADED, STEP).await.doing("looking for the clone plugin")?;
+    let looked = control.line.row(LOADED, STEP).await.doing("checking for the clone plugin")?;
     // Loaded now by INSTALL PLUGIN it would be gone after the restart that ends the copy, with the table in which that is noted: nobody could
     // say any more what has become of it, and the next try would destroy it.
     if looked.number("loaded") != Some(1) {
         return Err(ControlError::NotInForce(
-            "the clone plugin is not loaded at this server's start, and nothing was dropped: include packaging/mysql-ha.cnf in my.cnf and \
-             restart mysqld"
+            "clone not started: the clone plugin is not loaded; \
+             hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
                 .into(),
         ));
     }
-    control.line.run("SET GLOBAL super_read_only=OFF", STEP).await.doing("lifting super_read_only for CLONE")?;
+    control.line.run("SET GLOBAL super_read_only=OFF", STEP).await.doing("disabling super_read_only for CLONE")?;
     let donors = format!("SET GLOBAL clone_valid_donor_list={}", literal(&format!("{host}:{port}")));
     control.line.run(&donors, STEP).await.doing("setting clone_valid_donor_list")?;
     let demanded = demand_tls(control).await?;
@@ -192,12 +189,15 @@ async fn start_clone(
         };
         match &result {
             Err(fault) if fault.code() == Some(TO_BE_STARTED) => {
-                tracing::warn!(event = "copied", "the copy is complete; nobody restarts mysqld, which ends: start it");
+                tracing::warn!(
+                    event = "copied",
+                    "clone complete, but mysqld cannot restart itself; hint: start mysqld after it exits"
+                );
                 copied.send_modify(|count| *count += 1);
             }
             // mysqld restarts itself at the end.
-            Ok(()) | Err(Fault::Lost { .. }) => tracing::info!(event = "copied", "CLONE has ended; mysqld restarts"),
-            Err(fault) => tracing::warn!(event = "copy_failed", %fault, "CLONE has failed"),
+            Ok(()) | Err(Fault::Lost { .. }) => tracing::info!(event = "copied", "clone ended; mysqld is restarting"),
+            Err(fault) => tracing::warn!(event = "copy_failed", %fault, "clone failed"),
         }
         let _ = tell.send(result);
     });
@@ -228,10 +228,10 @@ async fn has_begun(
             Ok(Err(fault)) if fault.code() == Some(TO_BE_STARTED) => return Ok(true),
             // Or somebody has ended mysqld.
             Ok(Err(Fault::Lost { .. })) => return Ok(dropped),
-            Ok(Err(fault)) => return Err(fault).doing("beginning to copy the other server"),
+            Ok(Err(fault)) => return Err(fault).doing("starting the clone"),
             Err(_) if Instant::now() >= end => {
-                let what = if begun { "dropped what is here" } else { "begun" };
-                let text = format!("CLONE has not {what} in time and is made to fail: the server is read-only again");
+                let what = if begun { "drop the local data" } else { "start" };
+                let text = format!("CLONE did not {what} in time; aborting it by restoring super_read_only");
                 return Err(ControlError::NotInForce(text));
             }
             Err(_) => sleep(POLL).await,
@@ -242,11 +242,11 @@ async fn has_begun(
 /// See [`crate::core::action::MysqlAction::EndCopy`].
 pub(crate) async fn end(control: &mut Control) -> Result<Done, ControlError> {
     let sql = "SELECT PID AS id FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
-    let rows = control.line.rows(sql, STEP).await.doing("looking for the copy under way")?;
+    let rows = control.line.rows(sql, STEP).await.doing("checking for a running clone")?;
     if let Some(id) = rows.first().and_then(|row| row.number("id")) {
         match control.line.run(&format!("KILL QUERY {id}"), STEP).await {
             Err(Fault::Server { code: code::NO_SUCH_THREAD, .. }) => {}
-            other => other.doing("ending the copy under way")?,
+            other => other.doing("cancelling the running clone")?,
         }
     }
     Ok(Done::Done)
@@ -256,16 +256,16 @@ pub(crate) async fn end(control: &mut Control) -> Result<Done, ControlError> {
 /// same: where the note of the copy cannot be read, an old copy passes for a new one.
 pub(crate) async fn forget_channels(control: &mut Control) -> Result<Done, ControlError> {
     if !is_closed(control).await? {
-        return Err(ControlError::NotInForce("the server came back from a copy and is not read-only".into()));
+        return Err(ControlError::NotInForce("the server is not read-only after the clone".into()));
     }
     control.stop_io().await?;
     let missing = control.position().await?.unapplied();
     if !missing.is_empty() {
         // Once it is applied the next try goes on.
         control.start_applier().await?;
-        return Err(ControlError::Unapplied { what: "throw the copied replication channels away", missing });
+        return Err(ControlError::Unapplied { what: "reset the cloned replication channels", missing });
     }
     control.line.run("STOP REPLICA", STEP).await.doing("stopping replication")?;
-    control.line.run("RESET REPLICA ALL", STEP).await.doing("throwing the copied replication channels away")?;
+    control.line.run("RESET REPLICA ALL", STEP).await.doing("resetting the cloned replication channels")?;
     Ok(Done::Done)
 }

@@ -21,8 +21,9 @@ pub(crate) async fn lift(control: &mut Control) -> Result<Done, ControlError> {
     lifted?;
     tracing::warn!(
         event = "delay_lifted",
-        "this replica applied with a delay and alone had what the next primary needs, so it applies without: to have the delay back, once it \
-         replicates again: STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_DELAY={}; START REPLICA SQL_THREAD",
+        "removed the replication delay: only this replica has transactions the next primary needs; \
+         hint: after the failover, run STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_DELAY={}; START \
+         REPLICA SQL_THREAD",
         delay.as_secs()
     );
     Ok(Done::Done)
@@ -35,5 +36,5 @@ async fn without_delay(control: &mut Control) -> Result<(), ControlError> {
         literal(&row.text_or_empty("Relay_Log_File")),
         row.number("Relay_Log_Pos").unwrap_or(0)
     );
-    control.run_on_channel(&sql, "taking the delay of replication away").await
+    control.run_on_channel(&sql, "removing the replication delay").await
 }

@@ -95,7 +95,8 @@ pub async fn note_disabled(line: &mut Line, schema: &str, limit: Duration) -> Re
     );
     connection.run(&sql, limit).await?;
     for Note { event, off, .. } in &changed {
-        tracing::info!(event = "event_noted", scheduled = %event, off, "whether this event is off here is noted for the next primary");
+        tracing::info!(event = "event_noted", scheduled = %event, off,
+            "recorded the event's status for the next primary");
     }
     Ok(!others.is_empty())
 }
@@ -126,7 +127,7 @@ pub async fn enable(target: Target, schema: String) -> bool {
     let (mut connection, events, notes) = match found.await {
         Ok(found) => found,
         Err(fault) => {
-            tracing::warn!(event = "scheduled_events", %fault, "events that replication had disabled were not looked for");
+            tracing::warn!(event = "scheduled_events", %fault, "cannot list replica-side disabled events");
             return true;
         }
     };
@@ -135,20 +136,22 @@ pub async fn enable(target: Target, schema: String) -> bool {
         let off = notes.iter().any(|note| note.off && note.event == named(row));
         match alter(&mut connection, row, if off { "DISABLE" } else { "ENABLE" }).await {
             Ok(false) => tracing::warn!(event = "scheduled_events", %db, scheduled = %event,
-                "event not enabled: its name or definer cannot be quoted in its character set; recreate it in utf8mb4"
+                "event not enabled: its name or definer cannot be quoted in its character set; \
+                 hint: recreate the event in utf8mb4"
             ),
             Ok(true) if off => {
                 tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event left disabled, as it was on the old primary")
             }
             Ok(true) => {
-                tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event enabled here, and disabled on all others by replication")
+                tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event enabled on this primary")
             }
             Err(fault @ Fault::Server { .. }) => tracing::warn!(event = "scheduled_events",
                 %db, scheduled = %event, %fault,
-                "event not enabled; do it by hand (ALTER DEFINER=… EVENT … ENABLE), and grant the agent SET_ANY_DEFINER"
+                "event not enabled; hint: run ALTER DEFINER=… EVENT … ENABLE, and grant the agent SET_ANY_DEFINER"
             ),
             Err(fault) => {
-                tracing::warn!(event = "scheduled_events", %db, scheduled = %event, %fault, "event not enabled yet: this one and the rest are tried again");
+                tracing::warn!(event = "scheduled_events", %db, scheduled = %event, %fault,
+                    "event not enabled yet; will retry the remaining events");
                 return true;
             }
         }

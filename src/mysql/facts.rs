@@ -464,7 +464,8 @@ async fn applier_row_operations(connection: &mut Connection, limit: Duration) ->
 
 /// A GTID set as the server printed it.
 pub(crate) fn set(text: &str, at: &str) -> Result<GtidSet, Fault> {
-    text.parse().map_err(|error| Fault::Lost { at: at.to_owned(), why: format!("unreadable answer: {error}") })
+    text.parse()
+        .map_err(|error| Fault::Lost { at: at.to_owned(), why: format!("invalid GTID set in the response: {error}") })
 }
 
 /// `@@gtid_owned`: `UUID:5#12:6#13`, behind each number the session that has it in hand, and the next UUID right behind that.

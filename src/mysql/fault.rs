@@ -13,7 +13,8 @@ use crate::tls::words;
 pub enum Fault {
     /// The server lives and does not accept our account.
     #[error(
-        "{at}: access denied ({message}); check mysql.user and mysql.password, and that the account is not locked or expired"
+        "{at}: access denied ({message}); \
+         hint: check mysql.user and mysql.password, and that the account is not locked or expired"
     )]
     RefusedPassword {
         /// The server.
@@ -31,7 +32,8 @@ pub enum Fault {
     },
     /// The server lives and has no connection left for us.
     #[error(
-        "{at}: no connection left ({message}); raise max_connections, or configure the server's admin_address as mysql.admin"
+        "{at}: connection limit reached ({message}); \
+         hint: raise max_connections, or set mysql.admin to the server's admin_address"
     )]
     TooManyConnections {
         /// The server.
@@ -49,7 +51,8 @@ pub enum Fault {
     },
     /// The server lives, and shows nobody's sessions: who is not among them may wait all the same.
     #[error(
-        "{at}: performance_schema is OFF, so it cannot be seen who waits; remove that from the server's file and restart it"
+        "{at}: cannot list sessions: performance_schema is OFF; \
+         hint: set performance_schema=ON in my.cnf and restart mysqld"
     )]
     Blind {
         /// The server.
@@ -66,7 +69,7 @@ pub enum Fault {
         message: String,
     },
     /// The connection broke: killed, or the server is gone. What became of the statement is not known.
-    #[error("{at}: connection lost ({why}); the outcome of the statement is not known")]
+    #[error("{at}: connection lost ({why}); statement outcome unknown")]
     Lost {
         /// The server.
         at: String,
@@ -74,7 +77,7 @@ pub enum Fault {
         why: String,
     },
     /// No answer in time. What became of the statement is not known.
-    #[error("{at}: no answer within {} ms; the server may be overloaded, frozen, or cut off", after.as_millis())]
+    #[error("{at}: no response within {} ms", after.as_millis())]
     Timeout {
         /// The server.
         at: String,
@@ -82,7 +85,7 @@ pub enum Fault {
         after: Duration,
     },
     /// Nobody listens there.
-    #[error("{at}: cannot connect ({why}); is mysqld running, and is the address right?")]
+    #[error("{at}: cannot connect ({why}); hint: check that mysqld is running and the address is correct")]
     Refused {
         /// The server.
         at: String,
@@ -112,13 +115,14 @@ impl Fault {
         const PLAIN_REFUSED: u16 = 3159;
         let why = match (error, files) {
             (Error::Server(server), None) if server.code == PLAIN_REFUSED => {
-                format!("it lets nobody in without TLS ({}): set mysql.tls.ca_file", server.message)
+                format!("the server requires TLS ({}); hint: set mysql.tls.ca_file", server.message)
             }
             (Error::Driver(DriverError::NoClientSslFlagFromServer), _) => {
-                "it has no TLS: give mysqld ssl_ca, ssl_cert and ssl_key, or remove mysql.tls".to_owned()
+                "the server has TLS disabled; hint: set ssl_ca, ssl_cert and ssl_key in my.cnf, or remove mysql.tls"
+                    .to_owned()
             }
             (Error::Io(IoError::Io(error)), Some(files)) => words::of_io(error, host, files)?,
-            (Error::Io(IoError::Tls(error)), _) => format!("TLS failed: {error}; look at the files of mysql.tls"),
+            (Error::Io(IoError::Tls(error)), _) => format!("TLS failed: {error}; hint: check the files in mysql.tls"),
             _ => return None,
         };
         Some(Self::Tls { at: at.to_owned(), why })
@@ -135,8 +139,7 @@ impl Fault {
             // MySQL hides which accounts there are: for one that is missing it asks for the password by a plugin that the name decides,
             // `sha256_password` for some (seen on 9.7).
             Error::Driver(DriverError::UnknownAuthPlugin { name }) => {
-                let message =
-                    format!("there is no such account, or it is made with {name} instead of caching_sha2_password");
+                let message = format!("the account does not exist, or uses {name} instead of caching_sha2_password");
                 Self::RefusedPassword { at, message }
             }
             other => Self::Lost { at, why: other.to_string() },

@@ -230,7 +230,7 @@ impl Fence {
                 report.harmless = Some(start.elapsed());
                 return report;
             }
-            report.trouble.push("super_read_only was ON and is OFF again".into());
+            report.trouble.push("another client turned super_read_only off again".into());
             report.unmarked = false;
         }
         if !needed() {
@@ -243,9 +243,9 @@ impl Fence {
                 // Its word is all there is then, and a word is not enough: that mysqld is dead was not seen.
                 self.by_command(budget.saturating_sub(start.elapsed()), &mut report).await;
                 Fenced::Failed(format!(
-                    "not read-only within {} ms, and the process to kill is not known (set fencing.mysqld_pid_file); {}",
+                    "mysqld is not read-only after {} ms and its pid is unknown (fencing.mysqld_pid_file): {}",
                     budget.as_millis(),
-                    report.trouble.last().map_or("nothing answered", String::as_str)
+                    report.trouble.last().map_or("no response", String::as_str)
                 ))
             }
         };
@@ -255,7 +255,8 @@ impl Fence {
     /// After a fence that is [`Report::unmarked`], and noted nowhere else: `offline_mode` after all.
     pub async fn mark(&mut self) {
         if let Err(fault) = self.hand.run(OFFLINE, AFTERWARDS).await {
-            tracing::warn!(event = "fence_unmarked", %fault, "after a restart of the agent this read-only may count as set by hand");
+            tracing::warn!(event = "fence_unmarked", %fault,
+                "cannot set offline_mode; a restarted agent may mistake this fence for a manual change");
         }
     }
 
@@ -290,10 +291,10 @@ impl Fence {
             let pid = mysqld.pid();
             if self.another_serves(mysqld) {
                 return Fenced::Failed(format!(
-                    "mysqld (pid {pid}) was killed and is not gone yet, and another process has its socket"
+                    "mysqld (pid {pid}) has not exited after SIGKILL, and another process owns its socket"
                 ));
             }
-            note(report, format!("mysqld (pid {pid}) was killed and is not gone yet (it may wait for a disk)"));
+            note(report, format!("mysqld (pid {pid}) has not exited after SIGKILL (possibly blocked on disk I/O)"));
         }
         Fenced::Dead
     }
@@ -327,7 +328,7 @@ impl Fence {
         );
         let waiting = match self.hand.rows(&sql, AFTERWARDS).await {
             Ok(rows) => rows,
-            Err(fault) => return note(report, format!("the read-only statement could not be ended: {fault}")),
+            Err(fault) => return note(report, format!("cannot cancel SET GLOBAL super_read_only: {fault}")),
         };
         for id in waiting.iter().filter_map(|row| row.number("id")) {
             if let Err(fault) = self.hand.run(&format!("KILL {id}"), AFTERWARDS).await {
@@ -389,7 +390,7 @@ fn is_disconnected(mysqld: &Mysqld) -> bool {
 async fn go_offline(hand: &mut Line, end: Instant, report: &mut Report) {
     let left = end.saturating_duration_since(Instant::now());
     if let Err(fault) = hand.run(OFFLINE, left).await {
-        report.trouble.push(format!("offline_mode: {fault}"));
+        report.trouble.push(format!("setting offline_mode: {fault}"));
     }
 }
 
@@ -438,7 +439,7 @@ async fn kill_blockers(hand: &mut Line, user: &str, spare: &[String], end: Insta
     let mut all = match blockers::sessions(hand, left).await {
         Ok(all) => all,
         Err(fault) => {
-            note(report, format!("sessions: {fault}"));
+            note(report, format!("listing sessions: {fault}"));
             return;
         }
     };

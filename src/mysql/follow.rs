@@ -81,7 +81,7 @@ pub(crate) async fn follow(
     match control.channel().await? {
         Some(channel) if !channel.sql_running => Err(ControlError::Replication(applier_error(&channel))),
         Some(_) => Ok(Done::Done),
-        None => Err(ControlError::NotInForce("the replication channel just made is gone; somebody reset it".into())),
+        None => Err(ControlError::NotInForce("another client reset the new replication channel".into())),
     }
 }
 
@@ -170,8 +170,8 @@ async fn connect_as(
     server_uuid: &str,
     limit: Duration,
 ) -> Result<Connection, ControlError> {
-    let mut connection = Connection::open(target, limit).await.doing("connecting to another server of the cluster")?;
-    let row = connection.row("SELECT @@server_uuid AS uuid", limit).await.doing("asking for server_uuid")?;
+    let mut connection = Connection::open(target, limit).await.doing("connecting to another cluster member")?;
+    let row = connection.row("SELECT @@server_uuid AS uuid", limit).await.doing("reading server_uuid")?;
     let found = row.text_or_empty("uuid");
     if found.eq_ignore_ascii_case(server_uuid) {
         return Ok(connection);
@@ -187,7 +187,7 @@ async fn close_for_following(control: &mut Control) -> Result<(), ControlError> 
         super::close::close(control, STEP).await?;
     }
     if row.is_on("offline") {
-        control.line.run("SET GLOBAL offline_mode=OFF", STEP).await.doing("lifting offline_mode")?;
+        control.line.run("SET GLOBAL offline_mode=OFF", STEP).await.doing("disabling offline_mode")?;
     }
     Ok(())
 }
@@ -260,7 +260,10 @@ pub(crate) async fn authorities(control: &mut Control) -> Result<Option<String>,
     let row = control.line.row("SELECT @@global.ssl_ca AS ca", STEP).await.doing("reading ssl_ca")?;
     let ca = row.text_or_empty("ca");
     if ca.is_empty() {
-        tracing::warn!(event = "replication_tls", "the source's certificate is not checked: this mysqld has no ssl_ca");
+        tracing::warn!(
+            event = "replication_tls",
+            "cannot verify the source's certificate; hint: set ssl_ca on this server"
+        );
     }
     Ok(Some(ca).filter(|ca| !ca.is_empty()))
 }
@@ -287,7 +290,7 @@ async fn repoint(control: &mut Control, address: &str, account: &Account) -> Res
         tracing::info!(
             event = "replication_tls",
             source = address,
-            "replication was allowed TLS and is now set up without, as mysql.replication.tls is false"
+            "disabling TLS for replication because mysql.replication.tls is false"
         );
     }
     let (name, options) = match present {
@@ -299,7 +302,7 @@ async fn repoint(control: &mut Control, address: &str, account: &Account) -> Res
     };
     let change = change_source(&transport, options, account, &host, port, present.is_none() || by_position);
     let sql = format!("{change} FOR CHANNEL {}", literal(&name));
-    control.line.run(&sql, STEP).await.doing("pointing replication at another source")?;
+    control.line.run(&sql, STEP).await.doing("changing the replication source")?;
     if present.is_none() {
         control.option_store.clear().await;
     }
@@ -331,7 +334,7 @@ fn points_there(row: &Row, host: &str, port: u16, transport: &Transport, account
 /// Sees to it that `CHANGE REPLICATION SOURCE` throws nothing away; the IO thread has stopped, `missing` is what was
 /// received and not executed then.
 async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: GtidSet) -> Result<(), ControlError> {
-    const WHAT: &str = "point replication at another source";
+    const WHAT: &str = "change the replication source";
     if by_position {
         // Switching to auto-position needs both threads stopped, and so everything executed.
         if !missing.is_empty() {
@@ -388,7 +391,7 @@ async fn try_account(control: &Control, address: &str) -> Result<(), ControlErro
     let own = own_account(control);
     let target = control.line.target().account_at(address, &own.user, &own.password)?;
     let tried = Connection::open(&target, STEP).await;
-    tried.map(drop).doing("trying the account that mysql.replication names; replication goes on by the present one")
+    tried.map(drop).doing("testing the new mysql.replication account (the current account stays in use)")
 }
 
 fn change_source(

@@ -45,7 +45,7 @@ pub(crate) async fn give(
         "SELECT server_uuid, name, epoch, sequence, written_at FROM {schema}.heartbeat WHERE server_uuid <> {}",
         literal(server_uuid)
     );
-    let rows = control.line.rows(&sql, STEP).await.doing("reading the heartbeats here")?;
+    let rows = control.line.rows(&sql, STEP).await.doing("reading the local heartbeats")?;
     let rows = statement(&schema, &rows);
     let mut primary = connect_to(control, address, server_uuid, STEP).await?;
     let (executed, committing) = executed_there(&mut primary, address).await?;
@@ -61,7 +61,7 @@ pub(crate) async fn give(
         }
         Ok(Done::Done)
     };
-    within(LIMIT, address, committed).await.doing("committing heartbeats of this server on the primary")
+    within(LIMIT, address, committed).await.doing("committing this server's heartbeats on the primary")
 }
 
 /// Writes these rows where they are missing or older.

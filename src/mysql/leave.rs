@@ -27,7 +27,7 @@ pub struct Before {
 /// # Errors
 /// See [`ControlError`].
 pub async fn server_uuid(line: &mut Line) -> Result<String, ControlError> {
-    let row = line.row("SELECT @@server_uuid AS uuid", STEP).await.doing("asking for server_uuid")?;
+    let row = line.row("SELECT @@server_uuid AS uuid", STEP).await.doing("reading server_uuid")?;
     Ok(row.text_or_empty("uuid"))
 }
 
@@ -46,7 +46,7 @@ pub async fn stop_acknowledging(line: &mut Line) -> Result<Before, ControlError>
     let receiving = threads(line).await?.is_some_and(|[io, sql]| io != "No" || sql == "Yes");
     if let Some(generation) = generation {
         let variable = format!("{}_enabled", generation.replica());
-        line.run(&format!("SET GLOBAL {variable}=OFF"), STEP).await.doing("switching acknowledgements off")?;
+        line.run(&format!("SET GLOBAL {variable}=OFF"), STEP).await.doing("disabling semi-sync acknowledgements")?;
         reset_persisted(line, &variable).await?;
     }
     if threads(line).await?.is_some() {
@@ -57,9 +57,7 @@ pub async fn stop_acknowledging(line: &mut Line) -> Result<Before, ControlError>
         None => true,
     };
     if !off || threads(line).await?.is_some_and(|[io, _]| io != "No") {
-        return Err(ControlError::NotInForce(
-            "acknowledgements were switched off and are on again; somebody else does it".into(),
-        ));
+        return Err(ControlError::NotInForce("another client re-enabled semi-sync or restarted the IO thread".into()));
     }
     Ok(Before { receiving, acknowledging })
 }
@@ -71,7 +69,7 @@ pub async fn stop_acknowledging(line: &mut Line) -> Result<Before, ControlError>
 pub async fn receive_again(line: &mut Line, before: Before, acknowledge: bool) -> Result<(), ControlError> {
     if let Some(generation) = before.acknowledging.filter(|_| acknowledge) {
         let sql = format!("SET GLOBAL {}_enabled=ON", generation.replica());
-        line.run(&sql, STEP).await.doing("switching acknowledgements on again")?;
+        line.run(&sql, STEP).await.doing("re-enabling semi-sync acknowledgements")?;
     }
     if before.receiving {
         line.run("START REPLICA IO_THREAD", STEP).await.doing("starting the IO thread")?;
@@ -141,24 +139,25 @@ pub async fn forget_primary(line: &mut Line, schema: &str) -> Result<(), Control
     semisync::stop_waiting(line).await?;
     if is_on(line, "super_read_only").await? {
         return Err(ControlError::NotInForce(format!(
-            "the server is read-only, so the schema {schema} stays; make it writable and drop it, or leave again"
+            "cannot drop schema {schema}: the server is read-only; \
+             hint: make the server writable, then drop the schema or run leave again"
         )));
     }
     let name = identifier(schema);
     for table in ["heartbeat", "local"] {
         let sql = format!("DROP TABLE IF EXISTS {name}.{table}");
-        line.run(&sql, STEP).await.doing("dropping the heartbeat's tables")?;
+        line.run(&sql, STEP).await.doing("dropping the heartbeat tables")?;
     }
     let literal = super::connect::literal(schema);
     let sql = format!("SELECT COUNT(*) AS others FROM information_schema.TABLES WHERE TABLE_SCHEMA = {literal}");
-    if line.row(&sql, STEP).await.doing("looking into the heartbeat's schema")?.number("others") == Some(0) {
-        line.run(&format!("DROP DATABASE IF EXISTS {name}"), STEP).await.doing("dropping the heartbeat's schema")?;
+    if line.row(&sql, STEP).await.doing("listing the tables in the heartbeat schema")?.number("others") == Some(0) {
+        line.run(&format!("DROP DATABASE IF EXISTS {name}"), STEP).await.doing("dropping the heartbeat schema")?;
     }
     Ok(())
 }
 
 async fn reset_persisted(line: &mut Line, variable: &str) -> Result<(), ControlError> {
-    line.run(&format!("RESET PERSIST IF EXISTS {variable}"), STEP).await.doing("taking back what was persisted")
+    line.run(&format!("RESET PERSIST IF EXISTS {variable}"), STEP).await.doing("resetting persisted variables")
 }
 
 async fn is_on(line: &mut Line, variable: &str) -> Result<bool, ControlError> {

@@ -33,12 +33,12 @@ pub(crate) async fn open(
         super::semisync::await_acknowledgements(&mut control.line, acknowledgements).await?;
     }
     if let Err(error) = binlog::begin_new_file(&mut control.line, binlog::WHILE_CLIENTS_WAIT).await {
-        tracing::debug!(%error, "replicas have to read the present binary log file from its start");
+        tracing::debug!(%error, "cannot rotate the binlog; replicas must scan the current file from its start");
     }
     // Clients that come in now meet a read-only server for a moment.
     let sql = "SELECT @@global.offline_mode AS offline";
     if control.line.row(sql, STEP).await.doing("reading offline_mode")?.is_on("offline") {
-        control.line.run("SET GLOBAL offline_mode=OFF", STEP).await.doing("lifting offline_mode")?;
+        control.line.run("SET GLOBAL offline_mode=OFF", STEP).await.doing("disabling offline_mode")?;
     }
     clear_read_only(&mut control.line, not_after).await?;
     // In the background: applications wait for the primary, not for its events.
@@ -56,7 +56,7 @@ async fn end_receiving(control: &mut Control) -> Result<(), ControlError> {
     let position = control.stop_receiving().await?;
     match position.unapplied() {
         missing if missing.is_empty() => Ok(()),
-        missing => Err(ControlError::Unapplied { what: "open the server", missing }),
+        missing => Err(ControlError::Unapplied { what: "enable writes", missing }),
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn forget_source(control: &mut Control) -> Result<Done, Control
     if control.channel().await?.is_some() {
         super::channel_options::save(control).await?;
         control.run_on_channel("STOP REPLICA", "stopping replication").await?;
-        control.run_on_channel("RESET REPLICA ALL", "ending replication").await?;
+        control.run_on_channel("RESET REPLICA ALL", "removing the replication channel").await?;
     }
     Ok(Done::Done)
 }
@@ -83,7 +83,7 @@ async fn clear_read_only(line: &mut Line, not_after: Moment) -> Result<(), Contr
     let sql = statement(&now, left);
     line.run(&sql, STEP).await.doing("making the server writable")?;
     let sql = "SELECT @@global.super_read_only OR @@global.read_only AS closed";
-    match line.row(sql, STEP).await.doing("reading super_read_only back")?.is_on("closed") {
+    match line.row(sql, STEP).await.doing("verifying super_read_only")?.is_on("closed") {
         true => Err(ControlError::TooLate),
         false => Ok(()),
     }

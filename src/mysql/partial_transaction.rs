@@ -54,7 +54,7 @@ async fn threads_in_transaction(control: &mut Control, channel: &str) -> Result<
     };
     let sql =
         [select("worker", "APPLYING_TRANSACTION"), select("coordinator", "PROCESSING_TRANSACTION")].join(" UNION ALL ");
-    let rows = control.line.rows(&sql, STEP).await.doing("looking for a partly received transaction")?;
+    let rows = control.line.rows(&sql, STEP).await.doing("checking for a partly received transaction")?;
     Ok(rows.iter().filter_map(|row| row.number("id")).collect())
 }
 

@@ -38,7 +38,7 @@ const LOGIN_PROBES: u32 = 3;
 /// The liveness query. It opens no table and takes no lock.
 const PING: &str = "DO 1";
 /// What holds a write up that came back for want of a lock.
-const ROW_LOCK: &str = "a lock on the heartbeat's row or table";
+const ROW_LOCK: &str = "a lock on the heartbeat row or table";
 
 /// A row of the heartbeat table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -389,7 +389,7 @@ impl Prober {
                 };
                 match cause(&sessions, &replace) {
                     Cause::Lock(by) => Outcome::Blocked { by: with_holders(by, &sessions) },
-                    _ => Outcome::Stalled { why: "writes are waiting, even those that need no replica".to_owned() },
+                    _ => Outcome::Stalled { why: "writes are stalled, even those that bypass semi-sync".to_owned() },
                 }
             }
         }
@@ -444,7 +444,7 @@ fn is_answer<T>(result: Option<&Result<T, Fault>>) -> bool {
 fn refusal(fault: &Fault) -> Option<Outcome> {
     let why = match fault {
         Fault::RefusedPassword { .. } | Fault::TooManyConnections { .. } | Fault::Tls { .. } => fault.to_string(),
-        _ if fault.is_denied() => format!("{fault}; grant what packaging/grants.sql grants"),
+        _ if fault.is_denied() => format!("{fault}; hint: grant the privileges in packaging/grants.sql"),
         _ => return None,
     };
     Some(Outcome::Refused { why })
@@ -452,7 +452,7 @@ fn refusal(fault: &Fault) -> Option<Outcome> {
 
 /// A heartbeat write that came back with an error.
 fn after_write(fault: &Fault) -> Outcome {
-    let why = format!("the heartbeat cannot be written: {fault}");
+    let why = format!("cannot write the heartbeat: {fault}");
     match fault {
         // Became read-only meanwhile: the facts say so, and decisions are made by them.
         Fault::ReadOnly { .. } => Outcome::Success,

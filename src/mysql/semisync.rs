@@ -44,7 +44,7 @@ async fn by_name(
 
 /// The generation of the plugin that makes this server acknowledge; none where none is.
 pub(crate) async fn replica_side(line: &mut Line) -> Result<Option<SemiSync>, ControlError> {
-    let found = by_name(line, "looking for the semi-sync plugin", |generation| {
+    let found = by_name(line, "checking for the semi-sync plugin", |generation| {
         format!("SELECT @@global.{}_enabled", generation.replica())
     });
     Ok(found.await?.map(|(generation, _)| generation))
@@ -61,7 +61,7 @@ async fn missing(line: &mut Line) -> Result<Vec<Missing>, ControlError> {
         [(SemiSync::source, "semisync_source.so"), (SemiSync::replica, "semisync_replica.so")];
     let mut missing = Vec::new();
     for (name, library) in sides {
-        let found = by_name(line, "looking for semi-sync's plugins", |generation| {
+        let found = by_name(line, "checking for the semi-sync plugins", |generation| {
             format!("SELECT @@global.{}_enabled", name(generation))
         });
         if found.await?.is_none() {
@@ -77,11 +77,12 @@ pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<Done, Cont
     if missing.is_empty() {
         return Ok(Done::Done);
     }
-    let grants = grants::of_session(&mut control.line, STEP).await.doing("reading what our account may do")?;
+    let grants = grants::of_session(&mut control.line, STEP).await.doing("reading the agent's privileges")?;
     if !grants.adds_to("mysql", "plugin") {
         return Err(ControlError::NotInForce(
-            "semi-sync's plugins are not loaded, and the agent's account may not load them (INSERT on mysql.plugin): run \
-             packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
+            "cannot load the semi-sync plugins: the agent lacks INSERT on mysql.plugin; \
+             hint: run packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart \
+             mysqld"
                 .into(),
         ));
     }
@@ -95,10 +96,10 @@ pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<Done, Cont
 async fn install(line: &mut Line, missing: &[Missing]) -> Result<(), ControlError> {
     for (plugin, library) in missing {
         let sql = format!("INSTALL PLUGIN {plugin} SONAME '{library}'");
-        line.run(&sql, STEP).await.doing("loading semi-sync's plugins (packaging/mysql-ha.cnf does it at a start)")?;
+        line.run(&sql, STEP).await.doing("loading the semi-sync plugins (see packaging/mysql-ha.cnf)")?;
         // The server's file may have it on: nothing is to wait or to acknowledge before that is decided.
         let sql = format!("SET GLOBAL {plugin}_enabled=OFF");
-        line.run(&sql, STEP).await.doing("switching semi-sync off")?;
+        line.run(&sql, STEP).await.doing("disabling semi-sync")?;
     }
     Ok(())
 }
@@ -127,10 +128,10 @@ async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Resul
 async fn lifted(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
     tracing::info!(
         event = "super_read_only_lifted",
-        "lifts super_read_only for a moment to load semi-sync's plugins; read_only stays"
+        "briefly disabling super_read_only to load the semi-sync plugins; read_only stays ON"
     );
     let lifted = control.line.run("SET GLOBAL super_read_only=OFF", STEP).await;
-    lifted.doing("lifting super_read_only for INSTALL PLUGIN")?;
+    lifted.doing("disabling super_read_only for INSTALL PLUGIN")?;
     install(&mut control.line, missing).await
 }
 
@@ -156,13 +157,13 @@ pub(crate) use restarts_closed;
 pub(crate) async fn await_acknowledgements(line: &mut Line, count: u32) -> Result<Done, ControlError> {
     if count == 0 {
         // Recorded as degraded before: what waits may be answered.
-        return switch_source_off(line, "switching semi-sync off").await.map(|()| Done::Done);
+        return switch_source_off(line, "disabling semi-sync").await.map(|()| Done::Done);
     }
-    match by_name(line, "switching semi-sync on", |generation| source_on(generation, count)).await? {
+    match by_name(line, "enabling semi-sync", |generation| source_on(generation, count)).await? {
         Some(_) => Ok(Done::Done),
         None => Err(ControlError::NotInForce(
-            "failover.durability is lossless and the semi-sync plugin is not loaded; include packaging/mysql-ha.cnf in my.cnf and \
-             restart mysqld, or the server stays read-only"
+            "failover.durability is lossless, but the semi-sync plugin is not loaded; \
+             hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
                 .into(),
         )),
     }
@@ -186,22 +187,22 @@ pub(crate) async fn stop_waiting(line: &mut Line) -> Result<(), ControlError> {
     if !nobody_waits(line).await? {
         return Ok(());
     }
-    switch_source_off(line, "switching semi-sync off on a replica").await
+    switch_source_off(line, "disabling source-side semi-sync on a replica").await
 }
 
 /// Whether the source side is on, and no commit waits; an error where one does.
 pub(crate) async fn nobody_waits(line: &mut Line) -> Result<bool, ControlError> {
-    let asked = by_name(line, "reading semi-sync", |generation| {
+    let asked = by_name(line, "reading the semi-sync settings", |generation| {
         format!("SELECT @@global.{}_enabled AS enabled", generation.source())
     });
     if !asked.await?.is_some_and(|(_, rows)| rows.first().is_some_and(|row| row.is_on("enabled"))) {
         return Ok(false);
     }
-    let sessions = blockers::sessions(line, STEP).await.doing("looking for waiting commits")?;
+    let sessions = blockers::sessions(line, STEP).await.doing("checking for waiting commits")?;
     if sessions.iter().any(blockers::Session::waits_for_ack) {
         return Err(ControlError::NotInForce(
-            "commits still wait for an acknowledgement that cannot come any more; restart mysqld (kill -9: an orderly \
-             shutdown would answer them with an OK)"
+            "commits are waiting for a semi-sync acknowledgement that cannot arrive; \
+             hint: kill -9 mysqld and restart it (a clean shutdown would report them as committed)"
                 .into(),
         ));
     }
@@ -212,7 +213,7 @@ pub(crate) async fn nobody_waits(line: &mut Line) -> Result<bool, ControlError> 
 /// same: only then is it loaded ([`load`]).
 pub(crate) async fn set_replica(line: &mut Line, on: bool) -> Result<(), ControlError> {
     let value = if on { "ON" } else { "OFF" };
-    let set = by_name(line, "switching semi-sync on the replica", |generation| {
+    let set = by_name(line, "configuring replica-side semi-sync", |generation| {
         format!("SET GLOBAL {}_enabled={value}", generation.replica())
     });
     set.await.map(drop)
@@ -220,7 +221,7 @@ pub(crate) async fn set_replica(line: &mut Line, on: bool) -> Result<(), Control
 
 /// Off after each restart, whatever the server's own file says: a returning replica must not acknowledge before it is recorded.
 pub(crate) async fn persist_replica_off(line: &mut Line) -> Result<(), ControlError> {
-    let doing = "persisting semi-sync's replica side as off";
+    let doing = "persisting replica-side semi-sync as OFF";
     by_name(line, doing, |generation| format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica())).await.map(drop)
 }
 

@@ -56,20 +56,20 @@ impl Fence {
             let ends = [end(Rung::ReadOnly), end(Rung::Offline), end(Rung::KillSessions)];
             self.close(ends, mysqld, &|| true, &mut report).await;
         }
-        let process = || mysqld.ok_or("the process to kill is not known (mysql.socket)");
+        let process = || mysqld.ok_or("the pid of mysqld is unknown; hint: check mysql.socket");
         let gone = || mysqld.is_some_and(|mysqld| mysqld.has_exited());
         if gone() {
             return (Stop::Gone, report);
         }
         let why = match self.commits_wait().await {
             Ok(0) => return (Stop::Ready, report),
-            Ok(waiting) => format!("{waiting} commits waited for an acknowledgement that did not come"),
+            Ok(waiting) => format!("{waiting} commit(s) never received a semi-sync acknowledgement"),
             Err(_) if gone() => return (Stop::Gone, report),
             Err(Fault::Blind { .. }) if !may_wait => return (Stop::Ready, report),
             Err(Fault::Timeout { .. } | Fault::Lost { .. }) if may_wait => {
-                "it gave no answer, and commits may have waited for acknowledgements".to_owned()
+                "mysqld did not respond and may have had unacknowledged commits".to_owned()
             }
-            Err(fault) => return (Stop::NotSafe(format!("whether commits wait is not known: {fault}")), report),
+            Err(fault) => return (Stop::NotSafe(format!("cannot check for waiting commits: {fault}")), report),
         };
         match process() {
             Ok(mysqld) => {

@@ -98,20 +98,18 @@ impl Flavor {
     pub fn unsupported(&self) -> Option<String> {
         let old = Version::parse(&self.version).is_none_or(|version| version < Version::OLDEST);
         Some(if self.is_mariadb() {
-            format!(
-                "this is MariaDB ({}), whose GTIDs are of another kind; point mysql.* to a MySQL server",
-                self.version
-            )
+            format!("MariaDB ({}) is not supported; hint: point mysql.* to a MySQL server", self.version)
         } else if old {
-            format!("MySQL {} is older than {}; upgrade the server", self.version, Version::OLDEST)
+            format!("MySQL {} is older than {}; hint: upgrade the server", self.version, Version::OLDEST)
         } else if self.group_member {
-            "this server is a member of a replication group, which elects its primary itself; use the one or the other: \
-             STOP GROUP_REPLICATION and start asynchronous replication, or do without this agent"
+            "Group Replication is not supported; \
+             hint: run STOP GROUP_REPLICATION and set up asynchronous replication, or remove the agent"
                 .to_owned()
         } else if self.gtid_mode != "ON" {
             format!(
-                "gtid_mode is {}; set gtid_mode=ON and enforce_gtid_consistency=ON on all servers (online: OFF, \
-                 OFF_PERMISSIVE, ON_PERMISSIVE, ON, one step at a time)",
+                "gtid_mode is {}; \
+                 hint: set enforce_gtid_consistency=ON and gtid_mode=ON on all servers (online: step through \
+                 OFF_PERMISSIVE, ON_PERMISSIVE, ON)",
                 self.gtid_mode
             )
         } else {

@@ -32,7 +32,7 @@ impl Kept {
         match taken.and_then(|()| StateDir::take(folder).map_err(|error| error.to_string())) {
             Ok(folder) => Some(Self { path: folder.path().join("topology.json"), holds: None, _folder: folder }),
             Err(why) => {
-                warn!(event = "not_kept", "{why} (route.state_dir). {WITHOUT}");
+                warn!(event = "not_kept", "{WITHOUT}: route.state_dir is unusable: {why}");
                 None
             }
         }
@@ -51,7 +51,7 @@ impl Kept {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
-                warn!(event = "not_kept", %error, "{} cannot be read and counts as absent", self.path.display());
+                warn!(event = "not_kept", %error, "ignoring the unreadable topology cache {}", self.path.display());
                 None
             }
         }
@@ -68,7 +68,7 @@ impl Kept {
             if let Some(last) = watcher.last_topology().filter(|_| watcher.age().is_zero()) {
                 let written = tokio::task::block_in_place(|| self.confirm(last));
                 if let (Err(error), false) = (&written, complained) {
-                    warn!(event = "not_kept", %error, "cannot write {}. {WITHOUT}", self.path.display());
+                    warn!(event = "not_kept", %error, "{WITHOUT}: cannot write {}", self.path.display());
                 }
                 complained = written.is_err();
             }
@@ -90,8 +90,7 @@ impl Kept {
     }
 }
 
-const WITHOUT: &str =
-    "The last topology is not kept: a router that starts while ZooKeeper is away will have to wait for it";
+const WITHOUT: &str = "the topology is not cached, so a restarted router must wait for ZooKeeper";
 
 #[cfg(test)]
 mod tests {

@@ -61,7 +61,7 @@ impl Pages {
         match target.split('?').next() {
             Some("/status") => Answer::json(200, &self.status()),
             Some("/metrics") => self.metrics().answer(),
-            _ => Answer::line(404, "no such path: there are /status and /metrics"),
+            _ => Answer::line(404, "no such path; valid paths: /status /metrics"),
         }
     }
 
@@ -80,7 +80,7 @@ impl Pages {
         let Status { epoch, topology_age_seconds, servers, ports, .. } = self.status();
         let mut page = Page::begin();
         page.gauge("router_epoch", "The epoch of the topology in use; 0 before one was read.", Some(epoch as f64));
-        let help = "For how long a change of the topology could have been missed; 0 while it is followed.";
+        let help = "How long the router has been unable to watch the topology; normally 0.";
         page.gauge("router_topology_age_seconds", help, Some(topology_age_seconds));
         let mut metric = |name, kind, help, values: &dyn Fn(&PortStatus) -> Values| {
             page.head(name, kind, help);
@@ -90,20 +90,20 @@ impl Pages {
                 }
             }
         };
-        metric("router_leads_to", "gauge", "Whether a new connection may be led to this server.", &|port| {
+        metric("router_leads_to", "gauge", "Whether new connections may go to this server.", &|port| {
             servers.keys().map(|server| (label("server", server), flag(port.leads_to.contains(server)))).collect()
         });
-        metric("router_connections", "gauge", "Connections that lead to this server.", &|port| {
+        metric("router_connections", "gauge", "Open connections to this server.", &|port| {
             port.open.iter().map(|(server, open)| (label("server", server), *open as f64)).collect()
         });
-        metric("router_held", "gauge", "Connections for which there is no server yet.", &|port| alone(port.held));
-        metric("router_led_total", "counter", "Connections that were led to a server.", &|port| alone(port.led));
-        metric("router_refused_total", "counter", "Connections that were told why they are not led on.", &|port| {
+        metric("router_held", "gauge", "Connections waiting for a server.", &|port| alone(port.held));
+        metric("router_led_total", "counter", "Connections forwarded to a server.", &|port| alone(port.led));
+        metric("router_refused_total", "counter", "Refused connections, by reason.", &|port| {
             port.refused.iter().map(|(reason, count)| (label("reason", reason), *count as f64)).collect()
         });
-        let help = "What applications have sent.";
+        let help = "Bytes sent by applications.";
         metric("router_to_servers_bytes_total", "counter", help, &|port| alone(port.bytes_to_servers));
-        let help = "What servers have sent.";
+        let help = "Bytes sent by servers.";
         metric("router_to_applications_bytes_total", "counter", help, &|port| alone(port.bytes_to_applications));
         page
     }

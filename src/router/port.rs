@@ -113,7 +113,7 @@ impl Port {
             match listener.accept().await {
                 Ok(client) => drop(tokio::spawn(Arc::clone(&self).lead(client))),
                 Err(error) => {
-                    warn!(event = "accept_failed", %error, "a connection could not be accepted");
+                    warn!(event = "accept_failed", %error, "cannot accept a connection");
                     sleep(PAUSE).await;
                 }
             }
@@ -154,10 +154,10 @@ async fn greeted(address: String, first: Vec<u8>, choosy: bool) -> io::Result<So
     server.write_all(&first).await?;
     match server.speaks().await? {
         true if choosy && server.refuses() => {
-            Err(io::Error::new(io::ErrorKind::ConnectionRefused, "it accepts no more connections"))
+            Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the server rejects new connections"))
         }
         true => Ok(server),
-        false => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it hung up without a greeting")),
+        false => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the server disconnected before the handshake")),
     }
 }
 

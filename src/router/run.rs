@@ -48,8 +48,12 @@ pub async fn run(config: Router) -> (Exit, String) {
             Ok(listener) => listener,
             Err(error) => {
                 // It may be free in a moment, or its address there: the service is tried again.
-                let mend = if error.kind() == ErrorKind::NotFound { "make its folder" } else { "free it" };
-                return (Exit::No, format!("cannot listen at {at}: {error}; {mend}, or change route.{name}"));
+                let mend = if error.kind() == ErrorKind::NotFound {
+                    "create the socket's directory"
+                } else {
+                    "free the address"
+                };
+                return (Exit::No, format!("cannot listen on {at}: {error}; hint: {mend}, or change route.{name}"));
             }
         };
         let port = Arc::new(Port {
@@ -64,7 +68,7 @@ pub async fn run(config: Router) -> (Exit, String) {
         });
         serving.spawn(Arc::clone(&port).serve(listener));
         ports.push(port);
-        info!(event = "listening", cluster, "{name} at {at}");
+        info!(event = "listening", cluster, "listening for {name} on {at}");
     }
     if let Some(kept) = kept {
         serving.spawn(kept.follow(watcher.clone(), primary(&watcher)));
@@ -75,7 +79,7 @@ pub async fn run(config: Router) -> (Exit, String) {
     Notifier::default().turned(clock::now());
     notify::told_to_stop().await;
     notify::stopping();
-    info!(event = "stopped", "the router stops, and its connections end");
+    info!(event = "stopped", "stopping the router and closing its connections");
     (Exit::Done, String::new())
 }
 
@@ -88,8 +92,8 @@ fn outlast_hangups() -> impl Future<Output = ()> {
         while hangups.recv().await.is_some() {
             warn!(
                 event = "not_reloaded",
-                "SIGHUP changes nothing: the topology is followed without it, and a changed file needs a restart, which \
-                 ends all connections"
+                "ignoring SIGHUP: the router cannot reload its configuration; \
+                 hint: restart the router, which closes all connections; topology changes need no restart"
             );
         }
     }
@@ -118,8 +122,8 @@ fn open_files_for(connections: usize) {
     if allowed < wanted {
         warn!(
             event = "few_files",
-            "only {allowed} files may be open, and route.max_connections = {connections} needs {wanted}: raise LimitNOFILE= in the unit, \
-             or lower it"
+            "the open file limit is {allowed}, but route.max_connections = {connections} needs {wanted}; \
+             hint: raise LimitNOFILE= in the unit, or lower route.max_connections"
         );
     }
 }

@@ -49,10 +49,10 @@ impl Material {
         let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
         let chain = certificates(chain).map_err(Unusable::Certificate)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
-            .map_err(|error| Unusable::Key(format!("holds no private key in PEM ({error})")))?;
+            .map_err(|error| Unusable::Key(format!("contains no PEM private key ({error})")))?;
         builder
             .with_client_auth_cert(chain, key)
-            .map_err(|error| Unusable::Key(format!("does not fit the certificate ({error})")))
+            .map_err(|error| Unusable::Key(format!("does not match the certificate ({error})")))
     }
 }
 
@@ -61,7 +61,7 @@ pub(super) fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, Want
     let chosen = CryptoProvider::get_default().cloned();
     let provider = chosen.unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    builder.expect("whoever has methods of TLS has some of 1.2 or 1.3").with_root_certificates(roots)
+    builder.expect("the crypto provider supports TLS 1.2 or 1.3").with_root_certificates(roots)
 }
 
 /// Which file cannot be used, and why.
@@ -76,15 +76,15 @@ pub(super) enum Unusable {
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match found {
-        Ok(found) if found.is_empty() => Err("holds no certificate in PEM (-----BEGIN CERTIFICATE-----)".into()),
+        Ok(found) if found.is_empty() => Err("contains no PEM certificate (-----BEGIN CERTIFICATE-----)".into()),
         Ok(found) => Ok(found),
-        Err(error) => Err(format!("is no PEM ({error})")),
+        Err(error) => Err(format!("is not valid PEM ({error})")),
     }
 }
 
 /// A file that cannot be used: which key names it, what is wrong, and the mend.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{key}: {} {what}; {mend}", file.display())]
+#[error("{key}: {} {what}; hint: {mend}", file.display())]
 pub struct BadFile {
     key: String,
     file: PathBuf,
@@ -197,7 +197,7 @@ impl Files {
         match (read, &*last) {
             (Ok(material), _) => Ok(last.insert(Arc::new(material)).clone()),
             (Err(bad), Some(last)) => {
-                warn!(event = "tls_files", %bad, "certificates are used as they were read before");
+                warn!(event = "tls_files", %bad, "cannot reload the TLS files; using the previous certificates");
                 Ok(last.clone())
             }
             (Err(bad), None) => Err(bad),
@@ -205,9 +205,9 @@ impl Files {
     }
 }
 
-const READABLE: &str = "name a file that the agent's user can read";
-const PEM: &str = "convert it to PEM, or name the right file";
-const KEY: &str = "name the key of that certificate, in PEM and without a passphrase";
+const READABLE: &str = "check that the file exists and the agent's user can read it";
+const PEM: &str = "check the path, or convert the file to PEM";
+const KEY: &str = "use the certificate's private key, in PEM format and without a passphrase";
 
 impl Named {
     fn bad(&self, key: &str, file: &Path, what: String, mend: &'static str) -> BadFile {
@@ -241,11 +241,11 @@ mod tests {
         put("key", &other);
         assert!(said().contains("mysql.tls.ca_file"), "{}", said());
         put("ca", "no PEM");
-        assert!(said().contains("holds no certificate"), "{}", said());
+        assert!(said().contains("no PEM certificate"), "{}", said());
         put("ca", &ca);
-        assert!(said().contains("key_file") && said().contains("does not fit"), "{}", said());
+        assert!(said().contains("key_file") && said().contains("does not match"), "{}", said());
         put("key", &cert);
-        assert!(said().contains("no private key"), "{}", said());
+        assert!(said().contains("no PEM private key"), "{}", said());
         put("key", &key);
         assert!(files(folder.path()).read().is_ok());
         let bad = format!("{:?}", files(folder.path()).read().unwrap());

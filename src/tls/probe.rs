@@ -34,7 +34,7 @@ pub async fn fault(address: &str, files: &Files, limit: Duration) -> Option<Stri
         Some(found) => Some(found),
         // A plain ZooKeeper takes the first bytes of TLS for the length of a message, and hangs up.
         None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
-            Some(format!("{address} hangs up on TLS; is it a plain port? Then {PLAIN_PORT}"))
+            Some(format!("{address} closed the connection during the TLS handshake; hint: {PLAIN_PORT}"))
         }
         None => None,
     }

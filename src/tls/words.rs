@@ -20,10 +20,10 @@ pub fn of(error: &Error, name: &str, files: &Files) -> String {
     match error {
         Error::InvalidCertificate(fault) => of_certificate(fault, name, section),
         Error::AlertReceived(alert) => of_alert(*alert, files),
-        Error::InvalidMessage(_) => format!("{name} does not speak TLS there: {PLAIN_PORT}"),
+        Error::InvalidMessage(_) => format!("{name} does not use TLS on this port; hint: {PLAIN_PORT}"),
         Error::PeerIncompatible(why) => {
             format!(
-                "{name} and this agent have no version or method of TLS in common ({why:?}): allow TLS 1.2 or 1.3 there"
+                "no TLS version or cipher suite in common with {name} ({why:?}); hint: enable TLS 1.2 or 1.3 on {name}"
             )
         }
         other => format!("TLS with {name} failed: {other}"),
@@ -31,32 +31,36 @@ pub fn of(error: &Error, name: &str, files: &Files) -> String {
 }
 
 /// What a port that turns out not to speak TLS calls for.
-pub(super) const PLAIN_PORT: &str = "name the port that does (ZooKeeper: secureClientPort), or remove the keys of TLS";
+pub(super) const PLAIN_PORT: &str = "use the TLS port (ZooKeeper: secureClientPort), or remove the tls settings";
 
 fn of_certificate(fault: &CertificateError, name: &str, section: &str) -> String {
     use CertificateError as Fault;
     match fault {
         Fault::UnknownIssuer => format!(
-            "the certificate of {name} is not signed by an authority in {section}.ca_file: add the certificate of the authority \
-             that signed it there, or give {name} one that is signed by it"
+            "the certificate of {name} is not signed by a trusted CA; \
+             hint: add its CA to {section}.ca_file, or reissue the certificate"
         ),
         Fault::Expired | Fault::ExpiredContext { .. } => {
-            format!("the certificate of {name} has expired ({fault}): renew it there, and look at this host's clock")
-        }
-        Fault::NotValidYet | Fault::NotValidYetContext { .. } => {
-            format!("the certificate of {name} is not valid yet ({fault}): look at the clocks of both hosts")
-        }
-        Fault::NotValidForName | Fault::NotValidForNameContext { .. } => format!(
-            "the certificate of {name} is for another name ({fault}): call it by a name that stands there, or give it one with \
-             {name} as subject alternative name (a common name does not count)"
-        ),
-        Fault::Revoked => format!("the certificate of {name} has been revoked: give it another"),
-        Fault::InvalidPurpose | Fault::InvalidPurposeContext { .. } => {
             format!(
-                "the certificate of {name} is not meant for servers ({fault}): give it one with serverAuth as extended key usage"
+                "the certificate of {name} has expired ({fault}); \
+                 hint: renew the certificate, or correct this host's clock"
             )
         }
-        other => format!("the certificate of {name} cannot be accepted ({other}): give it another"),
+        Fault::NotValidYet | Fault::NotValidYetContext { .. } => {
+            format!("the certificate of {name} is not valid yet ({fault}); hint: check the clocks of both hosts")
+        }
+        Fault::NotValidForName | Fault::NotValidForNameContext { .. } => format!(
+            "the certificate of {name} does not match the host name ({fault}); \
+             hint: connect by a listed name, or add {name} as a subject alternative name (CN is ignored)"
+        ),
+        Fault::Revoked => format!("the certificate of {name} has been revoked; hint: replace the certificate"),
+        Fault::InvalidPurpose | Fault::InvalidPurposeContext { .. } => {
+            format!(
+                "the certificate of {name} is not a server certificate ({fault}); \
+                 hint: reissue it with the serverAuth extended key usage"
+            )
+        }
+        other => format!("the certificate of {name} is invalid ({other}); hint: replace the certificate"),
     }
 }
 
@@ -66,8 +70,9 @@ fn of_alert(alert: AlertDescription, files: &Files) -> String {
     match alert {
         Alert::CertificateRequired | Alert::BadCertificate | Alert::HandshakeFailure if !files.has_identity() => {
             format!(
-                "the server refuses TLS without a certificate of ours ({alert:?}): set {section}.cert_file and {section}.key_file, or let \
-             it not ask for one (ZooKeeper: ssl.clientAuth=none)"
+                "the server requires a client certificate ({alert:?}); \
+                 hint: set {section}.cert_file and {section}.key_file, or disable client authentication (ZooKeeper: \
+                 ssl.clientAuth=none)"
             )
         }
         Alert::CertificateRequired
@@ -77,9 +82,9 @@ fn of_alert(alert: AlertDescription, files: &Files) -> String {
         | Alert::CertificateExpired
         | Alert::CertificateRevoked
         | Alert::UnsupportedCertificate => format!(
-            "the server refuses our certificate ({alert:?}): is {section}.cert_file signed by an authority that it trusts, still \
-             valid, and meant for clients?"
+            "the server rejected the client certificate ({alert:?}); \
+             hint: check the issuer, expiry and clientAuth usage of {section}.cert_file"
         ),
-        other => format!("the server ended the TLS handshake ({other:?}): its log says why"),
+        other => format!("the server aborted the TLS handshake ({other:?}); hint: check the server's log"),
     }
 }

@@ -144,7 +144,8 @@ impl Writer {
             match live.limited(live.client.set_acl(node, &self.policy.acl(node, &self.tree, false), None)).await {
                 Ok(_) | Err(CallError::Zookeeper(Error::NoNode)) => {}
                 Err(CallError::Zookeeper(Error::NoAuth)) => {
-                    result = Err(format!("no ADMIN permission on {node}; reset its ACL as ZooKeeper's super user"));
+                    result =
+                        Err(format!("no ADMIN permission on {node}; hint: reset its ACL as ZooKeeper's super user"));
                 }
                 Err(error) => return Err(format!("setting the ACL of {node}: {error}")),
             }

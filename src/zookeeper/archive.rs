@@ -70,7 +70,7 @@ impl Writer {
         names.retain(|name| name != "zookeeper");
         names.sort_unstable();
         let misnamed = !names.is_empty() && names.iter().all(|name| name != ours);
-        misnamed.then(|| format!("no cluster '{ours}' below {root}; there is: {}", names.join(", ")))
+        misnamed.then(|| format!("no cluster '{ours}' under {root} (found: {})", names.join(", ")))
     }
 
     async fn newest<T: serde::de::DeserializeOwned>(&self, directory: &str, count: usize) -> Result<Vec<T>, String> {
@@ -83,7 +83,7 @@ impl Writer {
             match live.limited(reading).await {
                 Ok((bytes, _)) => match decode(&bytes) {
                     Ok(record) => records.push(record),
-                    Err(why) => warn!(event = "left_out", node, why, "left out"),
+                    Err(why) => warn!(event = "left_out", node, why, "skipping an unreadable record"),
                 },
                 // Removed since it was listed.
                 Err(CallError::Zookeeper(Error::NoNode)) => {}

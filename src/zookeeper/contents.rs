@@ -52,7 +52,7 @@ fn put<T>(node: &mut Node<T>, answer: &Answer, now: Moment, decode: impl FnOnce(
     *node = match (std::mem::take(node), answer) {
         (_, Answer::Absent) => Node::Absent,
         (_, Answer::Denied) => Node::Unreadable {
-            why: "not allowed to read it: check zookeeper.auth and the node's ACL".to_owned(),
+            why: "permission denied; hint: check zookeeper.auth and the node's ACL".to_owned(),
             version: -1,
         },
         (before, Answer::Here(bytes, stat)) => match decode(bytes) {
@@ -73,13 +73,13 @@ fn listed<T: DeserializeOwned>(before: Option<Seen<T>>, path: &Path, answer: &An
         Answer::Here(bytes, stat) => match decode(bytes) {
             Ok(record) => Some(seen(before, record, stat, now)),
             Err(why) => {
-                warn!(event = "unreadable", ?path, why, "a record that cannot be read counts as absent");
+                warn!(event = "unreadable", ?path, why, "ignoring an unreadable record");
                 None
             }
         },
         Answer::Absent => None,
         Answer::Denied => {
-            warn!(event = "not_allowed", ?path, "not allowed to read it: it counts as absent; check zookeeper.auth");
+            warn!(event = "not_allowed", ?path, "ignoring a record: permission denied; hint: check zookeeper.auth");
             None
         }
     }

@@ -70,7 +70,7 @@ impl Engine {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).thread_name("zookeeper").enable_all().build();
         let mut starting = Starting(Some(runtime.map_err(NotStarted::System)?));
-        let Some(runtime) = &starting.0 else { unreachable!("just made") };
+        let Some(runtime) = &starting.0 else { unreachable!("the runtime was just created") };
         let member = member.to_owned();
         let connecting = runtime.spawn(async move {
             let connector = connector.with_fail_eagerly();

@@ -204,7 +204,7 @@ impl LeaseKeeper {
             Err(why) => return Renewal::Unknown { why: why.to_string() },
             Ok(Some((_, stat))) if stat.version == hold.version => {
                 let published = self.own.publish(agent).await;
-                debug!(?published, "observation published beside a lease of another session");
+                debug!(?published, "published the agent record; the lease belongs to another session");
                 return Renewal::OtherSession;
             }
             Ok(found) => whose(found.as_ref().map(|(bytes, _)| bytes.as_slice())),
@@ -230,7 +230,7 @@ impl LeaseKeeper {
             self.publish(Some(hold));
             match self.writer.transact(live, &ops).await {
                 Outcome::Rejected { path: Path::Agent(_), why, .. } => {
-                    debug!(%why, "our node in agents could not ride along");
+                    debug!(%why, "cannot update the agent record with the lease renewal");
                     passenger = match (passenger, why) {
                         (Some(Op::Set(..)), Refusal::NoNode) => Some(self.own.created(agent)),
                         _ => None,
@@ -269,7 +269,7 @@ impl LeaseKeeper {
                 Settled::Ours if slot.as_ref().is_some_and(|hold| hold.last.sent == attempt.sent) => {
                     Renewal::Renewed { took: (self.clock)().since(attempt.sent) }
                 }
-                Settled::Ours => Renewal::NotDone { why: format!("read back as not done after: {why}") },
+                Settled::Ours => Renewal::NotDone { why: format!("the renewal was not applied: {why}") },
                 Settled::Lost(why) => Renewal::Lost { why },
                 Settled::Unknown(_) => Renewal::Unknown { why },
             },
@@ -294,23 +294,27 @@ impl LeaseKeeper {
         match self.pick_up(&live, slot, claim).await {
             Ok(false) => {}
             // What is to be written now was decided without the lease that we have.
-            Ok(true) => return Outcome::NotDone { why: "an earlier transaction has given us the lease".to_owned() },
+            Ok(true) => {
+                return Outcome::NotDone { why: "an earlier transaction already acquired the lease".to_owned() };
+            }
             Err(why) => {
-                return Outcome::NotDone { why: format!("it is not known yet what became of the last claim: {why}") };
+                return Outcome::NotDone {
+                    why: format!("the outcome of the last lease acquisition is unknown: {why}"),
+                };
             }
         }
         match self.settle(&live, slot).await {
             Settled::Ours => {}
-            Settled::Lost(why) => return Outcome::NotDone { why: format!("the lease was lost before: {why}") },
+            Settled::Lost(why) => return Outcome::NotDone { why: format!("the lease was already lost: {why}") },
             Settled::Unknown(why) => {
-                return Outcome::NotDone { why: format!("it is not known yet what became of the last renewal: {why}") };
+                return Outcome::NotDone { why: format!("the outcome of the last lease renewal is unknown: {why}") };
             }
         }
         let mut ops = write.ops.clone();
         let sent = (self.clock)();
         let mark = Sent::new(&self.instance, sent);
         let Some((record, version)) = continued(&mut ops, slot.as_ref(), mark) else {
-            return Outcome::NotDone { why: "a lease can be created and set only".to_owned() };
+            return Outcome::NotDone { why: "the lease can only be created or updated".to_owned() };
         };
         let keeps = record.name == self.name && !record.released;
         if !keeps {
@@ -330,7 +334,7 @@ impl LeaseKeeper {
             Outcome::Unknown { why } => self.read_back(&live, &ops, &attempt.record, version, why).await,
             outcome => outcome,
         };
-        debug!(purpose = ?write.purpose, ?outcome, "wrote");
+        debug!(purpose = ?write.purpose, ?outcome, "ZooKeeper write finished");
         match &outcome {
             Outcome::Done { .. } => {
                 *slot = keeps.then_some(Hold { last: attempt, version, pending: None });
@@ -353,19 +357,21 @@ impl LeaseKeeper {
 
     /// What became of a transaction that wrote `record` as `version` of the lease.
     async fn read_back(&self, live: &Live, ops: &[Op], record: &Lease, version: i32, why: String) -> Outcome {
-        warn!(event = "lease_unknown", why, "no answer to a transaction on the lease: reading it back");
+        warn!(event = "lease_unknown", why, "no response to a lease update; reading the lease back");
         let found = match live.read_back(&self.writer.tree.node(&Path::Lease)).await {
             Ok(found) => found,
             Err(_) => return Outcome::Unknown { why },
         };
         match found {
             Some((bytes, stat)) if stat.version == version && holds(&bytes, record) => {
-                info!(event = "lease_known", "the transaction on the lease has taken effect");
+                info!(event = "lease_known", "the lease update was applied");
                 done(ops)
             }
             // The version ahead of ours, or no node where ours creates it: nobody has written, neither have we.
-            Some((_, stat)) if stat.version == version - 1 => Outcome::NotDone { why: format!("read back: {why}") },
-            None if version == 0 => Outcome::NotDone { why: format!("read back: {why}") },
+            Some((_, stat)) if stat.version == version - 1 => {
+                Outcome::NotDone { why: format!("the lease update was not applied: {why}") }
+            }
+            None if version == 0 => Outcome::NotDone { why: format!("the lease update was not applied: {why}") },
             // Another has written since, perhaps on top of ours.
             _ => Outcome::Unknown { why },
         }
@@ -379,7 +385,7 @@ impl LeaseKeeper {
         let ours = found.is_some_and(|(bytes, stat)| stat.version == *version && holds(&bytes, &attempt.record));
         // What does not stand there now cannot take effect any more: see `settle`.
         let Some(Claim { attempt, version }) = claim.take().filter(|_| ours) else { return Ok(false) };
-        info!(event = "lease_known", "a transaction without an answer has given us the lease");
+        info!(event = "lease_known", "lease acquisition confirmed after a lost response");
         *slot = Some(Hold { last: attempt, version, pending: None });
         self.publish(slot.as_ref());
         Ok(true)
@@ -398,7 +404,7 @@ impl LeaseKeeper {
                     self.publish(slot.as_ref());
                     return Settled::Ours;
                 }
-                "our release of it has taken effect".to_owned()
+                "this agent released the lease".to_owned()
             }
             // It has not taken effect, and it cannot do so any more: the session's calls are executed in their order,
             // and those sent through a member that the session has left are refused.
@@ -414,7 +420,7 @@ impl LeaseKeeper {
     }
 
     fn lose(&self, slot: &mut Option<Hold>, why: &str) {
-        warn!(event = "lease_lost", why, "our lease is lost");
+        warn!(event = "lease_lost", why, "lease lost");
         *slot = None;
         self.publish(None);
     }
@@ -483,9 +489,9 @@ impl Hold {
 /// Who has the lease that is ours no more, in words; none: its node is gone.
 fn whose(node: Option<&[u8]>) -> String {
     match node.map(decode::<Lease>) {
-        Some(Ok(other)) => format!("{} holds it in epoch {}", other.name, other.epoch),
-        Some(Err(why)) => format!("it was overwritten: {why}"),
-        None => "its node was deleted".to_owned(),
+        Some(Ok(other)) => format!("{} holds the lease in epoch {}", other.name, other.epoch),
+        Some(Err(why)) => format!("the lease node was overwritten: {why}"),
+        None => "the lease node was deleted".to_owned(),
     }
 }
 

@@ -29,8 +29,8 @@ const TRIES: u32 = 20;
 pub enum NameError {
     /// Another agent uses it (exit code 5).
     #[error(
-        "another agent named \"{name}\" is running ({other}): stop it, or give this one a `name` of its own (is its configuration \
-         file a copy of that host's?); if it was stopped just now, start again in a moment"
+        "another agent named \"{name}\" is running ({other}); \
+         hint: set a unique `name`, or stop the other agent and wait for its session to expire"
     )]
     Taken {
         /// The name.
@@ -48,7 +48,7 @@ pub enum NameError {
     },
     /// ZooKeeper did not answer. To be tried again when it is connected; a name that was taken without our knowing is
     /// then found to be ours.
-    #[error("taking our name: {0}")]
+    #[error("registering the agent name: {0}")]
     NoAnswer(String),
 }
 
@@ -132,7 +132,10 @@ impl Name {
                             return Err(NameError::Taken { name: self.name.clone(), other });
                         }
                         if !known {
-                            info!(event = "name_taken", node, other, "waiting for another agent's node to vanish");
+                            info!(
+                                event = "name_taken",
+                                node, other, "agent name in use; waiting for the other session to expire"
+                            );
                         }
                         // Whatever ends the waiting, the node is looked at again.
                         let _ = timeout(left, view.changed()).await;
@@ -156,7 +159,7 @@ impl Name {
                     if tries.next().is_none() {
                         self.writer.doubt(&format!("{node}: {why}"));
                         return Err(NameError::NoAnswer(format!(
-                            "{node}: what is read there is refused as not so: {why}"
+                            "{node}: ZooKeeper reads and writes are inconsistent: {why}"
                         )));
                     }
                 }
@@ -179,7 +182,7 @@ impl Name {
                     Owner::Stranger(format!("{}, instance {}", other.address, other.instance))
                 }
             }
-            Err(why) => Owner::Stranger(format!("its record cannot be read: {why}")),
+            Err(why) => Owner::Stranger(format!("unreadable agent record: {why}")),
         }
     }
 
@@ -190,7 +193,7 @@ impl Name {
             Err(why) => return Outcome::NotDone { why },
         };
         let Some(set) = self.carried(record, &live) else {
-            return Outcome::NotDone { why: "the name is not taken in this session yet".to_owned() };
+            return Outcome::NotDone { why: "the agent is not registered in this session yet".to_owned() };
         };
         match self.writer.transact(&live, &[set]).await {
             Outcome::Rejected { why: Refusal::NoNode, .. } => {

@@ -73,7 +73,7 @@ impl<'a> Reads<'a> {
             let one = |result| match result {
                 MultiReadResult::Data { data, stat } => answer(Ok((data, stat))),
                 MultiReadResult::Error { err } => answer(Err(err)),
-                _ => Err(Error::UnexpectedError("no data in the answer to a read".to_owned())),
+                _ => Err(Error::UnexpectedError("no data in the read response".to_owned())),
             };
             let answers: Result<Vec<Answer>, Error> = reading.await?.into_iter().map(one).collect();
             Ok(Answered::Nodes(ROLES.into_iter().zip(answers?).collect()))
@@ -161,7 +161,7 @@ impl<'a> Reads<'a> {
         let Some(front) = self.queue.front_mut() else { return pending().await };
         let answered = match timeout_at(front.by, &mut front.answer).await {
             Ok(answered) => answered.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no answer within {} ms (zookeeper.op_timeout)", self.limit.as_millis())),
+            Err(_) => Err(format!("no response within {} ms (zookeeper.op_timeout)", self.limit.as_millis())),
         };
         self.queue.pop_front();
         answered

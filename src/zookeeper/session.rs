@@ -157,8 +157,7 @@ impl Link {
         if self.options.hosts.len() > 1 && self.doubt.send_if_modified(|now| std::mem::replace(now, wanted) != wanted) {
             warn!(
                 event = "zookeeper_doubted",
-                why,
-                "this ZooKeeper member says something else than the ensemble's leader: uses another; 'check' compares them all"
+                why, "ZooKeeper server disagrees with its leader; switching servers; hint: run mysql-ha-agent check"
             );
         }
     }
@@ -261,7 +260,7 @@ impl Live {
 pub(super) enum CallError {
     #[error("{0}")]
     Zookeeper(Error),
-    #[error("no answer within {} ms (zookeeper.op_timeout)", .0.as_millis())]
+    #[error("no response within {} ms (zookeeper.op_timeout)", .0.as_millis())]
     Silent(Duration),
 }
 
@@ -412,9 +411,9 @@ impl Keeper {
         }
         match self.unresolved().await {
             names if names.is_empty() => {
-                "no member answers: check that ZooKeeper runs and has its quorum, and the network to it".to_owned()
+                "no server responds; hint: check that ZooKeeper is running, reachable and has a quorum".to_owned()
             }
-            names => format!("no member answers; these names do not resolve: {}", names.join(", ")),
+            names => format!("no server responds; cannot resolve {}", names.join(", ")),
         }
     }
 
@@ -433,7 +432,7 @@ impl Keeper {
             match timeout(self.options.op_timeout, tokio::net::lookup_host(host.as_str())).await {
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => names.push(format!("{host} ({error})")),
-                Err(_) => names.push(format!("{host} (the resolver does not answer)")),
+                Err(_) => names.push(format!("{host} (DNS lookup timed out)")),
             }
         }
         names
@@ -472,7 +471,8 @@ impl Keeper {
             };
         };
         self.down(
-            if matches!(ended, Ended::Doubted) { "the member is not believed" } else { "disconnected" }.to_owned(),
+            if matches!(ended, Ended::Doubted) { "the server returned inconsistent data" } else { "disconnected" }
+                .to_owned(),
         );
         // Whoever waits for a watch is woken by the new state and lets go of it; after that nobody can begin to.
         while let Err(held) = Arc::try_unwrap(watched) {
@@ -522,7 +522,8 @@ impl Keeper {
     }
 }
 
-const SPEAKS_TLS: &str = "TLS is spoken there: set zookeeper.tls.ca_file, or name the plain port (clientPort)";
+const SPEAKS_TLS: &str =
+    "the port requires TLS; hint: set zookeeper.tls.ca_file, or use the plaintext port (clientPort)";
 
-const AUTH_FAILED: &str = "authentication refused: check zookeeper.auth.user and its password, and what the \
-                           servers enforce (enforce.auth.schemes)";
+const AUTH_FAILED: &str =
+    "authentication failed; hint: check zookeeper.auth.user, its password, and ZooKeeper's enforce.auth.schemes";

@@ -117,14 +117,14 @@ impl Tree {
         let Format { format } = decode(bytes)?;
         if format > Topology::FORMAT {
             return Err(format!(
-                "format {format} is newer than this program understands ({}): upgrade the agent",
+                "format {format} is newer than the supported format ({}); hint: upgrade the agent",
                 Topology::FORMAT
             ));
         }
         let topology: Topology = decode(bytes)?;
         if topology.cluster != self.cluster {
             return Err(format!(
-                "it belongs to cluster \"{}\", not \"{}\": check `cluster` and `zookeeper.root`",
+                "the topology belongs to cluster \"{}\", not \"{}\"; hint: check `cluster` and `zookeeper.root`",
                 excerpt(&topology.cluster),
                 self.cluster
             ));
@@ -139,7 +139,7 @@ impl Tree {
 /// In words: not JSON, or JSON that is no such record, with line and column.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     serde_json::from_slice(bytes).map_err(|error| {
-        let kind = if error.is_data() { "not such a record" } else { "not JSON" };
+        let kind = if error.is_data() { "invalid record" } else { "not JSON" };
         format!("{kind}: {}", excerpt(&error.to_string()))
     })
 }
@@ -164,7 +164,7 @@ pub fn encode(record: &Record) -> Vec<u8> {
         Record::Switchover(record) => to_json(record),
         Record::Pause(record) => to_json(record),
     }
-    .expect("records are plain data with text keys, which JSON can always express")
+    .expect("records always serialize to JSON")
 }
 
 fn to_json(record: &impl Serialize) -> serde_json::Result<Vec<u8>> {
@@ -246,12 +246,12 @@ mod tests {
         let why = |text: &str| tree().topology(text.as_bytes()).unwrap_err();
         assert_eq!(
             why(r#"{"format": 2, "servers": []}"#),
-            "format 2 is newer than this program understands (1): upgrade the agent"
+            "format 2 is newer than the supported format (1); hint: upgrade the agent"
         );
         assert!(why("db2").starts_with("not JSON: "), "{}", why("db2"));
         assert!(why("").starts_with("not JSON: "), "{}", why(""));
         assert!(why("{}").contains("missing field `format`"), "{}", why("{}"));
-        assert!(why(r#"{"format": 1}"#).starts_with("not such a record: "));
+        assert!(why(r#"{"format": 1}"#).starts_with("invalid record: "));
         assert!(why(&TOPOLOGY.replace("orders", "billing")).contains("cluster \"billing\", not \"orders\""));
     }
 

@@ -39,7 +39,7 @@ enum Extent {
 /// The view could not be brought up to date: there is no connection, or it broke meanwhile. It will be read as a
 /// whole once there is one ([`Ensemble::complete`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("ZooKeeper could not be read: the view is not up to date until it is connected again")]
+#[error("cannot read from ZooKeeper; the cluster state is stale until the connection is restored")]
 pub struct NotRead;
 
 #[derive(Debug)]
@@ -137,7 +137,7 @@ impl Task {
                 State::Down { .. } => self.wait(None).await,
             };
             if let Ended::Failed(why) = ended {
-                warn!(event = "reads_anew", why, "ZooKeeper could not be read; everything will be read again");
+                warn!(event = "reads_anew", why, "cannot read from ZooKeeper; reloading the cluster state");
                 self.incomplete();
                 ended = self.wait(Some(self.limit / 4)).await;
             }
@@ -189,7 +189,7 @@ impl Task {
         let mut events = match timeout(self.limit, watching).await {
             Ok(Ok(events)) => events,
             Ok(Err(error)) => return Ended::Failed(format!("watching {node}: {error}")),
-            Err(_) => return Ended::Failed(format!("watching {node}: no answer in time")),
+            Err(_) => return Ended::Failed(format!("watching {node}: timed out")),
         };
         loop {
             // Events before answers and orders: the events of an own write are there before its answer is, so that a

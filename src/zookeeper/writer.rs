@@ -86,9 +86,9 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoNode => "no such node",
-            Self::BadVersion => "somebody else wrote in between",
-            Self::NodeExists => "it exists already",
-            Self::NoAuth => "not allowed: check zookeeper.auth and the node's ACL",
+            Self::BadVersion => "version conflict with a concurrent write",
+            Self::NodeExists => "the node already exists",
+            Self::NoAuth => "permission denied; hint: check zookeeper.auth and the node's ACL",
             Self::Other => "refused by the server",
         })
     }
@@ -139,7 +139,9 @@ impl Writer {
                 Err(CallError::Zookeeper(Error::NoAuth)) => {
                     let there = live.limited(live.client.check_stat(node)).await;
                     if !matches!(there, Ok(Some(_)) | Err(CallError::Zookeeper(Error::NoAuth))) {
-                        return Err(format!("creating {node}: not allowed: check zookeeper.auth and the parent's ACL"));
+                        return Err(format!(
+                            "creating {node}: permission denied; hint: check zookeeper.auth and the parent's ACL"
+                        ));
                     }
                 }
                 Err(error) => return Err(format!("creating {node}: {error}")),
@@ -160,7 +162,7 @@ impl Writer {
             // Not queued for later: by then the decision behind it may be wrong.
             Err(why) => Outcome::NotDone { why },
         };
-        debug!(purpose = ?write.purpose, ?outcome, "wrote");
+        debug!(purpose = ?write.purpose, ?outcome, "ZooKeeper write finished");
         outcome
     }
 
@@ -221,7 +223,7 @@ impl Writer {
 
     fn rejected(&self, ops: &[Op], index: usize, error: &Error) -> Outcome {
         let Some(op) = ops.get(index) else {
-            return Outcome::Unknown { why: format!("an answer to an operation that was not sent: {error}") };
+            return Outcome::Unknown { why: format!("response to an unknown operation: {error}") };
         };
         let path = path_of(op).clone();
         let why = match error {
@@ -230,7 +232,7 @@ impl Writer {
             Error::NodeExists => Refusal::NodeExists,
             Error::NoAuth => Refusal::NoAuth,
             error => {
-                warn!(event = "write_refused", node = self.tree.node(&path), %error, "a write was refused");
+                warn!(event = "write_refused", node = self.tree.node(&path), %error, "ZooKeeper rejected a write");
                 Refusal::Other
             }
         };

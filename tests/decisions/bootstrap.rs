@@ -65,7 +65,7 @@ fn what_the_last_primary_had_acknowledged_is_not_left_behind() {
             w.view.ensemble.agents.retain(|name, _| name == "db2");
         });
         let refused = bootstrapped(&mut behind).unwrap_err();
-        assert!(refused.contains("3 transactions that this server does not have"), "{refused}");
+        assert!(refused.contains("lacks 3 transaction"), "{refused}");
         assert!(bootstrapped(&mut behind.with(|w| w.facts().executed = gtids(12))).is_ok());
     }
 }
@@ -76,12 +76,12 @@ fn nobody_elses_role_is_taken() {
         let refused = bootstrapped(&mut lost().with(change)).unwrap_err();
         assert!(refused.contains(why), "{refused}");
     };
-    refused(|w| w.agent("db3").writable = true, "db3 takes writes");
-    refused(|w| w.agent("db3").executed = gtids(12), "holds 3 transactions");
-    refused(|w| w.channel().io = IoThread::Yes, "which lives");
-    refused(|w| drop(w.view.ensemble.agents.remove("db2")), "agent does not run");
+    refused(|w| w.agent("db3").writable = true, "db3 is writable");
+    refused(|w| w.agent("db3").executed = gtids(12), "db3 has 3 transaction");
+    refused(|w| w.channel().io = IoThread::Yes, "still running");
+    refused(|w| drop(w.view.ensemble.agents.remove("db2")), "agent is not running");
     refused(
         |w| (w.lease().name, w.lease().opened, w.lease().released) = ("db3".into(), true, false),
-        "db3 held the last lease",
+        "db3 has not released",
     );
 }

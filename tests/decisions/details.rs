@@ -344,7 +344,7 @@ fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
     assert_eq!(closed_at, [4, 8, 12]);
     world.now = world.memory.switch.as_ref().unwrap().deadline;
     let decision = world.step();
-    assert!(decision.outcome.detail.contains("undone: a lock (tried 4 times)"), "{}", decision.outcome.detail);
+    assert!(decision.outcome.detail.contains("rolled back: tried 4 times: a lock"), "{}", decision.outcome.detail);
     // The answer was lost: the next one says the same.
     let again = world.step();
     assert_eq!((again.row, &again.outcome.detail), ("W1", &decision.outcome.detail));

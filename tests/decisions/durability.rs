@@ -671,12 +671,12 @@ fn who_leaves_s_for_its_room_is_asked_first_and_who_joins_is_recorded_first() {
 fn what_is_asked_for_and_not_in_force_is_said() {
     let detail = |change: fn(&mut World)| primary().with(change).step().outcome.detail;
     let more = detail(|w| w.view.own.sync_replicas = 3);
-    assert!(more.contains("failover.sync_replicas is 3") && more.contains("1 in force"), "{more}");
+    assert!(more.contains("failover.sync_replicas is 3") && more.contains("1 is in effect"), "{more}");
     let less = detail(|w| {
         w.view.own.durability = DurabilityMode::Async;
         w.proposes("db2", DurabilityMode::Lossless);
     });
-    assert!(less.contains("files of db2 ask for it still"), "{less}");
+    assert!(less.contains("configured on db2"), "{less}");
 }
 
 #[test]
@@ -690,7 +690,7 @@ fn interleaving_07_a_new_life_is_recorded_beside_the_record_that_shows_it() {
 #[test]
 fn interleaving_07_who_waits_for_votes_says_whose_do_not_count_and_what_helps() {
     let detail = voted().with(|w| w.vote(2).incarnation = "another life".into()).step().outcome.detail;
-    for part in ["1 of 2", "not counted: db3", "bring the last primary, db1, back", "--allow-data-loss"] {
+    for part in ["1 of 2", "not counted: db3", "last primary (db1) back", "--allow-data-loss"] {
         assert!(detail.contains(part), "{detail}");
     }
 }

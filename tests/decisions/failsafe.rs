@@ -483,3 +483,29 @@ fn the_old_primary_is_closed_while_it_is_still_acknowledged() {
     });
     assert!(gentle, "{decision:?}");
 }
+
+/// With a 4 s lease and a 3.07 s failsafe window, probing starts 630 ms after each renewal. Renewals are 1 s apart.
+#[test]
+fn probing_the_primary_is_reported_only_when_its_renewal_is_overdue() {
+    let at_age = |age| {
+        unrenewed(ms(age)).with(|w| {
+            w.lease().ttl_ms = 4000;
+            w.lease().proof_ms = 3070;
+        })
+    };
+    let mut reported = mysql_ha_agent::core::outcome::Reported::default();
+    // A renewal is overdue after renew_interval + op_timeout = 2.2 s.
+    for (age, row, is_reported) in [
+        (0, "F7", true),
+        (700, "F10", false),
+        (0, "F7", false),
+        (2200, "F10", false),
+        (2201, "F10", true),
+        (0, "F7", true),
+    ] {
+        let decision = at_age(age).step();
+        assert_eq!((decision.row, reported.update(&decision)), (row, is_reported), "{age} ms");
+        assert_eq!(names(&decision) == ["Reach"], row == "F10", "{decision:?}");
+        assert_eq!(decision.outcome.detail.contains("lease"), age > 2200, "{decision:?}");
+    }
+}

@@ -89,7 +89,7 @@ const FILTERS: [Change; 2] = [
 
 #[test]
 fn each_fault_is_told_with_its_reason_and_does_not_keep_a_replica_from_following() {
-    let filters = FILTERS.map(|change| (Fault::Filters, change, "rebuild it"));
+    let filters = FILTERS.map(|change| (Fault::Filters, change, "rejoin --clone"));
     let room: (Fault, Change, &str) = (Fault::DiskNearlyFull, little_room, "/data");
     let login: (Fault, Change, &str) =
         (Fault::LoginRefused, |w| w.view.server.login_refused = Some("access denied".into()), "access denied");
@@ -234,7 +234,7 @@ fn a_filter_that_is_gone_counts_until_the_data_is_replaced() {
     };
     let told = replica().with(seen).step().unfit;
     assert_eq!(told.iter().map(|unfit| unfit.fault).collect::<Vec<_>>(), [Fault::Filters]);
-    for part in ["Replicate_Do_DB: app", "the filter is gone", "rejoin --clone", "--data-complete"] {
+    for part in ["Replicate_Do_DB: app", "earlier replication filter", "rejoin --clone", "--data-complete"] {
         assert!(told[0].why.contains(part), "{}", told[0].why);
     }
     let decision = voted().with(seen).step();
@@ -353,7 +353,7 @@ fn threads_that_run_without_progress_are_told_after_a_while() {
     }
     // The first reading with which it could be compared came one second after the first of all.
     let told = read(&mut world, 31);
-    assert!(told[0].0 == Fault::NoProgress && told[0].1.contains("applier runs"), "{told:?}");
+    assert!(told[0].0 == Fault::NoProgress && told[0].1.contains("applier"), "{told:?}");
     world.facts().executed = gtids(6);
     assert_eq!(read(&mut world, 32), vec![], "it goes on");
     // The IO thread: the primary has more, and nothing comes.
@@ -361,7 +361,7 @@ fn threads_that_run_without_progress_are_told_after_a_while() {
     world.facts().executed = gtids(9);
     world.lease().watermark = gtids(12);
     let told = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
-    assert!(told[0].0 == Fault::NoProgress && told[0].1.contains("IO thread runs"), "{told:?}");
+    assert!(told[0].0 == Fault::NoProgress && told[0].1.contains("IO thread"), "{told:?}");
     // What a delay explains is no fault of the threads.
     let mut world = replica();
     world.facts().executed = gtids(5);
@@ -410,7 +410,7 @@ fn a_server_with_another_uuid_than_recorded_is_not_the_member() {
     let world = primary().with(|w| w.agent("db2").server_uuid = uuid("db9"));
     let Node::Here(topology) = &world.view.ensemble.topology else { panic!() };
     let why = unfit_to_lead(&world.view.ensemble, &topology.record, "db2", false).unwrap();
-    assert!(why.contains("another than the one recorded") && why.contains(&uuid("db9")), "{why}");
+    assert!(why.contains("server_uuid of db2 has changed") && why.contains(&uuid("db9")), "{why}");
 }
 
 #[test]
@@ -432,7 +432,7 @@ fn a_diverged_server_is_told_once_with_what_is_known_of_it() {
     let decision = world.step();
     let told = incident(&decision).expect("an incident");
     assert_eq!((told.kind, told.subject.as_str()), (Reason::Diverged, "db2"));
-    for part in ["2 transactions", "cannot have been acknowledged", "/state/diverged/1"] {
+    for part in ["2 errant transactions", "never acknowledged", "/state/diverged/1"] {
         assert!(told.detail.contains(part) && decision.outcome.detail.contains(part), "{told:?}");
     }
     assert_eq!(incident(&world.step()), None, "once");
@@ -454,16 +454,16 @@ fn who_would_take_over_by_itself() {
         forecast(&Case { view: &world.view, now: world.now }, false).text
     };
     let manual = |w: &mut World| w.view.ensemble.agents.get_mut("db3").unwrap().record.mode = Mode::Manual;
-    assert!(said(|_| ()).starts_with("db2 or db3 would take over by itself"), "{}", said(|_| ()));
-    assert!(said(manual).starts_with("db2 would take over by itself"), "{}", said(manual));
+    assert!(said(|_| ()).starts_with("db2 or db3 would be promoted automatically"), "{}", said(|_| ()));
+    assert!(said(manual).starts_with("db2 would be promoted automatically"), "{}", said(manual));
     let copied = |w: &mut World| w.agent("db3").unfit = vec![Unfit { fault: Fault::Address, why: String::new() }];
-    assert!(said(copied).starts_with("db2 would take over by itself"), "{}", said(copied));
+    assert!(said(copied).starts_with("db2 would be promoted automatically"), "{}", said(copied));
     let late = |w: &mut World| {
         w.topology().durability.mode = DurabilityMode::Async;
         w.agent("db2").lag_ms = Some(30_001);
         w.agent("db3").lag_ms = Some(0);
     };
-    assert!(said(late).starts_with("db3 would take over by itself"), "{}", said(late));
+    assert!(said(late).starts_with("db3 would be promoted automatically"), "{}", said(late));
 }
 
 /// Whoever asks may have a file of two keys.

@@ -555,7 +555,7 @@ fn status_names_a_primary_that_renews_no_more() {
     };
     let said = first(primary(), 4).unwrap_or_default();
     assert!(
-        said.starts_with("db1 (primary) has not renewed its lease for 9 s") && said.contains("ends in 1 s"),
+        said.starts_with("db1 (primary) has not renewed its lease for 9 s") && said.contains("expires in 1 s"),
         "{said}"
     );
     assert_eq!(first(primary(), 10), None, "its last word is not old");

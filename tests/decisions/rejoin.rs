@@ -63,7 +63,7 @@ fn a_member_that_receives_nothing_is_a_problem() {
     };
     assert_eq!(problems(&|server| stopped(server, 500, None)), Vec::<String>::new(), "it is being started");
     for (lag, error, part) in
-        [(500, Some("Account is locked"), "Account is locked"), (6_000, None, "IO thread does not run")]
+        [(500, Some("Account is locked"), "Account is locked"), (6_000, None, "IO thread is not running")]
     {
         let told = problems(&|server| stopped(server, lag, error));
         assert!(told.len() == 1 && told[0].starts_with("db2: ") && told[0].contains(part), "{told:?}");
@@ -445,13 +445,13 @@ fn the_policy_never_throws_the_only_copy_away() {
     ] {
         let (begun, detail) = rebuilds(known.clone(), false, |_| {});
         assert_eq!(begun, expected, "{known:?}: {detail}");
-        assert!(begun || detail.contains("rejoin.policy does not rebuild it by itself now"), "{detail}");
+        assert!(begun || detail.contains("rejoin.policy cannot rebuild"), "{detail}");
         assert!(rebuilds(known, true, |_| {}).0, "whoever asks for it has been told");
     }
     let since =
         |world: &mut World| world.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap();
     let (begun, detail) = rebuilds(Some(examined(true, 0)), false, since);
-    assert!(!begun && detail.contains("yet to be compared"), "written since: {detail}");
+    assert!(!begun && detail.contains("not been checked"), "written since: {detail}");
 }
 
 /// Each way in which a copy ends with nothing to show for it is another attempt, and none is taken for a copy that came before.
@@ -553,9 +553,9 @@ fn a_copy_that_a_later_mysqld_knows_nothing_of_is_not_waited_for() {
     world.view.server.copy = Some(Copy { before: None, ..copy(1) });
     let silent = |life: &str| Some(CopySeen { life: life.into(), said: CopyStatus::default(), grew: NOW });
     world.view.server.copying = silent("db2/1");
-    assert!(!world.step().outcome.detail.contains("broke"), "what was read is older");
+    assert!(!world.step().outcome.detail.contains("failed (attempt"), "what was read is older");
     world.view.server.copying = silent("db2/2");
-    assert!(world.step().outcome.detail.contains("broke"));
+    assert!(world.step().outcome.detail.contains("failed (attempt"));
 }
 
 /// The action that begins it has not come back: neither tried again nor fenced for the moment without `super_read_only`.
@@ -622,7 +622,7 @@ fn mysqld_that_has_ended_is_waited_for() {
         world.view.server.health = Health::Failed { since: NOW, why: "mysqld has exited".into() };
     });
     let decision = ended.clone().step();
-    assert!(decision.row == "C1" && decision.outcome.detail.contains("start it"), "{}", decision.outcome.detail);
+    assert!(decision.row == "C1" && decision.outcome.detail.contains("start mysqld"), "{}", decision.outcome.detail);
     assert!(decision.outcome.actions.is_empty());
 }
 

@@ -158,9 +158,12 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
     assert_eq!(tries[..5], [2, 6, 14, 30, 62]);
     assert!(tries[5] == 126 && tries[6] - tries[5] == 600, "now and then: {tries:?}");
     assert_eq!(told.len(), 1 + TRIES as usize, "{told:?}");
-    assert!(told[0].contains("an error") && told[0].contains("try 1 of 5") && told[5].contains("given up"), "{told:?}");
+    assert!(
+        told[0].contains("an error") && told[0].contains("attempt 1 of 5") && told[5].contains("repairs failed"),
+        "{told:?}"
+    );
     let detail = world.step().outcome.detail;
-    assert!(detail.contains("given up") && detail.contains("START REPLICA"), "{detail}");
+    assert!(detail.contains("repairs failed") && detail.contains("START REPLICA"), "{detail}");
     // It runs for a while: the next fault is a new one.
     world.channel().sql_running = true;
     world.channel().sql_error.clear();
@@ -169,7 +172,7 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
     applier_error(&mut world, 1205);
     world.step();
     later(&mut world, Duration::from_secs(2));
-    assert!(does(&world.step()).1.unwrap().contains("try 1 of 5"));
+    assert!(does(&world.step()).1.unwrap().contains("attempt 1 of 5"));
 }
 
 #[test]

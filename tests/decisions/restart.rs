@@ -136,7 +136,7 @@ fn a_primary_that_keeps_its_role_is_started() {
         (starts(&decision), decision.outcome.detail)
     };
     let (started, detail) = manual(Some(Hand::Fence));
-    assert!(started && detail.contains("manual") && detail.contains("starts mysql.service"), "{detail}");
+    assert!(started && detail.contains("manual") && detail.contains("starting mysql.service"), "{detail}");
     assert!(!manual(None).0, "stopped by hand, or failed by itself");
 }
 
@@ -150,21 +150,24 @@ fn who_starts_it_is_said_in_each_role() {
         });
         world.step().outcome.detail
     };
-    let systemd = "systemd starts it where Restart= of mysql.service says so, else 'systemctl start mysql.service'";
-    let you = "its service manager starts it, else you";
+    let systemd = "run 'systemctl start mysql.service' unless systemd restarts it";
+    let you = "start mysqld unless its service manager does";
     for (unit, hand, text) in [
-        (Some("mysql.service"), None, format!("mysqld has exited: {systemd}")),
-        (None, None, format!("mysqld has exited: {you}")),
+        (Some("mysql.service"), None, format!("mysqld is not running; hint: {systemd}")),
+        (None, None, format!("mysqld is not running; hint: {you}")),
         (
             None,
             Some(Hand::Fence),
-            format!("mysqld was ended by a fence: {you} (mysql.service_unit is not set, so the agent cannot)"),
+            format!("mysqld was stopped by a fence; hint: {you}; set mysql.service_unit to let the agent start it"),
         ),
     ] {
         assert_eq!(said(replica(), unit, hand), text);
-        assert_eq!(said(vacant(), unit, hand), format!("{text}; until then it takes no part in the race"));
+        assert_eq!(said(vacant(), unit, hand), format!("not voting: {text}"));
         let kept = said(primary().with(|w| w.view.own.mode = Mode::Manual), unit, hand);
-        assert!(kept.starts_with(&format!("{text}; failover.mode is manual")), "{kept}");
+        let (problem, hint) = text.split_once("; hint: ").unwrap();
+        let (problems, hints) = kept.split_once("; hint: ").unwrap();
+        assert!(problems.starts_with(problem) && problems.contains("failover.mode is manual"), "{kept}");
+        assert!(hints.starts_with(hint), "{kept}");
     }
 }
 
@@ -200,9 +203,9 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
     assert_eq!(tries[..5], [5, 15, 35, 75, 155]);
     assert!(tries[5] == 315 && tries[6] - tries[5] == 600, "now and then: {tries:?}");
     assert_eq!(incidents.len(), 1 + TRIES as usize, "{incidents:?}");
-    assert!(incidents[0].contains("try 1 of 5") && incidents[1].contains("it failed"), "{incidents:?}");
+    assert!(incidents[0].contains("attempt 1 of 5") && incidents[1].contains("it failed"), "{incidents:?}");
     let detail = world.step().outcome.detail;
-    assert!(detail.contains("given up") && detail.contains("journalctl -u mysql.service"), "{detail}");
+    assert!(detail.contains("repeated starts") && detail.contains("journalctl -u mysql.service"), "{detail}");
     // Another life that is ended at once is no new fault; one that has lived for a while is.
     world.view.server.process = Process::Alive;
     world.view.server.health = Health::Healthy;
@@ -217,25 +220,25 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
 #[test]
 fn a_unit_that_is_not_failed_is_left_alone() {
     let with = |unit: Unit| left(down(replica(), Hand::Fence).with(|w| says(w, unit)));
-    assert!(with(Unit::Busy("activating, auto-restart".into())).contains("left to systemd"));
-    assert!(with(Unit::Busy("deactivating, a job for it waits".into())).contains("left to systemd"));
-    assert!(with(Unit::Inactive).contains("was stopped since"));
-    assert!(with(Unit::Active).contains("runs, and no mysqld answers"));
-    assert!(with(Unit::Unusable("masked".into())).contains("mend mysql.service_unit"));
-    assert!(with(Unit::Silent("no systemctl".into())).contains("start mysqld by hand"));
-    assert!(left(down(replica(), Hand::Fence).with(|w| w.view.server.unit = None)).contains("asks systemd"));
+    assert!(with(Unit::Busy("activating, auto-restart".into())).contains("waiting for systemd"));
+    assert!(with(Unit::Busy("deactivating, job pending".into())).contains("waiting for systemd"));
+    assert!(with(Unit::Inactive).contains("since been stopped"));
+    assert!(with(Unit::Active).contains("active, but mysqld is not responding"));
+    assert!(with(Unit::Unusable("masked".into())).contains("fix mysql.service_unit"));
+    assert!(with(Unit::Silent("no systemctl".into())).contains("start mysqld manually"));
+    assert!(left(down(replica(), Hand::Fence).with(|w| w.view.server.unit = None)).contains("querying systemd"));
 }
 
 /// A server that must stay down (case 8 in `core::rows::restart`).
 #[test]
 fn a_pause_and_a_fence_by_hand_keep_it_down() {
     let fenced = || down(replica(), Hand::Fence);
-    assert!(left(fenced().with(|w| w.view.server.fenced_by_hand = true)).contains("fenced by hand"));
+    assert!(left(fenced().with(|w| w.view.server.fenced_by_hand = true)).contains("manually fenced"));
     let paused = fenced().with(|w| {
         w.lease().paused = Some("pause".into());
         w.lease().ttl_ms = Lease::FOREVER_MS;
     });
-    assert!(left(paused).contains("left so during the pause"));
+    assert!(left(paused).contains("during the pause"));
     left(fenced().with(|w| drop(w.topology().members.remove("db2"))));
     left(fenced().with(|w| w.view.ensemble.complete = false));
     // It would be done, and is only said.
@@ -253,7 +256,7 @@ fn a_start_under_way_is_waited_for_and_looked_at_anew() {
         later(&mut world, Duration::from_secs(10));
         let decision = world.step();
         assert!(
-            !starts(&decision) && decision.outcome.detail.contains("systemd starts"),
+            !starts(&decision) && decision.outcome.detail.contains("systemd is starting"),
             "{}",
             decision.outcome.detail
         );

@@ -369,9 +369,9 @@ fn whoever_looks_is_told_who_is_shut_out_and_who_cannot_be() {
     let shared = detail(long_gone().with(|w| {
         w.view.ensemble.agents.get_mut("db1").unwrap().record.replication_user = Some(account("db3"));
     }));
-    assert!(shared.contains("'repl_db3' is also that of db1"), "{shared}");
+    assert!(shared.contains("'repl_db3' is shared with db1"), "{shared}");
     let out = detail(recorded().with(|w| w.topology().durability.sync = vec!["db2".into()]));
-    assert!(out.contains("db3 was shut out") && out.contains("locked on db1"), "{out}");
+    assert!(out.contains("db3: evicted") && out.contains("locked on db1"), "{out}");
     let denied = detail(recorded().with(|w| failed(w, ms(1))));
     assert!(denied.contains("denied"), "{denied}");
 }

@@ -56,7 +56,7 @@ impl Told {
 
 #[test]
 fn agent_ready_without_zookeeper_and_mysql_fed_and_stopped() {
-    ready_fed_and_stopped("run", "STATUS=unknown: no session with ZooKeeper");
+    ready_fed_and_stopped("run", "STATUS=unknown: waiting for a ZooKeeper session");
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn prestart(folder: &Path) -> Output {
 /// Where it knows nothing it changes nothing and says why; switched off it does not even look.
 #[test]
 fn prestart_without_a_note_or_switched_off_says_so() {
-    for (rewind, part) in [("true", "has no note of this server"), ("false", "rejoin.rewind is false")] {
+    for (rewind, part) in [("true", "has not recorded this server"), ("false", "rejoin.rewind is false")] {
         let folder = configured(&format!("failover: {{durability: lossless}}\nrejoin: {{rewind: {rewind}}}"));
         let output = prestart(folder.path());
         let said = String::from_utf8_lossy(&output.stdout);
@@ -191,5 +191,5 @@ fn prestart_ends_also_where_the_disk_does_not_answer() {
     mknodat(CWD, &note, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a pipe can be made there");
     let output = prestart(folder.path());
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(6) && said.contains("did not answer in time"), "{output:?}");
+    assert!(output.status.code() == Some(6) && said.contains("disk I/O timed out"), "{output:?}");
 }

@@ -84,7 +84,7 @@ fn status_says_without_zookeeper_what_the_lease_file_tells() {
     let (folder, file) = folder(FILE);
     let (code, stdout, stderr) = verb(&file, &["status"]);
     assert_eq!((code, stdout.as_str()), (Some(3), ""), "{stderr}");
-    assert!(stderr.contains("ZooKeeper cannot be reached") && stderr.contains("may take no writes"), "{stderr}");
+    assert!(stderr.contains("ZooKeeper cannot be reached") && stderr.contains("does not allow writes"), "{stderr}");
     let state = LeaseState {
         sequence: 1,
         until: Some(clock::now() + std::time::Duration::from_secs(600)),
@@ -94,9 +94,9 @@ fn status_says_without_zookeeper_what_the_lease_file_tells() {
     };
     std::fs::write(LeaseFile::path_in(folder.path(), "c", "db1"), state.encode()).expect("it can be written");
     let (code, _, stderr) = verb(&file, &["status"]);
-    assert!(code == Some(3) && stderr.contains("may take writes for 5"), "{stderr}");
-    let (_, stdout, _) = verb(&file, &["check"]);
-    assert!(stdout.contains("may take writes for 5"), "{stdout}");
+    assert!(code == Some(3) && stderr.contains("allows writes for another 5"), "{stderr}");
+    let (_, stdout, _) = verb(&file, &["check", "--verbose"]);
+    assert!(stdout.contains("allows writes for another 5"), "{stdout}");
 }
 
 /// What asks ZooKeeper alone works from any host: nothing of a server has to stand in the file, and none is spoken of.
@@ -113,7 +113,7 @@ fn two_keys_are_enough_for_what_asks_zookeeper_alone() {
             let (code, stdout, stderr) = ended.join().expect("the verb ends");
             assert_eq!((code, stdout.as_str()), (Some(3), ""), "{words:?}: {stderr}");
             assert!(stderr.contains("ZooKeeper cannot be reached"), "{words:?}: {stderr}");
-            assert!(!stderr.contains("this host's server"), "{words:?}: {stderr}");
+            assert!(!stderr.contains("local lease"), "{words:?}: {stderr}");
         }
     });
     let (code, _, stderr) = verb(file, &["check"]);
@@ -143,9 +143,11 @@ fn check_names_what_is_wrong_on_this_host() {
         .replace("mysql:\n", &format!("mysql:\n  {tls}\n  service_unit: no-such.service\n"));
     let (folder, file) = folder(&format!("{text}hooks: {{post_promote: /no/such}}\n"));
     set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("it is ours");
-    let (_, stdout, stderr) = verb(&file, &["check"]);
+    let (_, stdout, stderr) = verb(&file, &["check", "--json"]);
+    let report: serde_json::Value = serde_json::from_str(&stdout).expect(&stderr);
+    let findings = report["findings"].as_array().expect("a list");
     for rule in ["directories", "zookeeper-tls-files", "mysql-tls-files", "hooks", "service-unit"] {
-        let named = ["FAIL", "WARN"].iter().any(|verdict| stdout.contains(&format!("{verdict}  {rule} ")));
+        let named = findings.iter().any(|finding| finding["rule"] == rule && finding["verdict"] != "pass");
         assert!(named, "{rule}: {stdout}{stderr}");
     }
 }
@@ -170,7 +172,8 @@ fn an_agent_whose_disk_fails_is_to_be_started_again() {
 fn a_state_dir_that_can_only_be_read_is_named_as_that() {
     use mysql_ha_agent::host::clock;
     use mysql_ha_agent::host::lease_file::LeaseFile;
-    let can_mount = Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|ended| ended.status.success());
+    let can_mount =
+        Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|ended| ended.status.success());
     assert!(can_mount, "this test needs root, to create a mount namespace");
     let (folder, file) = folder(&FILE.replace("lossless", "lossless, mode: observe"));
     let boot_id = clock::boot_id().expect("/proc is there");
@@ -179,7 +182,7 @@ fn a_state_dir_that_can_only_be_read_is_named_as_that() {
     lease.and_then(|mut lease| lease.write(Some(until))).expect("it can be written");
     let script = "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\" && exec \"$@\"";
     let by = ["unshare", "--mount", "sh", "-c", script, folder.path().to_str().expect("a plain path")];
-    for (expected, part) in [(2, "Read-only file system"), (5, "nothing outlives a restart")] {
+    for (expected, part) in [(2, "Read-only file system"), (5, "state_dir is read-only")] {
         let (code, _, stderr) = verb_by(&by, &file, &["run"]);
         assert!(code == Some(expected) && stderr.contains(part), "{code:?} {stderr}");
         std::fs::write(folder.path().join("lock"), "").expect("it can be written");

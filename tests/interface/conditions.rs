@@ -7,8 +7,7 @@ use support::doc_blocks::{block_in, blocks};
 /// The file below `tests` and the test there; or why there is none.
 type RunBy = Result<(&'static str, &'static str), &'static str>;
 
-const BARE: RunBy =
-    Ok(("live/readme", "bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it"));
+const BARE: RunBy = Ok(("live/readme", "bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it"));
 const RUNNING: RunBy = Ok(("live/readme", "a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it"));
 const PACKAGES: RunBy = Ok(("packaging/main", "installed_upgraded_under_writes_and_removed"));
 
@@ -34,11 +33,7 @@ const PRINTED: &[(&str, &[&str], RunBy)] = &[
     ("sh", &["--allow-data-loss"], RUNNING),
     ("sh", &["prestart --dry-run"], BARE),
     ("sh", &["mysql-ha-agent route"], PACKAGES),
-    (
-        "sql",
-        &["GTID_NEXT"],
-        Ok(("live/replicas", "a_replica_that_was_written_to_before_the_agents_came_is_named")),
-    ),
+    ("sql", &["GTID_NEXT"], Ok(("live/replicas", "a_replica_that_was_written_to_before_the_agents_came_is_named"))),
     ("sql", &["RELAY_LOG_FILE"], RUNNING),
     ("sql", &["rpl_semi_sync_source_enabled"], Ok(("live/outages", "writes_by_hand_without_zookeeper"))),
 ];

@@ -77,16 +77,16 @@ fn a2_password_rotated() {
         // A try of the account may have fallen into that time; what it found stands until the next.
         wait_for("nothing is said against its account any more", LIMIT, async || {
             let against = against(&scene.cluster, "db1").await?;
-            if against.contains("lets its agent in no more") { Err(against) } else { Ok(()) }
+            if against.contains("refuses new connections") { Err(against) } else { Ok(()) }
         })
         .await;
         // Now its connections last. The agent tries its account once in half a minute, part of which has gone by.
         db1.execute(&[another]).await;
-        publishes_against(&scene.cluster, "db1", "lets its agent in no more").await;
+        publishes_against(&scene.cluster, "db1", "refuses new connections").await;
         wait_for("status tells of it", LIMIT, async || {
-            let status = scene.cluster.verb("db1", &["status"]).await;
+            let status = scene.cluster.verb("db1", &["status", "--json"]).await;
             let told =
-                status.stdout.lines().any(|line| line.contains("db1") && line.contains("lets its agent in no more"));
+                status.stdout.lines().any(|line| line.contains("db1") && line.contains("refuses new connections"));
             if told { Ok(()) } else { Err(status.stdout) }
         })
         .await;

@@ -53,8 +53,8 @@ fn a_backup_holds_the_instance_lock() {
         let reader = scene.cluster.host("db2").hold("LOCK TABLES app.t READ").await;
         a_while_passes(&scene, lasting(Duration::from_secs(25))).await;
         scene.writer.wait_for_acknowledged(50).await;
-        publishes_against(&scene.cluster, "db2", "its applier runs and has finished nothing").await;
-        both_warn(&scene.cluster, "db2", "its applier runs and has finished nothing").await;
+        publishes_against(&scene.cluster, "db2", "applier has made no progress").await;
+        both_warn(&scene.cluster, "db2", "applier has made no progress").await;
         drop((lock, reader));
         nothing_happened(scene, before).await;
     });

@@ -184,7 +184,7 @@ async fn check_finds_what_no_option_brings_about(cluster: &Cluster) {
         "SET GLOBAL super_read_only=ON",
     ])
     .await;
-    let check = cluster.verb("db1", &["check"]).await.stdout;
+    let check = cluster.verb("db1", &["check", "--json"]).await;
     for rule in [
         "failsafe",
         "active-role",
@@ -198,8 +198,8 @@ async fn check_finds_what_no_option_brings_about(cluster: &Cluster) {
         "mysql-server",
         "topology",
     ] {
-        let named = ["FAIL", "WARN"].iter().any(|verdict| check.contains(&format!("{verdict}  {rule} ")));
-        assert!(named, "{rule}: {check}");
+        let named = check.has_finding(rule, "fail") || check.has_finding(rule, "warn");
+        assert!(named, "{rule}: {check:?}");
     }
 }
 

@@ -99,7 +99,7 @@ async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
     let story = wait_for("the new primary's log says so", LIMIT, async || {
         let log = cluster.host(primary).log_tail(Kind::Agent, usize::MAX);
         let story: Vec<String> = log.lines().skip(before.lines().count()).map(str::to_owned).collect();
-        match story.iter().position(|line| line.contains("is the primary of epoch 2,")) {
+        match story.iter().position(|line| line.contains("became primary of epoch 2 in")) {
             Some(last) => Ok(story[..=last].to_vec()),
             None => Err(log),
         }

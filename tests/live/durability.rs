@@ -68,9 +68,8 @@ fn who_is_lost_while_degraded_is_waited_for() {
         let before = epoch(&scene.cluster).await;
         scene.cluster.host("db1").kill(Kind::Mysqld);
         wait_for("status says whom it waits for", LIMIT, async || {
-            let status = scene.cluster.verb("db2", &["status"]).await;
-            let told = status.code == 1
-                && status.stdout.contains("acknowledged writes may be on the last primary, db1, alone");
+            let status = scene.cluster.verb("db2", &["status", "--json"]).await;
+            let told = status.code == 1 && status.stdout.contains("only the last primary (db1)");
             if told { Ok(()) } else { Err(status.stdout) }
         })
         .await;
@@ -154,7 +153,7 @@ fn interleaving_16_an_account_statement_without_acknowledgement_is_no_silent_ser
         wait_for("the agent names what waits", LIMIT, async || {
             let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
             let said = agent["detail"].as_str().unwrap_or_default();
-            if said.contains("lets nobody log in") { Ok(()) } else { Err(said.to_owned()) }
+            if said.contains("prevents all logins") { Ok(()) } else { Err(said.to_owned()) }
         })
         .await;
         assert!(db1.connect(true).await.is_err(), "the server lets somebody in: this test shows nothing");
@@ -195,9 +194,9 @@ fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
             })
         };
         primary.reload_with("heartbeat.retries", 4);
-        says("these keys take effect at the next start").await;
+        says("event=\"needs_restart\"").await;
         primary.reload_with("degrade.allow_times", "often");
-        says("the configuration stays as it was").await;
+        says("event=\"reload_failed\"").await;
         assert!(!degraded(&scene.cluster.wait_for_topology("there is one", LIMIT, |_| true).await));
         primary.reload_with("degrade.allow_times", 5);
         scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;

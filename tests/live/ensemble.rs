@@ -37,7 +37,7 @@ async fn reads_from(cluster: &Cluster, agent: &str, member: &str) {
     let log = cluster.host(agent).log(Kind::Agent);
     wait_for(&format!("{agent} has read from {member} and does not believe it"), LIMIT, async || {
         let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
-        let noticed = text.contains("says something else than the ensemble's leader");
+        let noticed = text.contains("disagrees with its leader");
         if noticed { Ok(()) } else { Err(format!("it uses {:?}", cluster.members_used_by(agent).await)) }
     })
     .await;
@@ -59,22 +59,22 @@ fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
             renewed(&scene.cluster, 3).await;
         }
         let rule = async || {
-            let check = scene.cluster.verb("db3", &["check"]).await.stdout;
-            check.lines().find(|line| line.contains("zookeeper-agrees")).unwrap_or_default().to_owned()
+            let check = scene.cluster.verb("db3", &["check", "--json"]).await;
+            check.findings("zookeeper-agrees").pop().unwrap_or_default()
         };
-        let address = format!("{}:{ZOOKEEPER_PORT} says: master none", scene.cluster.host(&member).address);
-        let parts = ["FAIL", address.as_str(), "the others: master db1"];
+        let address = format!("{}:{ZOOKEEPER_PORT} reports primary none", scene.cluster.host(&member).address);
+        let parts = [address.as_str(), "majority reports primary db1"];
         // One of the two others may be late with its answer: of what is left none is in the majority.
         wait_for("check names the member", LIMIT, async || match rule().await {
-            said if parts.iter().all(|part| said.contains(part)) => Ok(()),
-            said => Err(said),
+            said if said["verdict"] == "fail" && parts.iter().all(|part| said.to_string().contains(part)) => Ok(()),
+            said => Err(said.to_string()),
         })
         .await;
 
         scene.cluster.host(&member).empty_zookeeper();
         wait_for("all members say the same", LIMIT, async || match rule().await {
-            said if said.starts_with("pass") => Ok(()),
-            said => Err(said),
+            said if said["verdict"] == "pass" => Ok(()),
+            said => Err(said.to_string()),
         })
         .await;
         at_rest(&scene.cluster, "db1").await;

@@ -87,7 +87,7 @@ async fn guard_fenced(host: &Host) {
 /// machine, which is told as a write that does not finish.
 pub(super) async fn all_is_well(cluster: &Cluster, host: &str, verb: &str, told: impl Fn(&str) -> bool) {
     wait_for(&format!("'{verb}' on {host} finds nothing wrong and prints what it is to"), LIMIT, async || {
-        let end = cluster.verb(host, &[verb]).await;
+        let end = cluster.verb(host, &verb.split(' ').collect::<Vec<_>>()).await;
         if end.code == 0 && told(&end.stdout) { Ok(()) } else { Err(format!("{end:?}")) }
     })
     .await;
@@ -260,13 +260,18 @@ fn guard_alone_killed() {
         let (cluster, db1) = (&scene.cluster, scene.cluster.host("db1"));
         let before = epoch(cluster).await;
         all_is_well(cluster, "db2", "status", |text| !text.contains('~')).await;
-        let lines = ["the guard runs", "pass  clock "];
-        all_is_well(cluster, "db1", "check", |text| lines.iter().all(|line| text.contains(line))).await;
+        let has = |json: &str, rule: &str, verdict: &str| {
+            let report: serde_json::Value = serde_json::from_str(json).unwrap();
+            let findings = report["findings"].as_array().unwrap();
+            findings.iter().any(|finding| finding["rule"] == rule && finding["verdict"] == verdict)
+        };
+        let passes = |json: &str| has(json, "guard", "pass") && has(json, "clock", "pass");
+        all_is_well(cluster, "db1", "check --json", passes).await;
 
         db1.kill(Kind::Guard);
         sees_guard(cluster, "db1", false).await;
-        all_is_well(cluster, "db2", "status", |text| text.contains("~  db1: no guard runs there")).await;
-        all_is_well(cluster, "db1", "check", |text| text.contains("WARN  guard")).await;
+        all_is_well(cluster, "db2", "status", |text| text.contains("~  db1: the guard is not running")).await;
+        all_is_well(cluster, "db1", "check --json", |json| has(json, "guard", "warn")).await;
 
         db1.start(Kind::Guard);
         sees_guard(cluster, "db1", true).await;

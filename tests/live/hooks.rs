@@ -148,7 +148,7 @@ fn a_hook_refuses_and_the_others_are_told() {
         has_logged(cluster, "db1", &[r#"event="hook_output""#, "hears of post_promote"]).await;
 
         let refused = cluster.verb("db1", &["promote", "db2"]).await.expect_code(5);
-        assert!(refused.stderr.contains("hooks.pre_promote of db2 refuses: exit status: 1"), "{}", refused.stderr);
+        assert!(refused.stderr.contains("pre_promote on db2 refused the promotion: exit status: 1"), "{refused:?}");
         assert_eq!(epoch(cluster).await, 1);
         assert_eq!(events(cluster, "db2"), ["pre_promote epoch=2 reason=switchover old=db1 new=db2"]);
 
@@ -156,7 +156,7 @@ fn a_hook_refuses_and_the_others_are_told() {
         cluster.host("db2").reload_with("hooks.pre_promote", json!(["sh", "-c", "exit 3"]));
         has_logged(cluster, "db2", &[RELOADED]).await;
         let refused = cluster.verb("db1", &["promote", "db2"]).await.expect_code(5);
-        assert!(refused.stderr.contains("hooks.pre_promote of db2 refuses: exit status: 3"), "{}", refused.stderr);
+        assert!(refused.stderr.contains("pre_promote on db2 refused the promotion: exit status: 3"), "{refused:?}");
 
         next_heartbeat(cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
@@ -174,8 +174,8 @@ fn a_hook_refuses_and_the_others_are_told() {
         cluster.host("db3").kill(Kind::Mysqld);
         drop(paused);
         wait_for("status says who refuses", LIMIT, async || {
-            let status = cluster.verb("db2", &["status"]).await;
-            let told = status.code == 1 && status.stdout.contains("hooks.pre_promote refuses");
+            let status = cluster.verb("db2", &["status", "--json"]).await;
+            let told = status.code == 1 && status.stdout.contains("hooks.pre_promote refused");
             if told { Ok(()) } else { Err(status.stdout) }
         })
         .await;

@@ -17,7 +17,7 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
             cluster.host(host).execute(&["STOP REPLICA", "RESET REPLICA ALL"]).await;
         }
         let without_agent = cluster.verb("db1", &["bootstrap"]).await.expect_code(5);
-        assert!(without_agent.stderr.contains("agent does not run"), "{without_agent:?}");
+        assert!(without_agent.stderr.contains("agent is not running"), "{without_agent:?}");
         cluster.start_agents();
         says(&cluster, "db1", "nothing_follows").await;
         // `bootstrap` asks all agents that are there what they have seen of their servers.
@@ -25,13 +25,13 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
             says(&cluster, host, "waiting_for_adoption").await;
         }
         let elsewhere = cluster.verb("db2", &["bootstrap"]).await.expect_code(5);
-        assert!(elsewhere.stderr.contains("the server of db1 takes writes"), "{elsewhere:?}");
+        assert!(elsewhere.stderr.contains("db1 is writable"), "{elsewhere:?}");
         assert_eq!(cluster.tree.get("topology").await, Ok(None), "a refused verb has touched something");
         let done = cluster.verb("db1", &["bootstrap"]).await.expect_code(0);
         assert!(done.stdout.contains("db1 is the primary"), "{done:?}");
         assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
         let again = cluster.verb("db1", &["bootstrap"]).await.expect_code(5);
-        assert!(again.stderr.contains("is there already"), "{again:?}");
+        assert!(again.stderr.contains("already exists"), "{again:?}");
         for host in ["db2", "db3"] {
             cluster.follow(host, "db1").await;
         }
@@ -79,7 +79,7 @@ fn a_lost_topology_is_made_anew() {
         })
         .await;
         let emptied = cluster.verb("db1", &["bootstrap"]).await.expect_code(5);
-        assert!(emptied.stderr.contains("that this one does not have"), "{emptied:?}");
+        assert!(emptied.stderr.contains("that this server lacks"), "{emptied:?}");
         db1.execute(&[&format!("SET GLOBAL gtid_purged = '{had}'")]).await;
         cluster.verb("db1", &["bootstrap"]).await.expect_code(0);
         drop(paused);
@@ -104,7 +104,7 @@ fn dead_hosts_are_removed_where_nobody_counts_on_them() {
         let recorded = json!({"db2": ["repl_db2"], "db3": ["repl_db3"], "db4": ["repl_db4"]});
         cluster.wait_for_topology("accounts are known", LIMIT, |it| it["durability"]["accounts"] == recorded).await;
         at_rest(cluster, "db1").await;
-        for (name, why) in [("db3", "'leave' on that host"), ("db1", "agent of db1 runs"), ("db9", "no member")] {
+        for (name, why) in [("db3", "leave' on that host"), ("db1", "db1 is running"), ("db9", "not a member")] {
             let refused = cluster.verb("db2", &["remove", name]).await.expect_code(5);
             assert!(refused.stderr.contains(why), "{refused:?}");
         }
@@ -113,15 +113,15 @@ fn dead_hosts_are_removed_where_nobody_counts_on_them() {
         }
         cluster.wait_for_topology("both are shut out", LIMIT, |it| it["durability"]["sync"] == json!(["db2"])).await;
         let alone = cluster.verb("db2", &["remove", "db3"]).await.expect_code(5);
-        assert!(alone.stderr.contains("was shut out") || alone.stderr.contains("remove both at once"), "{alone:?}");
+        assert!(alone.stderr.contains("is evicted") || alone.stderr.contains("remove both"), "{alone:?}");
         let refused = cluster.verb("db2", &["remove", "db3", "db4"]).await.expect_code(5);
-        assert!(refused.stderr.contains("was shut out"), "{refused:?}");
+        assert!(refused.stderr.contains("is evicted"), "{refused:?}");
         let before = epoch(cluster).await;
         cluster.host("db1").execute(&["DROP USER 'repl_db3', 'repl_db4'"]).await;
         wait_for("db2 has executed it", LIMIT, async || {
             let removed = cluster.verb("db2", &["remove", "db3", "db4"]).await;
             // Where ZooKeeper's answer was lost (exit code 6) the next try finds that it was done.
-            let done = removed.code == 0 || removed.stderr.contains("db3 is no member");
+            let done = removed.code == 0 || removed.stderr.contains("db3 is not a member");
             if done { Ok(()) } else { Err(format!("{removed:?}")) }
         })
         .await;

@@ -30,7 +30,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         cluster.host("db2").pause(Kind::Agent);
         cluster.host("db2").execute(&["STOP REPLICA IO_THREAD"]).await;
         let undone = cluster.verb("db3", &["leave"]).await.expect_code(1);
-        assert!(undone.stderr.contains("undone"), "{}", undone.stderr);
+        assert!(undone.stderr.contains("rolled back"), "{}", undone.stderr);
         scene.writer.wait_for_acknowledged(20).await;
         cluster.host("db2").resume(Kind::Agent);
         wait_for("db2 receives again", LIMIT, async || {
@@ -56,7 +56,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         let anew = ["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"];
         db3.execute(&anew).await;
         let again = cluster.verb("db3", &["leave"]).await.expect_code(0);
-        assert!(again.stdout.contains("no member") && !db3.value::<bool>(ACKNOWLEDGES).await, "{again:?}");
+        assert!(again.stdout.contains("not a cluster member") && !db3.value::<bool>(ACKNOWLEDGES).await, "{again:?}");
         cluster.wait_for_replica("db3", "db1").await;
         all_is_well(cluster, "db2", "status", |_| true).await;
 

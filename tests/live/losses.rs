@@ -104,7 +104,7 @@ fn nobody_older_than_max_lag_is_promoted() {
         })
         .await;
         // For good: where the other votes late, and with more, the leader has said it too early, and fetches that first.
-        status_says(cluster, "db2", &["no server takes writes", "failover.max_lag"]).await;
+        status_says(cluster, "db2", &["no server is writable", "failover.max_lag"]).await;
         assert_eq!(epoch(cluster).await, before, "one was promoted");
         cluster.start_mysqld("db1").await;
         // Whoever leads fetches from db1 what it lacks.

@@ -11,7 +11,7 @@ use super::switches::{idle_client, sees_its_end};
 /// Waits until `status` on a host says all of `parts`, and that something is wrong.
 pub(super) async fn status_says(cluster: &Cluster, host: &str, parts: &[&str]) {
     wait_for(&format!("status on {host} says {parts:?}"), LIMIT, async || {
-        let status = cluster.verb(host, &["status"]).await;
+        let status = cluster.verb(host, &["status", "--json"]).await;
         match status.code == 1 && parts.iter().all(|part| status.stdout.contains(part)) {
             true => Ok(()),
             false => Err(format!("exit code {}: {}", status.code, status.stdout)),
@@ -86,7 +86,7 @@ fn manual_promotes_only_when_told() {
         let paused = scene.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        status_says(cluster, "db2", &["no server takes writes (mysql_down)", "failover.mode is manual"]).await;
+        status_says(cluster, "db2", &["no server is writable (mysql_down)", "failover.mode is manual"]).await;
         keeps_its_role(cluster, "db1", "failover.mode").await;
         no_locks(cluster).await;
         cluster.start_mysqld("db1").await;
@@ -158,12 +158,12 @@ fn observers_change_nothing() {
             wait_for(&format!("{host} says {part}"), LIMIT, async || {
                 let agent = agent(&cluster, host).await?;
                 let detail = agent["detail"].as_str().unwrap_or_default();
-                if detail.contains("observes only") && detail.contains(part) { Ok(()) } else { Err(agent.to_string()) }
+                if detail.contains("observe mode") && detail.contains(part) { Ok(()) } else { Err(agent.to_string()) }
             })
             .await;
         };
         said("db1", "primary of epoch 1").await;
-        said("db2", "follows db1").await;
+        said("db2", "replicating from db1").await;
         for (host, executed) in cluster.hosts.iter().zip(&before) {
             let now: String = host.value("SELECT @@global.gtid_executed").await;
             assert_eq!(now, *executed, "{}: transactions were written", host.name);
@@ -204,7 +204,7 @@ fn cooldown_delays_the_second_failover() {
         cluster.kill_host(&second);
         drop(paused);
         cluster.wait_for_topology("nobody is named", LIMIT, |topology| topology["primary"].is_null()).await;
-        status_says(cluster, "db1", &["no server takes writes", "failover.cooldown", "goes on by itself in"]).await;
+        status_says(cluster, "db1", &["no server is writable", "failover.cooldown", "next failover in"]).await;
         no_locks(cluster).await;
         assert!(io_runs(cluster, "db1").await, "a replica stays frozen");
         let third = scene.failed_over_from(&second).await;
@@ -249,7 +249,7 @@ fn paused_nothing_changes_and_resumed_everything_is_as_before() {
         let between = scene.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(between);
-        status_says(cluster, "db2", &["paused since", "no server takes writes (mysql_down)"]).await;
+        status_says(cluster, "db2", &["paused since", "no server is writable (mysql_down)"]).await;
         cluster.start_mysqld("db1").await;
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before, "a role changed during the pause");
@@ -285,7 +285,7 @@ fn interleaving_12_resume_after_a_partition_has_one_writer() {
         })
         .await;
         let resumed = cluster.verb("db2", &["resume"]).await.expect_code(1);
-        assert!(resumed.stderr.contains("has not renewed"), "{}", resumed.stderr);
+        assert!(resumed.stderr.contains("failover is blocked"), "{}", resumed.stderr);
         status_says(cluster, "db2", &["has not renewed its lease since"]).await;
         // It still takes writes, and nobody else does: `resume` alone has waited for 4 s, longer than a lease without a pause lasts.
         scene.writer.wait_for_acknowledged(100).await;
@@ -316,7 +316,7 @@ fn a_pause_that_is_not_acknowledged_is_not_in_force() {
         cluster.verb("db2", &["pause", "--reason", "disk swap"]).await.expect_code(0);
         cluster.host("db1").pause(Kind::Agent);
         let answer = cluster.verb("db3", &["pause"]).await.expect_code(1);
-        assert!(answer.stderr.contains("the earlier pause goes on"), "{}", answer.stderr);
+        assert!(answer.stderr.contains("earlier pause stays"), "{}", answer.stderr);
         status_says(cluster, "db3", &["paused since", "disk swap"]).await;
         cluster.host("db1").resume(Kind::Agent);
         cluster.verb("db2", &["resume"]).await.expect_code(0);
@@ -338,7 +338,7 @@ fn fenced_by_hand_another_takes_over() {
         drop(lock);
         assert_eq!(fenced["marked"], true, "{fenced}");
         let says = fenced["text"].as_str().unwrap_or_default();
-        assert!(fenced["lease"] == "given_up" && says.contains("the lease is given up"), "{fenced}");
+        assert!(fenced["lease"] == "given_up" && says.contains("lease released"), "{fenced}");
         if cluster.host("db1").is_running(Kind::Mysqld) {
             assert!(!cluster.host("db1").is_writable().await.expect("db1 answers"), "still writable");
         } else {
@@ -346,7 +346,7 @@ fn fenced_by_hand_another_takes_over() {
         }
         let primary = scene.failed_over_from("db1").await;
         sees_its_end(client).await;
-        status_says(cluster, "db2", &["db1: fenced by hand"]).await;
+        status_says(cluster, "db2", &["db1: manually fenced"]).await;
         cluster.verb("db2", &["promote", "db1"]).await.expect_code(5);
         // Killed while it points its server at the new primary, it would leave an applier that seems to have been stopped by hand: the next
         // agent starts that after 30 s.
@@ -386,7 +386,7 @@ fn fence_works_alone() {
         let client = idle_client(cluster.host("db1")).await;
         let fenced = cluster.verb("db1", &["fence"]).await.expect_code(0);
         assert!(
-            fenced.stdout.contains("read-only") && fenced.stdout.contains("ZooKeeper cannot be reached"),
+            fenced.stdout.contains("read-only") && fenced.stdout.contains("ZooKeeper is unreachable"),
             "{fenced:?}"
         );
         assert!(!cluster.host("db1").is_writable().await.expect("db1 answers"));
@@ -415,7 +415,7 @@ fn a_disaster_is_answered_by_allow_data_loss_alone() {
         for host in ["db1", "db2"] {
             session_ends(&cluster, host).await;
         }
-        let gone = ["waits for votes: 1 of 2", "db1: its agent is not running", "db2: its agent is not running"];
+        let gone = ["waiting for votes: 1 of 2", "db1: the agent is not running", "db2: the agent is not running"];
         status_says(&cluster, "db3", &gone).await;
         let refused = cluster.verb("db3", &["promote", "db3"]).await.expect_code(5);
         assert!(refused.stderr.contains("1 of 2 votes"), "{}", refused.stderr);

@@ -46,8 +46,8 @@ async fn is_none_of_mysql(scene: Scene, lost: impl Fn(&Cluster), back: impl Fn(&
     tokio::time::sleep(lasting(T * 2)).await;
     // Still then, without ZooKeeper.
     scene.writer.wait_for_acknowledged(100).await;
-    let check = scene.cluster.verb("db1", &["check"]).await;
-    assert!(check.stdout.contains("may take writes for"), "{}", check.stdout);
+    let check = scene.cluster.verb("db1", &["check", "--json"]).await;
+    assert!(check.stdout.contains("lease allows writes"), "{}", check.stdout);
     back(&scene.cluster);
     renewed(&scene.cluster, 10).await;
     at_rest(&scene.cluster, "db1").await;

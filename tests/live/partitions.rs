@@ -108,8 +108,8 @@ fn zookeeper_leader_killed() {
         // Another has been elected.
         renewed(&scene.cluster, 3).await;
         // For 9 s: longer than the lease that the primary had. `check` gives the dead member some of them to answer.
-        let (check, ()) = tokio::join!(scene.cluster.verb("db1", &["check"]), renewed(&scene.cluster, 30));
-        assert!(check.stdout.contains("WARN  zookeeper-members "), "{check:?}");
+        let (check, ()) = tokio::join!(scene.cluster.verb("db1", &["check", "--json"]), renewed(&scene.cluster, 30));
+        assert!(check.has_finding("zookeeper-members", "warn"), "{check:?}");
         nothing_happened(scene, before).await;
     });
 }

@@ -10,10 +10,13 @@ fn with_options(options: &[&str]) -> ClusterOptions {
 }
 
 /// Asserts that `check` on `host` has these findings: verdict and rule, and a part of the message or its hint.
-async fn assert_check(cluster: &Cluster, host: &str, expected: &[(&str, &str)]) {
-    let report = cluster.verb(host, &["check"]).await.stdout.replace("\n      ", " ");
-    for (rule, text) in expected {
-        assert!(report.lines().any(|line| line.starts_with(rule) && line.contains(text)), "{rule} {text}:\n{report}");
+async fn assert_check(cluster: &Cluster, host: &str, expected: &[(&str, &str, &str)]) {
+    let check = cluster.verb(host, &["check", "--json"]).await;
+    for &(verdict, rule, text) in expected {
+        let reported = check.findings(rule).iter().any(|finding| {
+            finding["verdict"] == verdict && format!("{} {}", finding["found"], finding["mend"]).contains(text)
+        });
+        assert!(reported, "{verdict} {rule} {text}: {check:?}");
     }
 }
 
@@ -99,7 +102,7 @@ fn identical_filters_allow_switchover_and_failover() {
         let cluster = &scene.cluster;
         cluster.host("db1").execute(&["CREATE DATABASE scratch"]).await;
         let expected =
-            [("WARN  replication-filters", "replicate_ignore_db=scratch"), ("pass  failover-ready", "filters")];
+            [("warn", "replication-filters", "replicate_ignore_db=scratch"), ("pass", "failover-ready", "filters")];
         assert_check(cluster, "db1", &expected).await;
         cluster.verb("db1", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
@@ -124,19 +127,19 @@ fn check_names_settings_that_spoil_a_failover() {
         let db1 = cluster.host("db1");
         db1.execute(&["CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE=MEMORY"]).await;
         let expected = [
-            ("FAIL  binlog-filters", "add binlog_do_db=mysql_ha"),
-            ("FAIL  replication-filters", "add replicate_wild_do_table=mysql_ha.%"),
-            ("WARN  memory-tables", "app.cache"),
-            ("WARN  binlog-format", "STATEMENT"),
-            ("WARN  skipped-errors", "1062"),
-            ("pass  password-expiry", "agent"),
-            ("pass  replication-password", "repl"),
+            ("fail", "binlog-filters", "add binlog_do_db=mysql_ha"),
+            ("fail", "replication-filters", "add replicate_wild_do_table=mysql_ha.%"),
+            ("warn", "memory-tables", "app.cache"),
+            ("warn", "binlog-format", "STATEMENT"),
+            ("warn", "skipped-errors", "1062"),
+            ("pass", "password-expiry", "agent"),
+            ("pass", "replication-password", "repl"),
         ];
         assert_check(&cluster, "db1", &expected).await;
         db1.execute(&["ALTER USER agent PASSWORD EXPIRE DEFAULT", "ALTER USER repl PASSWORD EXPIRE INTERVAL 7 DAY"])
             .await;
         let expected =
-            [("WARN  password-expiry", "default_password_lifetime=90"), ("WARN  replication-password", "7 DAY")];
+            [("warn", "password-expiry", "default_password_lifetime=90"), ("warn", "replication-password", "7 DAY")];
         assert_check(&cluster, "db1", &expected).await;
         db1.execute(&["ALTER USER repl PASSWORD EXPIRE"]).await;
         cluster.start_agents();
@@ -158,7 +161,7 @@ fn failover_succeeds_after_the_agents_password_expired() {
         for replica in ["db2", "db3"] {
             reconciled(cluster, "db1", replica).await;
         }
-        assert_check(cluster, "db2", &[("FAIL  mysql-connection", "PASSWORD EXPIRE NEVER")]).await;
+        assert_check(cluster, "db2", &[("fail", "mysql-connection", "PASSWORD EXPIRE NEVER")]).await;
         cluster.host("db1").kill(Kind::Mysqld);
         let primary = scene.failed_over_from("db1").await;
         next_heartbeat(cluster.host(&primary)).await;

@@ -59,7 +59,7 @@ async fn keeps_a_copy(cluster: &Cluster) {
         if told["copy"].is_string() { Ok(told) } else { Err(told.to_string()) }
     })
     .await;
-    assert!(told["fault"].as_str().is_some_and(|fault| fault.contains("run mysqlbinlog on it")), "{told}");
+    assert!(told["fault"].as_str().is_some_and(|fault| fault.contains("run mysqlbinlog")), "{told}");
     let copy = told["copy"].as_str().expect("a folder");
     let holding = ["grep", "--text", "--recursive", "--files-with-matches", "CREATE DATABASE of_its_own", copy];
     let files = cluster.host("db1").run(&holding);
@@ -102,7 +102,7 @@ fn a_diverged_old_primary_is_rebuilt_by_hand() {
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let on_primary = cluster.verb("db1", &["rejoin", "--clone"]).await.expect_code(5);
-        assert!(on_primary.stderr.contains("takes writes"), "{on_primary:?}");
+        assert!(on_primary.stderr.contains("this server is the primary"), "{on_primary:?}");
         let primary = db1_is_apart(&scene).await;
         says(cluster, "db1", "diverged").await;
         keeps_a_copy(cluster).await;
@@ -113,14 +113,14 @@ fn a_diverged_old_primary_is_rebuilt_by_hand() {
         }
         cluster.verb("db1", &["rejoin", "--clone", "--data-complete"]).await.expect_code(2);
         let strange = cluster.verb("db1", &["rejoin", "--clone", "--from", "db9"]).await.expect_code(5);
-        assert!(strange.stderr.contains("db9 is no other member"), "{strange:?}");
+        assert!(strange.stderr.contains("db9 is not another member"), "{strange:?}");
 
         let extra = beyond(cluster, "db1", &primary).await;
         let replica = ["db2", "db3"].into_iter().find(|name| *name != primary).expect("one of two");
         let kept = KeptRunning::start(cluster.host("db1"));
         let done = cluster.verb("db1", &["rejoin", "--clone"]).await.expect_code(0);
         eprintln!("{}{}", done.stderr, done.stdout);
-        assert!(done.stderr.contains(&format!("copies the server of {replica}")), "not from the replica: {done:?}");
+        assert!(done.stderr.contains(&format!("cloning from {replica}")), "not from the replica: {done:?}");
         drop(kept);
         is_as_the_primary(cluster, &primary).await;
         cluster.verb("db1", &["promote", "db1"]).await.expect_code(0);
@@ -170,7 +170,7 @@ fn a_copy_that_breaks_is_tried_again() {
                 wait_for(&format!("db3 copies from {from}"), LIMIT, async || {
                     let agent = agent(cluster, "db3").await?;
                     let detail = agent["detail"].as_str().unwrap_or_default();
-                    let copies = detail.contains(&format!("copies the server of {from} ("));
+                    let copies = detail.contains(&format!("cloning from {from} ("));
                     if copies { Ok(()) } else { Err(agent.to_string()) }
                 })
                 .await;
@@ -195,7 +195,7 @@ fn a_copy_that_breaks_is_tried_again() {
                 wait_for("it is said that the copy broke", LIMIT, async || {
                     let agent = agent(cluster, "db3").await?;
                     let detail = agent["detail"].as_str().unwrap_or_default();
-                    let said = detail.contains(&format!("the copy broke (attempt {attempt} of 5"));
+                    let said = detail.contains(&format!("failed (attempt {attempt} of 5"));
                     if said { Ok(()) } else { Err(agent.to_string()) }
                 })
                 .await;
@@ -235,7 +235,7 @@ fn manual_waits_for_rejoin() {
         cluster.start_mysqld("db3").await;
         says(cluster, "db3", "waiting_for_rejoin").await;
         let done = cluster.verb("db3", &["rejoin"]).await.expect_code(0);
-        assert!(done.stdout.contains("follows db1"), "{done:?}");
+        assert!(done.stdout.contains("replicating from db1"), "{done:?}");
         at_rest(cluster, "db1").await;
         assert_eq!(last_copy(db3).await, "", "it was copied");
         // The old primary of a planned switch has not been away.

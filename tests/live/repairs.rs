@@ -79,7 +79,7 @@ fn a_primary_that_is_read_only_by_hand_stays_so_and_another_can_be_promoted() {
         let named = |topology: &Value| topology["primary"].is_null() && topology["reason"] == "read_only_by_hand";
         cluster.wait_for_topology("nobody is named", LIMIT, named).await;
         // In the words of its agent, whose record is another write than that of `topology`.
-        status_says(cluster, "db3", &["set by hand on the primary"]).await;
+        status_says(cluster, "db3", &["primary was manually set read-only"]).await;
         assert_eq!(cluster.host("db1").value::<u64>("SELECT @@global.super_read_only").await, 1);
         cluster.verb("db3", &["promote", "db2"]).await.expect_code(0);
         let promoted = |topology: &Value| topology["primary"] == "db2";

@@ -31,8 +31,8 @@ fn a_replica_that_stopped_long_ago_is_not_promoted() {
         drop(paused);
         cluster.start_mysqld("db3").await;
         says(cluster, "db3", "no_quorum").await;
-        let status = cluster.verb("db3", &["status"]).await;
-        assert!(status.code == 1 && status.stdout.contains("waits for votes"), "{}", status.stdout);
+        let status = cluster.verb("db3", &["status", "--json"]).await;
+        assert!(status.code == 1 && status.stdout.contains("waiting for votes"), "{}", status.stdout);
         assert!(!cluster.host("db3").is_writable().await.expect("db3 answers"), "it takes writes");
         assert_eq!(epoch(cluster).await, before, "it was promoted");
         cluster.start_mysqld("db2").await;
@@ -279,8 +279,8 @@ fn a_failover_that_cannot_finish_is_undone_and_the_next_candidate_goes_on() {
         cluster.wait_for_topology("db2 has claimed with its vote", LIMIT, |topology| topology["epoch"] == 2).await;
         cluster.host("db3").pause(Kind::Agent);
         cluster.wait_for_topology("db2 gives the role up", LIMIT, |topology| topology["reason"] == "cannot_open").await;
-        let status = cluster.verb("db3", &["status"]).await;
-        assert!(status.code == 1 && status.stdout.contains("no server takes writes (cannot_open)"), "{status:?}");
+        let status = cluster.verb("db3", &["status", "--json"]).await;
+        assert!(status.code == 1 && status.stdout.contains("no server is writable (cannot_open)"), "{status:?}");
         // Ahead of db3's opening: its first commit waits for db2, which acknowledges by the same privilege.
         change_privileges(cluster, "db2", "GRANT SYSTEM_VARIABLES_ADMIN ON *.* TO mysql_ha_agent").await;
         cluster.host("db3").resume(Kind::Agent);
@@ -326,7 +326,8 @@ fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
         // Not the first thing that it says: where it looks just as its threads are being started, the applier has stopped.
         let agent = wait_for("db2 says that it has to be rebuilt", LIMIT, async || {
             let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
-            let told = agent["reason"] == "replication_broken" && agent["detail"].to_string().contains("rebuild it");
+            let told =
+                agent["reason"] == "replication_broken" && agent["detail"].to_string().contains("purged binlogs");
             if told { Ok(agent) } else { Err(agent.to_string()) }
         })
         .await;
@@ -384,7 +385,7 @@ fn a_replica_with_transactions_of_its_own_leaves_the_sync_set() {
         wait_for("what db2 holds is named, and that no copy is kept", LIMIT, async || {
             let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
             let told = agent["detail"].as_str().is_some_and(|detail| {
-                ["1 transaction", "no copy is kept", "No space left"].iter().all(|part| detail.contains(part))
+                ["1 errant transaction", "no copy was saved", "No space left"].iter().all(|part| detail.contains(part))
             });
             if told { Ok(()) } else { Err(agent.to_string()) }
         })

@@ -204,7 +204,7 @@ fn interleaving_08_a_busy_primary_is_stopped_in_an_orderly_way() {
         let scene = Scene::start(&stage, lossless().standalone().set("*", "heartbeat.exit_grace", "1ms")).await;
         let db1 = scene.cluster.host("db1");
         let said = scene.cluster.verb("db1", &["prestop"]).await.expect_code(0);
-        assert!(said.stdout.contains("no commit waits"), "{said:?}");
+        assert!(said.stdout.contains("mysqld can be stopped"), "{said:?}");
         // What the ladder's second rung leaves. Its agent, which holds the lease, must not take that for a fence's left-over and open it: clients
         // that are quick would get an OK from the orderly end that no replica has earned.
         db1.execute(&["SET GLOBAL offline_mode=ON"]).await;

@@ -91,7 +91,7 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
         let scene = Scene::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
         let cluster = &scene.cluster;
         let running = cluster.verb("db1", &["prestart"]).await.expect_code(5);
-        assert!(running.stderr.contains("mysqld runs"), "{running:?}");
+        assert!(running.stderr.contains("mysqld is running"), "{running:?}");
 
         let primary = dies_with_commits_in_flight(&scene, "db1").await;
         // As if the new primary's host stood still: that is said in time, and not that the time was over.
@@ -105,7 +105,7 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
         let done = cluster.verb("db1", &["--json", "prestart"]).await.expect_code(0).json();
         eprintln!("prestart took {:?}: {done}", begun.elapsed());
         let mut warnings = done["warnings"].as_array().into_iter().flatten();
-        let not_yet_told = warnings.all(|warning| warning.to_string().contains("the others could not be told"));
+        let not_yet_told = warnings.all(|warning| warning.to_string().contains("cannot record the rewind incident"));
         assert!(done["cut"] == true && done["gtids"] == would["gtids"] && not_yet_told, "{done}");
         assert!(std::path::Path::new(done["copy"].as_str().expect("a path")).exists(), "{done}");
         taken_back(cluster, "db1").await;

@@ -94,7 +94,8 @@ fn failover_and_planned_switch_over_tls() {
         let report = checked(&scene.cluster, "db3").await;
         let found = verdict(&report, "zookeeper");
         let said = found["found"].as_str().unwrap_or_default();
-        assert!(said.contains("not signed by an authority in zookeeper.tls.ca_file"), "{found}");
+        assert!(said.contains("not signed by a trusted CA"), "{found}");
+        assert!(found.to_string().contains("zookeeper.tls.ca_file"), "{found}");
         db3.configure("zookeeper.tls.ca_file", db3.folder.join("tls/ca.pem").display().to_string());
         scene.end().await;
     });
@@ -181,7 +182,7 @@ fn secrets_stand_nowhere() {
                 &["config", "show", "--json"],
                 &["status"],
                 &["status", "--json"],
-                &["check"],
+                &["check", "--verbose"],
                 &["check", "--json"],
                 &["history", "--json"],
                 &["promote", "--dry-run"],
@@ -236,9 +237,8 @@ fn a_wrong_password_for_zookeeper_is_named() {
         };
         starts_with("wrong").await;
         wait_for("the log names it", LIMIT, async || {
-            let log = db3.log_tail(Kind::Agent, usize::MAX);
-            let named =
-                |line: &str| line.contains("cannot take its name in ZooKeeper") && line.contains("zookeeper.auth");
+            let log = db3.log_tail(Kind::Agent, usize::MAX).replace("\nhint: ", " ");
+            let named = |line: &str| line.contains("event=\"nameless\"") && line.contains("zookeeper.auth");
             if log.lines().any(named) { Ok(()) } else { Err(log.lines().last().unwrap_or_default().to_owned()) }
         })
         .await;

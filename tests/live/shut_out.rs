@@ -32,9 +32,12 @@ fn interleaving_06_a_dead_host_leaves_the_sync_set_and_the_other_alone_can_take_
         cluster.kill_host("db3");
         let topology = cluster.wait_for_topology("db3 is shut out", LIMIT, sync(json!(["db2"]))).await;
         assert_eq!(topology["durability"]["shut_out"], json!({"db3": ["db1"]}), "{topology}");
-        let status = cluster.verb("db1", &["status"]).await;
-        assert!(status.code == 1 && status.stdout.contains("db3 was shut out"), "{status:?}");
-        assert!(status.stdout.contains("db3: its agent is not running; was shut out"), "{status:?}");
+        let status = cluster.verb("db1", &["status", "--json"]).await;
+        assert_eq!(status.code, 1, "{status:?}");
+        let agent = cluster.tree.get("agents/db1").await.expect("ZooKeeper answers").expect("db1 has an agent");
+        let detail = agent["detail"].to_string();
+        assert!(detail.contains("db3") && detail.contains("evicted from the sync set"), "{agent}");
+        assert!(status.stdout.contains("db3: the agent is not running; evicted"), "{status:?}");
         scene.writer.wait_for_acknowledged(50).await;
 
         let paused = scene.writer.pause_between_writes().await;
@@ -71,7 +74,7 @@ fn interleaving_06_a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_i
         let asked = |topology: &Value| topology["durability"]["retiring"] == json!(["db3"]);
         cluster.wait_for_topology("db3 is asked to leave", LIMIT, asked).await;
         wait_for("status says that it stays", LIMIT, async || {
-            let status = cluster.verb("db1", &["status"]).await;
+            let status = cluster.verb("db1", &["status", "--json"]).await;
             let said = status.stdout.contains("its replication account 'repl' is also that of db1, db2");
             if said { Ok(()) } else { Err(status.stdout) }
         })
@@ -81,8 +84,9 @@ fn interleaving_06_a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_i
         let topology = cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
         assert_eq!(topology["durability"]["sync"], json!(["db2", "db3"]), "{topology}");
         assert!(topology["durability"]["shut_out"].is_null(), "{topology}");
-        let check = cluster.verb("db1", &["check"]).await;
-        assert!(check.stdout.contains("'repl' is the replication account of db2 too"), "{check:?}");
+        let check = cluster.verb("db1", &["check", "--json"]).await;
+        assert!(check.has_finding("own-replication-account", "warn"), "{check:?}");
+        assert!(check.stdout.contains("'repl' is shared with db2:"), "{check:?}");
         cluster.start_host("db3", true).await;
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before);

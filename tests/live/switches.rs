@@ -78,15 +78,15 @@ fn planned_switch_to_and_fro() {
         // What the next one may be expected to take, and whether a failover would succeed.
         let plan = scene.cluster.verb("db3", &["promote", "--dry-run"]).await.expect_code(0);
         for part in [
-            "nothing holds read-only up on db1",
-            "median of the last 2 planned switches",
-            "lost now: ready: db2 or db3",
+            "no session would block super_read_only on db1",
+            "median of the last 2 switchovers",
+            "fails now: ready: db2 or db3",
         ] {
             assert!(plan.stdout.contains(part), "{part}: {}", plan.stdout);
         }
         let status = scene.cluster.verb("db3", &["status"]).await.expect_code(0);
         assert!(
-            status.stdout.contains("failover ready: db2 or db3 would take over by itself; nothing"),
+            status.stdout.contains("failover ready: db2 or db3 would be promoted automatically; no acknowledged"),
             "{}",
             status.stdout
         );
@@ -153,7 +153,7 @@ fn planned_switch_waits_for_a_lock_on_the_primary_and_names_its_holder() {
         let session = format!("session {} of root", lock.id());
         sits(cluster, lock.id()).await;
         let plan = cluster.verb("db3", &["promote", "db2", "--dry-run"]).await.expect_code(0);
-        assert!(plan.stdout.contains(&format!("holds read-only up on db1: {session}")), "{}", plan.stdout);
+        assert!(plan.stdout.contains(&format!("block super_read_only on db1: {session}")), "{}", plan.stdout);
         let refused = cluster.verb("db1", &["promote", "db2", "--timeout", "4s"]).await.expect_code(5);
         assert!(refused.stderr.contains(&session), "{}", refused.stderr);
         assert_eq!(refused.stderr.matches("nothing was").count(), 1, "{}", refused.stderr);
@@ -188,7 +188,7 @@ fn planned_switch_under_a_read_lock_names_its_holder() {
         let session = format!("session {} of root", lock.id());
         says(cluster, "db1", "blocked").await;
         let plan = cluster.verb("db2", &["promote", "db2", "--dry-run"]).await.expect_code(0);
-        assert!(plan.stdout.contains("does not finish") && plan.stdout.contains(&session), "{}", plan.stdout);
+        assert!(plan.stdout.contains("blocked write on") && plan.stdout.contains(&session), "{}", plan.stdout);
         let refused = cluster.verb("db2", &["promote", "db2", "--timeout", "4s"]).await.expect_code(5);
         assert!(refused.stderr.contains(&session) && !refused.stderr.contains("behind"), "{}", refused.stderr);
         let check = cluster.verb("db1", &["check", "--json"]).await.expect_code(1).json();

@@ -14,7 +14,7 @@ fn reload(cluster: &Cluster, hosts: &[&str], key: &str, value: impl Into<Value> 
 async fn status_names(cluster: &Cluster, host: &str, asked: &str) {
     let words = format!("{host} {asked}");
     wait_for(&format!("status says '{words}'"), LIMIT, async || {
-        let status = cluster.verb("db1", &["status"]).await;
+        let status = cluster.verb("db1", &["status", "--json"]).await;
         let said = status.code == 1 && status.stdout.contains("failover.durability") && status.stdout.contains(&words);
         if said { Ok(()) } else { Err(format!("{}: {}", status.code, status.stdout)) }
     })
@@ -46,7 +46,7 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         reload(cluster, &["db2", "db3"], "failover.sync_replicas", 2);
-        status_names(cluster, "db3", "lossless with 2").await;
+        status_names(cluster, "db3", "lossless with sync_replicas 2").await;
         cluster.wait_for_topology("the primary's file decides", LIMIT, k(1)).await;
         reload(cluster, &["db1"], "failover.sync_replicas", 2);
         let raised = cluster.wait_for_topology("two acknowledge", LIMIT, k(2)).await;
@@ -96,7 +96,7 @@ fn lossless_becomes_async_and_lossless_again_while_clients_write() {
         let mut findings = report["findings"].as_array().expect("a list").iter();
         let finding = findings.find(|finding| finding["rule"] == "durability-in-force").expect("the rule is there");
         let found = finding["found"].as_str().expect("a text");
-        assert!(finding["verdict"] == "warn" && found.contains("in force is lossless"), "{finding}");
+        assert!(finding["verdict"] == "warn" && found.contains("in effect: lossless"), "{finding}");
         reload(cluster, &["db2", "db3"], "failover.durability", "async");
         let asynchronous = cluster.wait_for_topology("async is recorded", LIMIT, mode("async")).await;
         assert_eq!(asynchronous["durability"]["sync"], serde_json::json!([]), "{asynchronous}");

@@ -17,7 +17,7 @@ async fn nobody_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
                 return Err(format!("{name}: {}\n{}", status["not_promoted"], plan.stdout));
             }
         }
-        let nobody = plan.code == 5 && !plan.stdout.contains("can take over");
+        let nobody = plan.code == 5 && !plan.stdout.contains(" can be promoted: ");
         if nobody { Ok(()) } else { Err(format!("{plan:?}")) }
     })
     .await;
@@ -25,22 +25,25 @@ async fn nobody_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
 
 /// Waits until `status` has it among what is wrong, and `promote --dry-run` as what speaks against this server.
 pub(super) async fn both_tell(cluster: &Cluster, host: &str, why: &str) {
-    both_have(cluster, host, &format!("!  {host}: "), why).await;
+    both_have(cluster, host, "problems", &format!("{host}: "), why).await;
 }
 
 /// The same of what keeps a server from the role only while another could take it: `status` has that among its warnings.
 pub(super) async fn both_warn(cluster: &Cluster, host: &str, why: &str) {
-    both_have(cluster, host, &format!("~  {host} is not to be trusted with the role: "), why).await;
+    both_have(cluster, host, "warnings", &format!("{host} has an eligibility problem: "), why).await;
 }
 
-/// `begins`: the line of `status`.
-async fn both_have(cluster: &Cluster, host: &str, begins: &str, why: &str) {
+/// `begins` is the start of an entry in the array `list` of `status --json`.
+async fn both_have(cluster: &Cluster, host: &str, list: &str, begins: &str, why: &str) {
     let candidate = format!("  {host} ");
     wait_for(&format!("status and promote --dry-run say of {host}: {why}"), LIMIT, async || {
-        let status = cluster.verb("db3", &["status"]).await.stdout;
+        let status = cluster.verb("db3", &["status", "--json"]).await.stdout;
         let plan = cluster.verb("db3", &["promote", "--dry-run"]).await.stdout;
-        let in_status = status.lines().any(|line| line.starts_with(begins) && line.contains(why));
-        let against = |line: &str| line.starts_with(&candidate) && line.contains(" cannot: ") && line.contains(why);
+        let json: serde_json::Value = serde_json::from_str(&status).map_err(|error| format!("{error}: {status}"))?;
+        let mut entries = json[list].as_array().into_iter().flatten().filter_map(|entry| entry.as_str());
+        let in_status = entries.any(|line| line.starts_with(begins) && line.contains(why));
+        let against =
+            |line: &str| line.starts_with(&candidate) && line.contains(" cannot be promoted: ") && line.contains(why);
         if in_status && plan.lines().any(against) { Ok(()) } else { Err(format!("{status}{plan}")) }
     })
     .await;
@@ -51,20 +54,20 @@ async fn both_have(cluster: &Cluster, host: &str, begins: &str, why: &str) {
 async fn data_is_said_to_be_complete(cluster: &Cluster, primary: &str) {
     let (db3, say) = (cluster.host("db3"), ["rejoin", "--data-complete"]);
     let on_primary = cluster.verb(primary, &say).await.expect_code(5);
-    assert!(on_primary.stderr.contains("takes writes"), "{on_primary:?}");
+    assert!(on_primary.stderr.contains("this server is the primary"), "{on_primary:?}");
     let too_early = cluster.verb("db3", &say).await.expect_code(1);
-    assert!(too_early.stderr.contains("remove the filters first"), "{too_early:?}");
+    assert!(too_early.stderr.contains("filters are still set"), "{too_early:?}");
     let none = "CHANGE REPLICATION FILTER REPLICATE_IGNORE_TABLE=()";
     db3.execute(&["STOP REPLICA SQL_THREAD", none, "START REPLICA SQL_THREAD"]).await;
     wait_for("db3 is not trusted though its filter is gone", LIMIT, async || {
         let status = cluster.verb("db3", &["--json", "status"]).await.json();
         let against = &status["not_promoted"]["db3"];
-        let told = against.as_str().is_some_and(|why| why.contains("though the filter is gone"));
+        let told = against.as_str().is_some_and(|why| why.contains("earlier replication filter"));
         if told { Ok(()) } else { Err(against.to_string()) }
     })
     .await;
     let done = cluster.verb("db3", &say).await.expect_code(0);
-    assert!(done.stdout.contains(&format!("follows {primary}")), "{done:?}");
+    assert!(done.stdout.contains(&format!("replicating from {primary}")), "{done:?}");
     let counted_on = |topology: &serde_json::Value| {
         topology["durability"]["sync"].as_array().is_some_and(|sync| sync.contains(&json!("db3")))
     };
@@ -105,7 +108,7 @@ fn replicas_that_are_not_to_be_trusted_are_not_promoted() {
         let channel = "CHANGE REPLICATION SOURCE TO SOURCE_HOST='192.0.2.1' FOR CHANNEL 'sales'";
         cluster.host("db4").execute(&[channel]).await;
         let (delay, filters) = (("db2", "a delay of 3600 s"), ("db3", "app.left_out"));
-        nobody_could_lead(cluster, &[delay, filters, ("db4", "besides the cluster's (sales)")]).await;
+        nobody_could_lead(cluster, &[delay, filters, ("db4", "channels (sales)")]).await;
         let refused = cluster.verb("db1", &["promote", "db2"]).await.expect_code(5);
         assert!(refused.stdout.contains(delay.1) || refused.stderr.contains(delay.1), "{refused:?}");
         // What db3 has acknowledged could not be had from it whole.
@@ -145,7 +148,7 @@ fn replicas_that_are_not_to_be_trusted_are_not_promoted() {
         drop(paused);
         start_with_another_uuid(cluster, "db1").await;
         says(cluster, "db1", "not_member").await;
-        nobody_could_lead(cluster, &[delay, filters, ("db1", "another than the one recorded")]).await;
+        nobody_could_lead(cluster, &[delay, filters, ("db1", "server_uuid of db1 has changed")]).await;
         assert_eq!(epoch(cluster).await, before, "somebody was promoted");
         cluster.start_mysqld("db4").await;
         cluster.wait_for_topology("the last writer has its role back", LIMIT, |it| it["primary"] == "db4").await;

@@ -44,16 +44,17 @@ async fn repaired(cluster: &Cluster, host: &str) -> Vec<String> {
 /// `check` on what ends and starts mysqld. Of the two drop-ins only the one for its stops is installed; over TCP nothing leads to the process that
 /// a fence may have to kill.
 async fn check_names_what_is_missing(cluster: &Cluster) {
-    let check = cluster.verb("db1", &["check"]).await.stdout;
-    for line in ["pass  mysqld-process ", "pass  advertise ", "pass  prestop ", "WARN  prestart "] {
-        assert!(check.contains(line), "no '{line}': {check}");
+    let check = cluster.verb("db1", &["check", "--json"]).await;
+    let expected = [("mysqld-process", "pass"), ("advertise", "pass"), ("prestop", "pass"), ("prestart", "warn")];
+    for (rule, verdict) in expected {
+        assert!(check.has_finding(rule, verdict), "{rule} is not {verdict}: {check:?}");
     }
     let db2 = cluster.host("db2");
     db2.configure("mysql.socket", serde_json::Value::Null);
     db2.configure("mysql.host", db2.address.to_string());
     db2.configure("mysql.port", MYSQL_PORT);
-    let check = cluster.verb("db2", &["check"]).await.stdout;
-    assert!(check.contains("FAIL  mysqld-process "), "{check}");
+    let check = cluster.verb("db2", &["check", "--json"]).await;
+    assert!(check.has_finding("mysqld-process", "fail"), "{check:?}");
 }
 
 /// `mysql.service_unit`: a mysqld that a fence has killed is started again by its unit, one that was ended otherwise is not.
@@ -82,7 +83,10 @@ fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
         .await;
         at_rest(cluster, &primary).await;
         let told = repaired(cluster, "db1").await;
-        assert!(told.iter().any(|told| told.contains("ended by a fence") && told.contains(Systemd::UNIT)), "{told:?}");
+        assert!(
+            told.iter().any(|told| told.contains("stopped by a fence") && told.contains(Systemd::UNIT)),
+            "{told:?}"
+        );
         // Now the same server is ended by another hand: it stays down, though systemd says of its unit what it said before.
         systemd.ctl(&["kill", "--kill-whom=main", "-s", "KILL", Systemd::UNIT]);
         let since = Instant::now();

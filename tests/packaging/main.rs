@@ -251,7 +251,10 @@ fn left_alone_in_an_outage(machine: &Machine, manager: &Manager, zookeeper: &zoo
     zookeeper.freeze();
     let said = machine.shell(&format!("{} {}", manager.install(2), manager.again));
     zookeeper.thaw();
-    assert!(said.contains("mysql-ha-agent.service was NOT restarted") && said.contains("ZooKeeper does not"), "{said}");
+    assert!(
+        said.contains("mysql-ha-agent.service was NOT restarted") && said.contains("ZooKeeper is unreachable"),
+        "{said}"
+    );
     assert_eq!(agents_pid(machine), before);
     takes_writes(machine, || ());
 }
@@ -402,13 +405,13 @@ fn speaks_to_the_journal(machine: &Machine) {
 
 fn removed(machine: &Machine, manager: &Manager) {
     let (gone, said) = machine.try_shell(manager.remove);
-    assert!(!gone && said.contains("the server of orders-db1"), "{said}");
+    assert!(!gone && said.contains("orders-db1 is the primary"), "{said}");
     machine.shell(manager.is_installed);
     machine.shell("systemctl is-active mysql-ha-agent mysql-ha-guard mysql-ha-handover");
     // The agent's stop leaves the lease behind, and the guard ends what it allowed.
     machine.shell("systemctl stop mysql-ha-agent");
     let said = wait_for("the package can go", || machine.attempt(manager.remove));
-    assert!(said.contains("has not left its cluster"), "{said}");
+    assert!(said.contains("is still a cluster member"), "{said}");
     assert!(!machine.try_shell(manager.is_installed).0);
     assert_eq!(machine.try_shell("systemctl list-units --all --plain --no-legend 'mysql-ha*'").1, "");
     assert_eq!(machine.try_shell("ls /etc/systemd/system/multi-user.target.wants | grep mysql-ha").1, "");
@@ -449,7 +452,7 @@ fn joins(machine: &Machine, mysql: &Mysqld, instance: &str, file: &str) {
 
 fn replica_has_caught_up(machine: &Machine) {
     wait_for("the replica has caught up", || match machine.try_shell("mysql-ha-agent promote --dry-run") {
-        (_, said) if said.contains("can take over") => Ok(()),
+        (_, said) if said.contains(" can be promoted: ") => Ok(()),
         (_, said) => Err(said),
     });
 }

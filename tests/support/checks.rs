@@ -9,11 +9,7 @@ use super::writer::Written;
 
 /// Waits until `condition` gives a value, asking again and again; panics with what it said last when `limit` passes. The
 /// limit says when a test gives up, not how fast something has to be.
-pub async fn wait_for<T>(
-    what: &str,
-    limit: Duration,
-    mut condition: impl AsyncFnMut() -> Result<T, String>,
-) -> T {
+pub async fn wait_for<T>(what: &str, limit: Duration, mut condition: impl AsyncFnMut() -> Result<T, String>) -> T {
     let since = Instant::now();
     loop {
         match condition().await {

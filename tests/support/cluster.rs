@@ -12,10 +12,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::certificates::Authority;
 use super::checks::wait_for;
 use super::host::{DATA, Host, Kind, Launch};
+use super::mysqld_options::QUICK;
 use super::network::{MYSQL_PORT, ZOOKEEPER_PORT};
 use super::options::ClusterOptions;
 use super::process::Bond;
-use super::mysqld_options::QUICK;
 use super::stage::{LEFT_RUNNING, Stage};
 use super::tree::Tree;
 use super::verbs::binary;
@@ -220,12 +220,7 @@ impl Cluster {
     }
 
     /// Waits until the published topology satisfies `condition`, and returns it.
-    pub async fn wait_for_topology(
-        &self,
-        what: &str,
-        limit: Duration,
-        condition: impl Fn(&Value) -> bool,
-    ) -> Value {
+    pub async fn wait_for_topology(&self, what: &str, limit: Duration, condition: impl Fn(&Value) -> bool) -> Value {
         wait_for(&format!("topology: {what}"), limit, async || match self.tree.get("topology").await? {
             Some(topology) if condition(&topology) => Ok(topology),
             Some(topology) => Err(topology.to_string()),

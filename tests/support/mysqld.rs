@@ -276,6 +276,5 @@ fn launch(folder: &Path, port: u16, id: u32, options: &[&str]) -> Child {
 }
 
 fn path(variable: &str, default: &str) -> PathBuf {
-    std::env::var_os(variable)
-        .map_or_else(|| crate::repository().join(default), |given| PathBuf::from(&given))
+    std::env::var_os(variable).map_or_else(|| crate::repository().join(default), |given| PathBuf::from(&given))
 }

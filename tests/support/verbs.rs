@@ -26,6 +26,18 @@ impl VerbOutput {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}) in {self:?}"))
     }
 
+    /// Returns the findings for `rule` in the output of `check --json`.
+    pub fn findings(&self, rule: &str) -> Vec<Value> {
+        let report = self.json();
+        let findings = report["findings"].as_array().into_iter().flatten();
+        findings.filter(|finding| finding["rule"] == rule).cloned().collect()
+    }
+
+    /// Whether `check --json` reported `rule` with `verdict`.
+    pub fn has_finding(&self, rule: &str, verdict: &str) -> bool {
+        self.findings(rule).iter().any(|finding| finding["verdict"] == verdict)
+    }
+
     /// Panics with everything there is unless the exit code is `code`.
     pub fn expect_code(self, code: i32) -> Self {
         assert_eq!(self.code, code, "unexpected exit code: {self:?}");

@@ -61,19 +61,14 @@ fn tell(report: &mut Report, all: &[(String, i64)]) {
     let apart: Vec<String> = apart
         .filter(|(_, by, _)| *by >= APART)
         .map(|(name, by, behind)| {
-            format!("that of {name} is {:.1} s {}", by.as_secs_f64(), if behind { "behind" } else { "ahead" })
+            format!("{name} is {:.1} s {}", by.as_secs_f64(), if behind { "behind" } else { "ahead" })
         })
         .collect();
     let found = match apart.is_empty() {
         true => format!("the clocks of {} servers agree", all.len() + 1),
-        false => format!(
-            "beside this server's clock {}: lag is the difference of two clocks, so 'promote' and /replica?lag= refuse servers that have \
-             caught up, or do not see that they lag",
-            apart.join(", ")
-        ),
+        false => format!("clock skew makes replication lag inaccurate: {}", apart.join(", ")),
     };
-    let mend =
-        "let chrony or systemd-timesyncd keep the time on all hosts ('timedatectl' says whether it is synchronized)";
+    let mend = "run chrony or systemd-timesyncd on all hosts, and verify with 'timedatectl'";
     report.should("clock", apart.is_empty(), found, mend);
 }
 
@@ -108,7 +103,7 @@ mod tests {
         assert_eq!((verdict, found.as_str()), (Verdict::Pass, "the clocks of 3 servers agree"));
         let (verdict, found) = told(&[("db1", -HOUR), ("db3", 0), ("db4", 1_000_000)]).unwrap();
         assert_eq!(verdict, Verdict::Warn);
-        let named = "that of db1 is 3600.0 s behind, that of db4 is 1.0 s ahead: ";
+        let named = "db1 is 3600.0 s behind, db4 is 1.0 s ahead";
         assert!(found.contains(named) && !found.contains("db3"), "{found}");
     }
 }

@@ -18,9 +18,8 @@ use crate::zookeeper::writer::{Outcome, Refusal};
 const BETWEEN: Duration = Duration::from_millis(700);
 const LOOKS: u32 = 3;
 
-const OTHER_DATA: &str = "a member that keeps saying something else than the ensemble has lost or kept what it must not (ZOOKEEPER-4712, \
-     ZOOKEEPER-4785; mended in ZooKeeper 3.9.3): stop that member alone, move its data (version-2 below dataDir and dataLogDir) away, \
-     start it: it takes everything from its leader";
+const OTHER_DATA: &str = "stop only the inconsistent member, move version-2 out of its dataDir and dataLogDir, and \
+    start it; upgrade to ZooKeeper 3.9.3 (ZOOKEEPER-4712, ZOOKEEPER-4785)";
 
 /// What one member says stands below the cluster's node: the ephemeral nodes, which is what went wrong where it did.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,8 +42,8 @@ impl Said {
 impl fmt::Display for Said {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let agents: Vec<&str> = self.agents.iter().map(String::as_str).collect();
-        write!(f, "master {}, agents {}", self.master.as_deref().unwrap_or("none"), agents.join(" "))?;
-        if self.locks.is_empty() { Ok(()) } else { write!(f, ", {} locks in the race", self.locks.len()) }
+        write!(f, "primary {}, agents {}", self.master.as_deref().unwrap_or("none"), agents.join(" "))?;
+        if self.locks.is_empty() { Ok(()) } else { write!(f, ", election locks: {}", self.locks.len()) }
     }
 }
 
@@ -60,12 +59,16 @@ async fn rights(config: &Config, report: &mut Report) {
         Outcome::Done { .. } => false,
         Outcome::Unknown { .. } | Outcome::NotDone { .. } => return,
     };
-    let found = if refused { "may not write the cluster's nodes" } else { "may write the cluster's nodes" };
+    let found = if refused {
+        "the agent cannot write the cluster's znodes"
+    } else {
+        "the agent can write the cluster's znodes"
+    };
     report.must(
         "zookeeper-rights",
         !refused,
         found,
-        "mend zookeeper.auth.user and its password: the nodes are open to the user alone that the other agents have",
+        "use the same zookeeper.auth.user and password as the other agents",
     );
     if !refused {
         super::security::acls(config, &tree, report).await;
@@ -88,12 +91,17 @@ pub(super) async fn members(config: &Config, report: &mut Report) {
     }
     let silent: Vec<&str> = all.iter().filter(|(_, said)| said.is_none()).map(|(member, _)| member.as_str()).collect();
     let found = match silent.as_slice() {
-        [] => format!("all {} members answer", all.len()),
-        silent => format!("no answer from {} of {} members: {}", silent.len(), all.len(), silent.join(", ")),
+        [] => format!("all {} ZooKeeper members are reachable", all.len()),
+        silent => format!("{} of {} ZooKeeper members unreachable: {}", silent.len(), all.len(), silent.join(", ")),
     };
-    report.should("zookeeper-members", silent.is_empty(), found, "start them: the next loss may be that of the quorum");
+    report.should(
+        "zookeeper-members",
+        silent.is_empty(),
+        found,
+        "restore these members before ZooKeeper loses its quorum",
+    );
     let odd = odd(&all);
-    let found = odd.clone().unwrap_or_else(|| "all that answer say the same".to_owned());
+    let found = odd.clone().unwrap_or_else(|| "all reachable ZooKeeper members are consistent".to_owned());
     report.must("zookeeper-agrees", odd.is_none(), found, OTHER_DATA);
 }
 
@@ -121,12 +129,12 @@ fn odd(all: &[(String, Option<Said>)]) -> Option<String> {
     if like(usual) == said.len() {
         return None;
     }
-    let each = |(member, one): &(&str, &Said)| format!("{member} says: {one}");
+    let each = |(member, one): &(&str, &Said)| format!("{member} reports {one}");
     if like(usual) * 2 <= said.len() {
         return Some(said.iter().map(each).collect::<Vec<_>>().join("; "));
     }
     let others: Vec<String> = said.iter().filter(|(_, one)| one != usual).map(each).collect();
-    Some(format!("{}; the others: {usual}", others.join("; ")))
+    Some(format!("{}; the majority reports {usual}", others.join("; ")))
 }
 
 #[cfg(test)]
@@ -145,11 +153,11 @@ mod tests {
         assert_eq!(odd(&[one.clone(), two.clone(), silent.clone()]), None);
         assert_eq!(
             odd(&[one.clone(), two, said("z3", &["db1"]), silent.clone()]).as_deref(),
-            Some("z3 says: master db1, agents db1; the others: master db1, agents db1 db2")
+            Some("z3 reports primary db1, agents db1; the majority reports primary db1, agents db1 db2")
         );
         assert_eq!(
             odd(&[one, said("z3", &["db1"]), silent.clone()]).as_deref(),
-            Some("z1 says: master db1, agents db1 db2; z3 says: master db1, agents db1")
+            Some("z1 reports primary db1, agents db1 db2; z3 reports primary db1, agents db1")
         );
         assert_eq!(odd(&[silent]), None);
     }

@@ -23,10 +23,10 @@ pub(super) fn hooks(config: &Config, report: &mut Report) {
         "hooks",
         missing.is_empty(),
         match missing.is_empty() {
-            true => format!("the programs are there: {}", list(&good)),
-            false => format!("no program that can be run: {}", list(&missing)),
+            true => format!("all hooks are executable: {}", list(&good)),
+            false => format!("missing or not executable: {}", list(&missing)),
         },
-        "mend the path in hooks.*, or chmod +x the file",
+        "correct the path in hooks.*, or chmod +x the file",
     );
 }
 

@@ -12,8 +12,7 @@ use crate::mysql::connect::Line;
 use crate::mysql::fault::Fault;
 use crate::mysql::{accounts, executed};
 
-const UNIQUE_NAME: &str = "give this host a `name` of its own in its file (without the key it is the host's name): two hosts of one \
-     name take each other's place in the cluster";
+const UNIQUE_NAME: &str = "set a unique `name` in this host's configuration (default: the host name)";
 
 /// What this host's agent is known by, or would be.
 struct Own {
@@ -37,7 +36,7 @@ fn is_of_this_host(own: &Own, agent: &AgentRecord) -> bool {
 pub(super) fn name(config: &Config, report: &mut Report, ensemble: &Ensemble, facts: &ServerFacts) {
     let Ok(own) = own(config) else { return };
     match misnamed(&own, ensemble, &facts.server_uuid) {
-        None => report.must("name", true, format!("{} is no other server's name", own.name), ""),
+        None => report.must("name", true, format!("the name {} is unique", own.name), ""),
         Some((verdict, found, mend)) => report.add("name", false, verdict, found, mend),
     }
 }
@@ -51,8 +50,8 @@ fn misnamed(own: &Own, ensemble: &Ensemble, server_uuid: &str) -> Option<(Verdic
         agent.name != *name && is_of_this_host(own, agent) && uuid(agent).as_deref() == Some(server_uuid)
     };
     if let Some(agent) = agents().find(ours) {
-        let found = format!("this host's agent runs as {}, and the file says name: {name}", agent.name);
-        let mend = format!("set name: {} again, or restart the agent where the new name is meant", agent.name);
+        let found = format!("this host's agent is running as {}, but the configured name is {name}", agent.name);
+        let mend = format!("set name: {} again, or restart the agent to apply the new name", agent.name);
         return Some((Verdict::Fail, found, mend));
     }
     if let Some(agent) = agents().find(|agent| agent.name == *name) {
@@ -61,33 +60,29 @@ fn misnamed(own: &Own, ensemble: &Ensemble, server_uuid: &str) -> Option<(Verdic
             _ if is_of_this_host(own, agent) && *at == own.address => None,
             // An agent of an older version does not name its state_dir: it may be another one on this host.
             _ if is_of_this_host(own, agent) && agent.home.is_some() => {
-                let found = format!("this host's agent runs with mysql.advertise {at}, the file says {}", own.address);
-                Some((Verdict::Warn, found, "restart the agent where the new address is meant".to_owned()))
+                let found = format!("the running agent has mysql.advertise {at}, but {} is configured", own.address);
+                Some((Verdict::Warn, found, "restart the agent to apply the new address".to_owned()))
             }
             Some(other) if other != server_uuid => {
-                let found = format!("an agent named {name} runs for another server: {at}, server_uuid {other}");
+                let found = format!("the name {name} is in use by another server ({at}, server_uuid {other})");
                 Some((Verdict::Fail, found, UNIQUE_NAME.to_owned()))
             }
             _ => {
                 let found = format!(
-                    "an agent named {name} is registered from elsewhere ({at}): another host, another state_dir, or this host \
-                     before its restart"
+                    "an agent named {name} ({at}) is registered from another host, another state_dir or a previous \
+                     boot"
                 );
-                Some((
-                    Verdict::Warn,
-                    found,
-                    format!("if it does not go away within the session timeout: {UNIQUE_NAME}"),
-                ))
+                Some((Verdict::Warn, found, format!("if this outlasts the session timeout, {UNIQUE_NAME}")))
             }
         };
     }
     let member = ensemble.topology.record()?.members.get(name)?;
     (member.server_uuid != server_uuid && member.address != own.address).then(|| {
         let found = format!(
-            "the member {name} is another server: {}, server_uuid {}; its agent does not run",
+            "the name {name} belongs to another server ({}, server_uuid {}) whose agent is down",
             member.address, member.server_uuid
         );
-        (Verdict::Warn, found, format!("unless this host replaces it: {UNIQUE_NAME}"))
+        (Verdict::Warn, found, format!("unless this host replaces that server, {UNIQUE_NAME}"))
     })
 }
 
@@ -109,21 +104,20 @@ fn leads_to(
 ) -> (Verdict, String, &'static str) {
     let there = match answer {
         Ok(there) if there == uuid => {
-            return (Verdict::Pass, format!("mysql.advertise {address} leads to this server"), "");
+            return (Verdict::Pass, format!("mysql.advertise {address} points to this server"), "");
         }
         Ok(there) => there,
         Err(fault) => {
-            let mend = "write this server's own host:port there; where it is right, look at bind_address, a firewall, and for which hosts \
-                        the account is made. Behind NAT others may reach what this host does not: try it from there";
-            return (Verdict::Warn, format!("mysql.advertise cannot be tried from this host: {fault}"), mend);
+            let mend = "check mysql.advertise, bind_address, the firewall and the account's host pattern; behind \
+                NAT, test from another host";
+            return (Verdict::Warn, format!("cannot verify mysql.advertise from this host: {fault}"), mend);
         }
     };
     let mut agents = ensemble.into_iter().flat_map(|ensemble| ensemble.agents.values()).map(|seen| &seen.record);
     let owner = agents.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == there));
     let whose = owner.map_or_else(|| format!("server {there}"), |agent| format!("{}'s server", agent.name));
-    let found =
-        format!("mysql.advertise {address} leads to {whose}, not to this one: replicas and clients would go there");
-    let mend = "write this server's own host:port there and restart the agent; where mysql.socket leads to the wrong server, mend that";
+    let found = format!("mysql.advertise {address} points to {whose} instead of this server");
+    let mend = "correct mysql.advertise or mysql.socket, then restart the agent";
     (Verdict::Fail, found, mend)
 }
 
@@ -131,10 +125,10 @@ fn leads_to(
 pub(super) fn writes_finish(report: &mut Report, ensemble: &Ensemble, server_uuid: &str) {
     let Some(blocked) = blocked(ensemble, server_uuid) else { return };
     let found = match &blocked {
-        None => "the primary's heartbeat is written".to_owned(),
-        Some(by) => format!("this server takes writes, but one does not finish: {by}"),
+        None => "heartbeat writes on the primary succeed".to_owned(),
+        Some(by) => format!("writes on the primary are blocked: {by}"),
     };
-    let mend = "no acknowledgement: bring a replica back (see degrade.*); a lock: end the session that holds it, or wait for it";
+    let mend = "restore a semi-sync replica (see degrade.*), or kill the session that holds the lock";
     report.must("writes-finish", blocked.is_none(), found, mend);
 }
 
@@ -154,7 +148,7 @@ pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &
     // A cooldown passes by itself, and a mode was chosen: what lasts as long as that is no warning.
     let meant = [Prospect::Cooldown, Prospect::NotAutomatic].map(Prospect::code).contains(&forecast.reason);
     let good = forecast.ready || meant || config.failover.mode == Mode::Observe;
-    let mend = "'mysql-ha-agent status' says what is in the way, 'promote --dry-run' for whom; 'resume' ends a pause";
+    let mend = "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'";
     report.should("failover-ready", good, forecast.text, mend);
 }
 
@@ -163,7 +157,11 @@ pub(super) fn semi_sync_replicas(report: &mut Report, ensemble: &Ensemble) {
     let lines = status::unmanaged_replicas(ensemble);
     let exposed = unmanaged::on_primary(ensemble).is_some_and(|found| !found.protected);
     let verdict = if exposed { Verdict::Fail } else { Verdict::Warn };
-    let found = if lines.is_empty() { "none reported outside the sync set".to_owned() } else { lines.join("; ") };
+    let found = if lines.is_empty() {
+        "no semi-sync replicas reported outside the sync set".to_owned()
+    } else {
+        lines.join("; ")
+    };
     report.add("semi-sync-replicas", lines.is_empty(), verdict, found, unmanaged::HINT);
 }
 
@@ -172,9 +170,12 @@ pub(super) fn replicates(report: &mut Report, facts: &ServerFacts) {
     // On a server that takes writes a channel is left over from its time as a replica; its agent forgets it. Nobody must start it.
     let Some(channel) = facts.channel.as_ref().filter(|_| !facts.writable()) else { return };
     let running = channel.sql_running && channel.io == IoThread::Yes;
-    let found =
-        format!("replicates from {}{}", channel.source, if running { "" } else { ", but a thread does not run" });
-    report.must("replication", running, found, "SHOW REPLICA STATUS says why; then START REPLICA");
+    let found = format!(
+        "the source is {}{}",
+        channel.source,
+        if running { "" } else { ", but the IO thread or applier is not running" }
+    );
+    report.must("replication", running, found, "fix any error in SHOW REPLICA STATUS, then run START REPLICA");
     report.must(
         "auto-position",
         channel.auto_position,
@@ -190,8 +191,8 @@ pub(super) fn follows_nobody(report: &mut Report, ensemble: &Ensemble, facts: &S
     report.should(
         "replication",
         false,
-        format!("replicates from nobody; the primary is {primary}"),
-        "'mysql-ha-agent status' says why; then 'mysql-ha-agent rejoin' on this host",
+        format!("no replication source is configured; the primary is {primary}"),
+        "check 'mysql-ha-agent status', then run 'mysql-ha-agent rejoin' on this host",
     );
 }
 
@@ -217,7 +218,7 @@ pub(super) async fn own_transactions(
     let theirs = match executed::read(&target, LIMIT).await {
         Ok(theirs) => theirs,
         Err(fault) => {
-            let found = format!("what {source} has executed cannot be asked for: {fault}");
+            let found = format!("cannot read gtid_executed from {source}: {fault}");
             let mend = "mysql.user needs the same password and privileges on every server (packaging/grants.sql)";
             return report.should(RULE, false, found, mend);
         }
@@ -225,12 +226,11 @@ pub(super) async fn own_transactions(
     // A replica has what its source numbers before the commit there has ended.
     let extra = facts.received().subtract(&theirs.executed).of_others(&theirs.server_uuid);
     let found = match extra.is_empty() {
-        true => format!("holds nothing that {source} lacks"),
-        false => format!("holds transactions that {source} does not have: {extra}"),
+        true => format!("no errant transactions relative to {source}"),
+        false => format!("errant transactions (not on {source}) prevent promotion: {extra}"),
     };
-    let mend = "such a server is not promoted: rebuild it with 'rejoin --clone'; only where they have changed no rows (ANALYZE TABLE) \
-                commit an empty transaction of each on the primary instead (SET GTID_NEXT='UUID:NUMBER'; BEGIN; COMMIT; SET \
-                GTID_NEXT='AUTOMATIC')";
+    let mend = "run 'mysql-ha-agent rejoin --clone'; only if no rows changed, you can instead inject each GTID on \
+        the primary: SET GTID_NEXT='UUID:NUMBER'; BEGIN; COMMIT; SET GTID_NEXT='AUTOMATIC'";
     report.should(RULE, extra.is_empty(), found, mend);
 }
 
@@ -244,10 +244,9 @@ pub(super) fn replication_accounts(config: &Config, report: &mut Report, ensembl
     let sharing: Vec<&str> =
         others.filter(|agent| agent.replication_user.as_ref() == Some(ours)).map(|agent| agent.name.as_str()).collect();
     let found = match sharing.is_empty() {
-        true => format!("'{ours}' is the replication account of no other host"),
+        true => format!("no other host uses the replication account '{ours}'"),
         false => format!(
-            "'{ours}' is the replication account of {} too: should one of these hosts die, it stays in the sync set, and nobody may be \
-             promoted when the primary dies next",
+            "replication account '{ours}' is shared with {}: a failed host cannot be evicted and may block failover",
             sharing.join(", ")
         ),
     };
@@ -255,8 +254,7 @@ pub(super) fn replication_accounts(config: &Config, report: &mut Report, ensembl
         "own-replication-account",
         sharing.is_empty(),
         found,
-        "create an account for each host on the primary (packaging/grants.sql), name it under mysql.replication in that host's \
-         file, restart its agent",
+        "create one account per host (packaging/grants.sql), set mysql.replication, restart the agents",
     );
 }
 
@@ -271,17 +269,14 @@ pub(super) async fn left_locked(config: &Config, report: &mut Report, ensemble: 
         locked.into_iter().filter(|(_, member)| !recorded(member)).map(|(account, _)| account).collect();
     let found = match left.is_empty() {
         true => "no replication account is left locked on this server".to_owned(),
-        false => format!(
-            "locked on this server for a member, and not in topology (it was made anew, or the data restored): {}",
-            left.join(", ")
-        ),
+        false => format!("accounts locked by an eviction that the topology does not record: {}", left.join(", ")),
     };
     report.should(
         "locked-accounts",
         left.is_empty(),
         found,
-        "start that host's agent: the primary unlocks by itself for a member that is refused; by hand, once that agent runs, on this \
-         server while it is the primary: SET SESSION sql_log_bin=0; ALTER USER … ACCOUNT UNLOCK",
+        "start the evicted member's agent; if the account then stays locked, run here while this server is the \
+         primary: SET SESSION sql_log_bin=0; ALTER USER … ACCOUNT UNLOCK",
     );
 }
 
@@ -298,19 +293,19 @@ pub(super) fn unique(config: &Config, report: &mut Report, ensemble: &Ensemble, 
     report.must(
         "unique-server-uuid",
         uuid.is_none(),
-        format!("{}{}", facts.server_uuid, uuid.map(|name| format!(" is also {name}'s")).unwrap_or_default()),
+        format!("{}{}", facts.server_uuid, uuid.map(|name| format!(" is also used by {name}")).unwrap_or_default()),
         // That one may be healthy, and this file a copy of its neighbour's.
         format!(
-            "if {} runs on this host too, mysql.socket leads to its server: mend that; else one data directory is a copy: stop its mysqld, \
-             remove auto.cnf there, start it",
-            uuid.unwrap_or("the other")
+            "if {} runs on this host, correct mysql.socket; otherwise stop the copied server, delete its auto.cnf \
+             and start it",
+            uuid.unwrap_or("the other server")
         ),
     );
     let id = others().find(|(_, server)| server.server_id == facts.server_id).map(|(name, _)| name);
     report.must(
         "unique-server-id",
         id.is_none(),
-        format!("{}{}", facts.server_id, id.map(|name| format!(" is also {name}'s")).unwrap_or_default()),
+        format!("{}{}", facts.server_id, id.map(|name| format!(" is also used by {name}")).unwrap_or_default()),
         "give each server its own server_id in my.cnf",
     );
 }
@@ -377,13 +372,13 @@ mod tests {
         assert!(verdict_of == Verdict::Fail && text.contains("set name: db2"), "{text}");
         // The same where it does not run.
         let (verdict_of, text) = verdict(vec![agent("db1", "10.0.0.1:3306", "boot 1", "home", "another")]).unwrap();
-        assert!(verdict_of == Verdict::Fail && text.contains("`name` of its own"), "{text}");
+        assert!(verdict_of == Verdict::Fail && text.contains("unique `name`"), "{text}");
         // Or the host was restarted just now.
         let (verdict_of, text) = verdict(vec![agent("db1", "10.0.0.1:3306", "boot 0", "home", OURS)]).unwrap();
-        assert!(verdict_of == Verdict::Warn && text.contains("before its restart"), "{text}");
+        assert!(verdict_of == Verdict::Warn && text.contains("previous boot"), "{text}");
         // Or this very agent runs with what the file said before.
         let (verdict_of, text) = verdict(vec![agent("db1", "10.0.0.9:3306", "boot", "home", OURS)]).unwrap();
-        assert!(verdict_of == Verdict::Warn && text.contains("runs with mysql.advertise 10.0.0.9:3306"), "{text}");
+        assert!(verdict_of == Verdict::Warn && text.contains("has mysql.advertise 10.0.0.9:3306"), "{text}");
     }
 
     #[test]
@@ -393,7 +388,7 @@ mod tests {
         assert_eq!(judged(Ok(OURS.into())).0, Verdict::Pass);
         for (uuid, whose) in [("another", "db1's server"), ("unknown", "server unknown")] {
             let (verdict, found, _) = judged(Ok(uuid.into()));
-            assert!(verdict == Verdict::Fail && found.contains(&format!("leads to {whose}")), "{found}");
+            assert!(verdict == Verdict::Fail && found.contains(&format!("points to {whose}")), "{found}");
         }
         let nobody = Fault::Refused { at: "10.0.0.1:3306".into(), why: "refused".into() };
         assert_eq!(judged(Err(nobody)).0, Verdict::Warn, "others may reach it");
@@ -410,7 +405,7 @@ mod tests {
             let facts = ServerFacts { server_uuid: OURS.into(), server_id, ..ServerFacts::default() };
             unique(&config, &mut report, &other, &facts);
             let mend = &report.findings[0].mend;
-            assert!(mend.is_empty() || mend.starts_with("if db2 runs on this host too, mysql.socket"), "{mend}");
+            assert!(mend.is_empty() || mend.starts_with("if db2 runs on this host, correct mysql.socket"), "{mend}");
             report.findings.iter().map(|finding| (finding.rule, finding.verdict)).collect::<Vec<_>>()
         };
         let (uuid, id) = ("unique-server-uuid", "unique-server-id");

@@ -31,9 +31,9 @@ pub async fn check_within(limit: Duration, config: &Config, path: &Path) -> Repo
     let whole = matches!(timeout(limit, ended).await, Ok(Ok(())));
     let mut report = Report { findings: findings.try_iter().collect(), ..Report::default() };
     if !whole {
-        let last = report.findings.last().map_or("nothing", |finding| finding.rule);
-        let found = format!("after {:.0} s what comes behind '{last}' was not looked at", limit.as_secs_f64());
-        report.should("unfinished", false, found, "'mysql-ha-agent check' without --nagios takes its time");
+        let last = report.findings.last().map_or("none", |finding| finding.rule);
+        let found = format!("check timed out after {:.0} s (last completed rule: {last})", limit.as_secs_f64());
+        report.should("unfinished", false, found, "run 'mysql-ha-agent check' without --nagios");
     }
     report
 }
@@ -62,7 +62,7 @@ mod tests {
             limit *= 2;
         }
         let last = report.findings.last().unwrap();
-        assert!(last.rule == "unfinished" && last.found.contains("behind 'secrets'"), "{report:?}");
+        assert!(last.rule == "unfinished" && last.found.contains("rule: secrets"), "{report:?}");
         assert!(report.nagios().1.contains("unfinished"), "{report:?}");
     }
 }

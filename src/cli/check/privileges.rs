@@ -24,56 +24,44 @@ const fn should(one_of: &'static [&'static str], without: &'static str) -> Need 
 
 /// What packaging/grants.sql grants on `*.*`, but for shutting members out ([`shutting_out`]).
 const GLOBAL: &[Need] = &[
-    must(&["RELOAD"], "replication cannot be ended on a new primary: nobody can be promoted"),
-    must(&["PROCESS"], "a commit that waits for its acknowledgement cannot be told from a dead server"),
-    must(&["REPLICATION CLIENT"], "the state of replication cannot be read"),
-    must(&["REPLICATION SLAVE"], "the connected replicas cannot be read"),
-    must(&["REPLICATION_SLAVE_ADMIN"], "replication can be neither stopped nor started nor pointed elsewhere"),
-    must(&["SYSTEM_VARIABLES_ADMIN"], "the server can be made neither read-only nor writable"),
-    must(
-        &["PERSIST_RO_VARIABLES_ADMIN"],
-        "skip_replica_start cannot be persisted: a restarted replica replicates by itself",
-    ),
-    must(
-        &["CONNECTION_ADMIN"],
-        "sessions in the way of read-only cannot be ended, and offline_mode cuts the agent off",
-    ),
-    must(
-        &["SESSION_VARIABLES_ADMIN", "SYSTEM_VARIABLES_ADMIN"],
-        "a full disk cannot be told from a missing acknowledgement",
-    ),
-    should(
-        &["SYSTEM_USER"],
-        "a session of an account that has it (root, a backup) cannot be ended: a fence that it holds up kills mysqld",
-    ),
-    should(&["EVENT"], "events that replication had disabled stay disabled on a new primary"),
+    must(&["RELOAD"], "reset replication during a promotion"),
+    must(&["PROCESS"], "distinguish a semi-sync wait from a hung server"),
+    must(&["REPLICATION CLIENT"], "read the replication status"),
+    must(&["REPLICATION SLAVE"], "list connected replicas"),
+    must(&["REPLICATION_SLAVE_ADMIN"], "start, stop and configure replication"),
+    must(&["SYSTEM_VARIABLES_ADMIN"], "enable and disable writes"),
+    must(&["PERSIST_RO_VARIABLES_ADMIN"], "persist skip_replica_start"),
+    must(&["CONNECTION_ADMIN"], "kill sessions that block fencing and stay connected in offline_mode"),
+    must(&["SESSION_VARIABLES_ADMIN", "SYSTEM_VARIABLES_ADMIN"], "distinguish a full disk from a semi-sync wait"),
+    should(&["SYSTEM_USER"], "kill privileged sessions instead of mysqld when fencing"),
+    should(&["EVENT"], "enable replicated events on a new primary"),
     // SET_USER_ID before 8.2.
-    should(&["SET_ANY_DEFINER", "SET_USER_ID"], "events of other definers stay disabled on a new primary"),
-    should(&["SHUTDOWN"], "a server that is rebuilt by CLONE cannot be restarted"),
-    should(&["BACKUP_ADMIN"], "this server can be no donor of a CLONE"),
-    should(&["CLONE_ADMIN"], "this server cannot be rebuilt by CLONE"),
+    should(&["SET_ANY_DEFINER", "SET_USER_ID"], "enable events of other definers on a new primary"),
+    should(&["SHUTDOWN"], "restart mysqld after a clone"),
+    should(&["BACKUP_ADMIN"], "use this server as a clone donor"),
+    should(&["CLONE_ADMIN"], "rebuild this server with a clone"),
 ];
 
 /// The same on `heartbeat.schema`.
 const ON_HEARTBEAT: &[(&str, Verdict, &str)] = &[
-    ("SELECT", Verdict::Fail, "the heartbeat cannot be read: lag is unknown"),
-    ("INSERT", Verdict::Fail, "the heartbeat cannot be written"),
-    ("UPDATE", Verdict::Warn, "a later version may not write the heartbeat"),
-    ("DELETE", Verdict::Fail, "the heartbeat cannot be written"),
-    ("CREATE", Verdict::Fail, "the heartbeat's table cannot be made"),
-    ("ALTER", Verdict::Warn, "an upgrade cannot change the heartbeat's table"),
-    ("DROP", Verdict::Warn, "`leave` cannot drop it"),
+    ("SELECT", Verdict::Fail, "read the heartbeat to measure lag"),
+    ("INSERT", Verdict::Fail, "write the heartbeat"),
+    ("UPDATE", Verdict::Warn, "write the heartbeat in future versions"),
+    ("DELETE", Verdict::Fail, "write the heartbeat"),
+    ("CREATE", Verdict::Fail, "create the heartbeat table"),
+    ("ALTER", Verdict::Warn, "upgrade the heartbeat table"),
+    ("DROP", Verdict::Warn, "drop the heartbeat schema in 'leave'"),
 ];
 
 /// What is missing, in words, and how bad that is.
 fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
-    let of_performance = ("SELECT", Verdict::Fail, "what is in the way of read-only cannot be read");
+    let of_performance = ("SELECT", Verdict::Fail, "find sessions that block fencing");
     let global = GLOBAL
         .iter()
         .filter(|need| !need.one_of.iter().any(|name| grants.has(name)))
-        .map(|need| (need.otherwise, format!("{}: {}", need.one_of.join(" or "), need.without)));
+        .map(|need| (need.otherwise, format!("{} (to {})", need.one_of.join(" or "), need.without)));
     let on = |schema: &str, (name, verdict, without): (&str, Verdict, &str)| {
-        (!grants.has_on(schema, name)).then(|| (verdict, format!("{name} ON {schema}.*: {without}")))
+        (!grants.has_on(schema, name)).then(|| (verdict, format!("{name} ON {schema}.* (to {without})")))
     };
     let local = ON_HEARTBEAT.iter().filter_map(|need| on(schema, *need));
     let mut all: Vec<(Verdict, String)> = global.chain(local).chain(on("performance_schema", of_performance)).collect();
@@ -90,8 +78,8 @@ pub(super) async fn privileges(config: &Config, line: &mut Line, report: &mut Re
     };
     let (verdict, missing) = missing(&grants, &config.heartbeat.schema);
     let found = match missing.is_empty() {
-        true => "the agent's account has what it needs, by itself and by its active roles".to_owned(),
-        false => format!("missing: {}", missing.join("; ")),
+        true => "the agent's account has all required privileges".to_owned(),
+        false => format!("missing privileges: {}", missing.join("; ")),
     };
     report.add("privileges", missing.is_empty(), verdict, found, MEND);
     shutting_out(&grants, report);
@@ -108,17 +96,11 @@ fn shutting_out(grants: &Grants, report: &mut Report) {
         missing.push("SELECT (User, Host, account_locked) ON mysql.user");
     }
     let found = if missing.is_empty() {
-        "a replica whose agent is gone can be shut out by its own account".to_owned()
+        "the agent has the privileges to evict a replica from the sync set".to_owned()
     } else {
-        format!("a replica whose agent is gone cannot be shut out: missing: {}", missing.join(", "))
+        format!("missing privileges to evict a replica from the sync set: {}", missing.join(", "))
     };
-    report.should(
-        "shut-out-privileges",
-        missing.is_empty(),
-        found,
-        "run packaging/grants.sql on the primary; without it such a replica stays in the sync set, and its vote may be missing for \
-         a promotion",
-    );
+    report.should("shut-out-privileges", missing.is_empty(), found, "run packaging/grants.sql on the primary");
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ fn scope(config: &Config, facts: &ServerFacts) -> String {
         text += ", but does not wait for a promotion with this failover.mode and heartbeat.exit_grace";
     }
     if config.mysql.service_unit.is_none() {
-        text += "; set mysql.service_unit to verify that it runs before mysqld starts";
+        text += "; set mysql.service_unit to verify that prestart is installed";
     }
     text
 }

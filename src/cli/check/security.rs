@@ -40,24 +40,24 @@ fn secrets(config: &Config, path: &Path, report: &mut Report) {
         .map(|file| file.display().to_string())
         .collect();
     let found = match open.is_empty() {
-        true => "no file with a password or a key can be read by everyone".to_owned(),
-        false => format!("everyone on this host can read {}", open.join(", ")),
+        true => "no password or key file is world-readable".to_owned(),
+        false => format!("world-readable password or key files: {}", open.join(", ")),
     };
-    report.should(
-        "secrets",
-        open.is_empty(),
-        found,
-        "chmod 0640, and let it belong to the user that the agent runs as",
-    );
+    report.should("secrets", open.is_empty(), found, "chmod 0640 each file and chown it to the agent's user");
 }
 
 fn directories(config: &Config, report: &mut Report) {
     let looked = trusted_directories(config);
     let found = match &looked {
-        Ok(()) => "state_dir and run_dir are this cluster's, and written by the agent alone".to_owned(),
+        Ok(()) => "state_dir and run_dir belong to this cluster and only the agent can write to them".to_owned(),
         Err((_, exposed)) => exposed.clone(),
     };
-    report.must("directories", looked.is_ok(), found, "until then neither the agent nor the guard starts");
+    report.must(
+        "directories",
+        looked.is_ok(),
+        found,
+        "fix state_dir or run_dir before starting the agent and the guard",
+    );
     if let Some(parent) = [&config.state_dir, &config.run_dir].into_iter().find_map(|path| foreign_parent(path)) {
         let found = format!("{} belongs to another user, who can replace state_dir or run_dir", parent.display());
         report.should("directory-parents", false, found, "move state_dir and run_dir below directories that root owns");
@@ -71,8 +71,8 @@ fn certificates(config: &Config, report: &mut Report) {
     ] {
         let Some(tls) = tls else { continue };
         let read = files(section, tls).read();
-        let found = read.as_ref().map_or_else(ToString::to_string, |_| format!("the files of {section} can be used"));
-        report.must(rule, read.is_ok(), found, "mend the file named; it is read anew for each connection");
+        let found = read.as_ref().map_or_else(ToString::to_string, |_| format!("the {section} files are valid"));
+        report.must(rule, read.is_ok(), found, "fix the file; no restart is needed");
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) async fn replication(config: &Config, line: &mut Line, report: &mut R
                performance_schema.replication_connection_configuration WHERE SSL_ALLOWED = 'NO') AS plain";
     let row = match line.row(sql, LIMIT).await {
         Ok(row) => row,
-        Err(fault) => return report.must(RULE, false, fault.to_string(), "grant what packaging/grants.sql grants"),
+        Err(fault) => return report.must(RULE, false, fault.to_string(), "run packaging/grants.sql on the primary"),
     };
     let Some(tls) = config.mysql.replication.tls else {
         let refused = row.is_on("required") && (row.is_on("plain") || config.mysql.tls.is_none());
@@ -101,8 +101,8 @@ pub(super) async fn replication(config: &Config, line: &mut Line, report: &mut R
     if !tls {
         let refused = row.is_on("required");
         let found = match refused {
-            true => "require_secure_transport=ON, and mysql.replication.tls is false: no replica would be let in",
-            false => "replicates without TLS (mysql.replication.tls)",
+            true => "replicas cannot connect: require_secure_transport=ON, but mysql.replication.tls is false",
+            false => "replication does not use TLS (mysql.replication.tls is false)",
         };
         return report.must(
             RULE,
@@ -113,16 +113,16 @@ pub(super) async fn replication(config: &Config, line: &mut Line, report: &mut R
     }
     let has_authority = !row.text_or_empty("ca").is_empty();
     let (good, found, mend) = match (config.mysql.tls.is_some(), has_authority) {
-        (true, true) => (true, "replicates with TLS, and checks its source's certificate against ssl_ca", ""),
+        (true, true) => (true, "replication uses TLS and verifies the source's certificate against ssl_ca", ""),
         (true, false) => (
             false,
-            "replicates with TLS and takes any certificate: this mysqld has no ssl_ca",
-            "set ssl_ca in my.cnf to the authority of all servers; then ALTER INSTANCE RELOAD TLS",
+            "replication does not verify the source's TLS certificate: ssl_ca is not set",
+            "set ssl_ca to the cluster's CA certificate, then run ALTER INSTANCE RELOAD TLS",
         ),
         (false, _) => (
             false,
-            "replicates with TLS and takes any certificate: mysql.tls is not set",
-            "set mysql.tls.ca_file, and ssl_ca of every mysqld to the authority of all servers",
+            "replication does not verify the source's TLS certificate: mysql.tls is not set",
+            "set mysql.tls.ca_file and each server's ssl_ca to the cluster's CA certificate",
         ),
     };
     report.should(RULE, good, found, mend);

@@ -20,7 +20,7 @@ pub(super) async fn settings(config: &Config, line: &mut Line, report: &mut Repo
     let row = match line.row(SETTINGS, LIMIT).await {
         Ok(row) => row,
         Err(fault) => {
-            return report.must("mysql-settings", false, fault.to_string(), "grant what packaging/grants.sql grants");
+            return report.must("mysql-settings", false, fault.to_string(), "run packaging/grants.sql on the primary");
         }
     };
     let on = |name: &str| row.is_on(name);
@@ -51,36 +51,35 @@ pub(super) async fn settings(config: &Config, line: &mut Line, report: &mut Repo
         "read-only-command-line",
         on_command_line.is_empty(),
         if on_command_line.is_empty() {
-            "nothing on mysqld's command line says how it is to start".to_owned()
+            "mysqld's command line does not override the read-only startup settings".to_owned()
         } else {
-            format!("on mysqld's command line: {on_command_line}")
+            format!("mysqld's command line overrides the persisted value of {on_command_line}")
         },
-        "remove it there: it beats the persisted value",
+        "remove these options from mysqld's command line",
     );
     report.should(
         "read-only-at-boot",
         facts.persisted_read_only,
         if facts.persisted_read_only {
-            "a restart comes up read-only, replication stopped"
+            "mysqld restarts read-only with replication stopped"
         } else {
-            "super_read_only and skip_replica_start are not persisted, or not looked at (persisted_globals_load)"
+            "mysqld may restart writable: super_read_only and skip_replica_start are not persisted or not loaded"
         },
-        "the agent persists them once it manages the server; until then, and always with persisted_globals_load=OFF, a restart may come up \
-         writable: remove that from my.cnf",
+        "let the agent manage this server, and remove any persisted_globals_load=OFF from my.cnf",
     );
     let net = row.number("net_timeout").unwrap_or(60);
     report.should(
         "replica-net-timeout",
         net <= 10,
         format!("replica_net_timeout={net} s"),
-        "set it to 5 in my.cnf: a silent source is noticed only after it",
+        "set replica_net_timeout=5 in my.cnf to detect an unresponsive source sooner",
     );
     report.should(
         "name-resolution",
         on("skip_names"),
         format!("skip_name_resolve={}", if on("skip_names") { "ON" } else { "OFF" }),
-        "set skip_name_resolve=ON in my.cnf and restart mysqld: without a resolver that answers, each new TCP login takes 10 s and more \
-         (accounts defined by a host name do not match any more: define them by address)",
+        "define accounts by IP address, set skip_name_resolve=ON in my.cnf and restart mysqld, so that a DNS outage \
+         cannot delay logins",
     );
     report.must(
         "server-id",
@@ -106,14 +105,13 @@ async fn semi_sync(line: &mut Line, report: &mut Report, loaded: bool) {
     }
     let grants = grants::of_session(line, LIMIT).await.unwrap_or_default();
     if grants.adds_to("mysql", "plugin") {
-        let mend = "the agent loads them once it manages this server; where it cannot (its log says why) include packaging/mysql-ha.cnf in \
-                    my.cnf and restart mysqld";
+        let mend = "let the agent load them, or include packaging/mysql-ha.cnf in my.cnf and restart mysqld";
         return report.should(RULE, false, "the semi-sync plugins are not loaded yet", mend);
     }
     report.must(
         RULE,
         false,
-        "the semi-sync plugins are not loaded, and the agent's account may not load them",
+        "the semi-sync plugins are not loaded, and the agent lacks the privilege to load them",
         "run packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
     );
 }
@@ -138,9 +136,8 @@ async fn acknowledgements(line: &mut Line, report: &mut Report, writable: bool) 
         report.should(
             "acknowledgements",
             source == "ON" && endless,
-            format!("takes writes with rpl_semi_sync_source_enabled={source}, timeout {timeout} ms"),
-            "the agent switches it on as soon as enough replicas acknowledge; until then acknowledged writes can be lost, and \
-             `status` says degraded",
+            format!("the server is writable with rpl_semi_sync_source_enabled={source}, timeout {timeout} ms"),
+            "connect enough replicas for the agent to enable semi-sync; until then writes can be lost",
         );
     }
     let sql = "SELECT VARIABLE_SOURCE AS source FROM performance_schema.variables_info \
@@ -152,9 +149,9 @@ async fn acknowledgements(line: &mut Line, report: &mut Report, writable: bool) 
         !by_itself,
         match by_itself {
             true => "rpl_semi_sync_replica_enabled is on mysqld's command line",
-            false => "acknowledges nothing by itself after a restart",
+            false => "mysqld's command line does not override rpl_semi_sync_replica_enabled",
         },
-        "remove it there: it beats the persisted value, and a returning replica could acknowledge without being asked for it",
+        "remove the option so that the agent controls semi-sync after a restart",
     );
 }
 
@@ -162,13 +159,15 @@ async fn acknowledgements(line: &mut Line, report: &mut Report, writable: bool) 
 /// server (`docs/hazards.md#16-stuck-commits`).
 async fn active_role(line: &mut Line, report: &mut Report) {
     const RULE: &str = "active-role";
-    const MEND: &str = "run packaging/grants.sql on the primary and restart the agents: without it a server where an account statement \
-                        (CREATE USER, GRANT) waits for an acknowledgement is taken for one that does not answer, and killed";
+    const MEND: &str = "run packaging/grants.sql on the primary, then restart the agents";
     match grants::active_roles(line, LIMIT).await {
-        Ok(Some(roles)) => {
-            report.should(RULE, true, format!("the agent's sessions have the role {roles} with them"), MEND)
-        }
-        Ok(None) => report.should(RULE, false, "the agent's privileges are granted to its account alone", MEND),
+        Ok(Some(roles)) => report.should(RULE, true, format!("the agent's account has the active role {roles}"), MEND),
+        Ok(None) => report.should(
+            RULE,
+            false,
+            "the agent has no active role and may kill mysqld if CREATE USER or GRANT waits for semi-sync",
+            MEND,
+        ),
         Err(fault) => report.should(RULE, false, fault.to_string(), MEND),
     }
 }
@@ -187,7 +186,7 @@ fn durability(config: &Config, report: &mut Report, row: &Row) {
         safe,
         verdict,
         found,
-        "set both to 1 in my.cnf: otherwise a crash of the host loses acknowledged writes",
+        "set both to 1 in my.cnf, or a host crash can lose acknowledged writes",
     );
     let recovery = row.is_on("relay_log_recovery");
     report.add(
@@ -195,6 +194,6 @@ fn durability(config: &Config, report: &mut Report, row: &Row) {
         !recovery,
         verdict,
         format!("relay_log_recovery={}", if recovery { "ON" } else { "OFF" }),
-        "set it to OFF in my.cnf: a killed replica otherwise throws away what it has acknowledged",
+        "set relay_log_recovery=OFF in my.cnf, or a crashed replica discards acknowledged writes",
     );
 }

@@ -17,23 +17,24 @@ pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {
         Err(why) => report.should(
             RULE,
             false,
-            format!("systemd does not answer on this host ({why}): mysql.service_unit has no effect"),
-            "remove mysql.service_unit where no systemd runs mysqld; a mysqld that a fence had to kill is then started by you",
+            format!("mysql.service_unit has no effect because systemd is unavailable: {why}"),
+            "if systemd does not run mysqld, remove mysql.service_unit and start mysqld manually after fencing \
+             kills it",
         ),
         Ok(found) if found.load == "loaded" => {
             let by_itself = match found.restart.as_str() {
-                "" | "no" => "systemd restarts it never by itself".to_owned(),
-                restart => format!("systemd restarts it by itself as Restart={restart} says"),
+                "" | "no" => "no automatic restart".to_owned(),
+                restart => format!("Restart={restart}"),
             };
-            let text = format!("{unit}: {by_itself}; the agent starts it where it is down by a fence or a complete copy");
+            let text = format!("{unit} is loaded ({by_itself}); the agent starts it after a fence or clone");
             report.must(RULE, true, text, "");
             drop_ins(config, path, unit, &found, report);
         }
         Ok(found) => report.must(
             RULE,
             false,
-            format!("{unit} cannot be started: systemd says {}", found.load),
-            "set mysql.service_unit to the unit that runs mysqld ('systemctl list-units --type=service' shows its name), or unmask it",
+            format!("{unit} cannot be started: LoadState={}", found.load),
+            "unmask the unit, or correct mysql.service_unit (see 'systemctl list-units --type=service')",
         ),
     }
 }
@@ -48,18 +49,19 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
         // Without it the verb would act on the server of the default file.
         let which = match path == Path::new(DEFAULT_PATH) {
             true => String::new(),
-            false => format!(", with '--config {}' behind the verb in it", path.display()),
+            false => format!(" (first add '--config {}' to the command in the drop-in)", path.display()),
         };
         format!(
-            "install -D -m 0644 /usr/share/mysql-ha-agent/{drop_in} /etc/systemd/system/{unit}.service.d/{drop_in}{which}; systemctl daemon-reload"
+            "install -D -m 0644 /usr/share/mysql-ha-agent/{drop_in} /etc/systemd/system/{unit}.service.d/{drop_in}; \
+             systemctl daemon-reload{which}"
         )
     };
     report.should(
         "prestop",
         settings.prestop,
         match settings.prestop {
-            true => "runs ahead of each stop of mysqld",
-            false => "does not run ahead of a stop of mysqld, which may answer OK to commits that no replica has",
+            true => "prestop runs before mysqld stops",
+            false => "prestop is not installed: a mysqld shutdown may confirm commits that no replica has",
         },
         install("mysql-ha-stop.conf"),
     );
@@ -69,8 +71,8 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
             "prestart",
             settings.prestart,
             match settings.prestart {
-                true => "runs ahead of each start of mysqld",
-                false => "does not run ahead of a start of mysqld: an old primary may need a rebuild",
+                true => "prestart runs before mysqld starts",
+                false => "prestart is not installed: a crashed primary may need a clone",
             },
             install("mysql-ha-start.conf"),
         );
@@ -89,7 +91,7 @@ pub(super) fn lives(config: &Config, facts: &ServerFacts, report: &mut Report) {
             "birth-time",
             false,
             error.to_string(),
-            "keep it on ext4, XFS or Btrfs: here 'prestart' takes nothing back, and an old primary may need a rebuild",
+            "keep this file on ext4, XFS or Btrfs so that prestart can rewind",
         );
     }
 }

@@ -33,27 +33,30 @@ fn check(cases: Vec<Case>) {
 #[test]
 fn unknown_and_misplaced_keys() {
     check(vec![
-        appended("colour: red\n", &[(14, "colour", "no known key", "known here are cluster, name, zone, zookeeper")]),
-        appended("heartbeat:\n  intervall: 1s\n", &[(15, "heartbeat.intervall", "no known", "`heartbeat.interval`")]),
-        appended("heart_beat:\n  interval: 1s\n", &[(14, "heart_beat", "no known key", "did you mean `heartbeat`")]),
-        appended("heartbeat:\n  retry-interval: 1s\n", &[(15, "heartbeat.retry-interval", "no", "retry_interval`?")]),
-        appended("session_timeout: 5s\n", &[(14, "session_timeout", "no known", "`zookeeper.session_timeout`")]),
-        appended("fencing.budget: 1s\n", &[(14, "fencing.budget", "no known key", "nested")]),
-        appended("tags.rack: a\n", &[(14, "tags.rack", "no known key", "nested")]),
-        appended("zookeeper.auth: {user: a}\n", &[(14, "zookeeper.auth", "no known key", "nested")]),
-        appended("tags: {a b: c}\n", &[(14, "tags.a b", "no tag name", "letters")]),
-        appended("tags: {\"<name>\": c}\n", &[(14, "tags.<name>", "no tag name", "letters")]),
-        appended("hooks: {timeout: 1s, started: x}\n", &[(14, "hooks.started", "no known key", "pre_promote")]),
+        appended("colour: red\n", &[(14, "colour", "unknown key", "here are cluster, name, zone, zookeeper")]),
+        appended("heartbeat:\n  intervall: 1s\n", &[(15, "heartbeat.intervall", "unknown", "`heartbeat.interval`")]),
+        appended("heart_beat:\n  interval: 1s\n", &[(14, "heart_beat", "unknown key", "did you mean `heartbeat`")]),
+        appended(
+            "heartbeat:\n  retry-interval: 1s\n",
+            &[(15, "heartbeat.retry-interval", "unknown", "retry_interval`?")],
+        ),
+        appended("session_timeout: 5s\n", &[(14, "session_timeout", "unknown", "`zookeeper.session_timeout`")]),
+        appended("fencing.budget: 1s\n", &[(14, "fencing.budget", "unknown key", "nested")]),
+        appended("tags.rack: a\n", &[(14, "tags.rack", "unknown key", "nested")]),
+        appended("zookeeper.auth: {user: a}\n", &[(14, "zookeeper.auth", "unknown key", "nested")]),
+        appended("tags: {a b: c}\n", &[(14, "tags.a b", "valid tag name", "letters")]),
+        appended("tags: {\"<name>\": c}\n", &[(14, "tags.<name>", "valid tag name", "letters")]),
+        appended("hooks: {timeout: 1s, started: x}\n", &[(14, "hooks.started", "unknown key", "pre_promote")]),
     ]);
 }
 
 #[test]
 fn duplicates_name_both_lines() {
     check(vec![
-        appended("cluster: b\n", &[(14, "cluster", "already in line 1", "remove one")]),
+        appended("cluster: b\n", &[(14, "cluster", "set on line 1", "remove one")]),
         appended(
             "# comment\n\nheartbeat:\n  \"retries\": 2\n  # between\n  retries: 3\n",
-            &[(19, "heartbeat.retries", "already in line 17", "remove one")],
+            &[(19, "heartbeat.retries", "set on line 17", "remove one")],
         ),
     ]);
 }
@@ -62,18 +65,18 @@ fn duplicates_name_both_lines() {
 fn wrong_types() {
     check(vec![
         replaced("cluster: orders", "cluster: 7", (1, "cluster", "number 7", "quotes")),
-        replaced("cluster: orders", "cluster: [a]", (1, "cluster", "a list", "one text")),
-        replaced("cluster: orders", "cluster:", (1, "cluster", "no value", "write one")),
+        replaced("cluster: orders", "cluster: [a]", (1, "cluster", "a list", "single string")),
+        replaced("cluster: orders", "cluster:", (1, "cluster", "no value", "set a value")),
         replaced("name: db1", "name: ''", (2, "name", "empty", "remove the line")),
-        appended("heartbeat: 1s\n", &[(14, "heartbeat", "text, not a group", "interval, timeout, retries")]),
+        appended("heartbeat: 1s\n", &[(14, "heartbeat", "mapping, found a string", "interval, timeout, retries")]),
         appended("heartbeat:\n  interval: 10\n", &[(15, "heartbeat.interval", "no unit", "10s or 10ms")]),
         appended("heartbeat:\n  interval: 1.5\n", &[(15, "heartbeat.interval", "`1.5`", "whole number")]),
         appended("heartbeat:\n  interval: [1s]\n", &[(15, "heartbeat.interval", "a list", "500ms")]),
         appended("heartbeat:\n  retries: '3'\n", &[(15, "heartbeat.retries", "`3`", "without quotes")]),
         appended("heartbeat:\n  retries: 2.5\n", &[(15, "heartbeat.retries", "2.5", "from 0 to 100")]),
         appended("fencing:\n  kill_connections: yes\n", &[(15, "fencing.kill_connections", "`yes`", "true or false")]),
-        appended("fencing:\n  spare_users: bob\n", &[(15, "fencing.spare_users", "no list", "write a list")]),
-        appended("http:\n  listen: false\n", &[(15, "http.listen", "false", "write off")]),
+        appended("fencing:\n  spare_users: bob\n", &[(15, "fencing.spare_users", "expected a list", "use a list")]),
+        appended("http:\n  listen: false\n", &[(15, "http.listen", "false", "`off`")]),
         appended("tags:\n  rack: 12\n", &[(15, "tags.rack", "number 12", "quotes")]),
     ]);
 }
@@ -84,7 +87,7 @@ fn values_that_cannot_work() {
         replaced("cluster: orders", "cluster: Orders", (1, "cluster", "`Orders`", "lower-case")),
         replaced("cluster: orders", "cluster: a/b", (1, "cluster", "`a/b`", "lower-case")),
         replaced("cluster: orders", "cluster: ..", (1, "cluster", "`..`", "lower-case")),
-        replaced("name: db1", "name: db 1", (2, "name", "no agent name", "letters")),
+        replaced("name: db1", "name: db 1", (2, "name", "valid agent name", "letters")),
         replaced("advertise: db1:3306", "advertise: db1", (8, "mysql.advertise", "no port", "host:port")),
         replaced("advertise: db1:3306", "advertise: db1:70000", (8, "mysql.advertise", "1 to 65535", "host:port")),
         replaced(
@@ -92,9 +95,9 @@ fn values_that_cannot_work() {
             "durability: lossy",
             (13, "failover.durability", "`lossy`", "lossless, async"),
         ),
-        replaced("[zk1:2181, zk2:2181]", "zk1:2181", (4, "zookeeper.hosts", "no list", "[zk1:2181")),
+        replaced("[zk1:2181, zk2:2181]", "zk1:2181", (4, "zookeeper.hosts", "expected a list", "[zk1:2181")),
         replaced("[zk1:2181, zk2:2181]", "[]", (4, "zookeeper.hosts", "empty list", "at least one")),
-        replaced("[zk1:2181, zk2:2181]", "[a:1, b:1, a:1]", (4, "zookeeper.hosts", "named twice", "remove one")),
+        replaced("[zk1:2181, zk2:2181]", "[a:1, b:1, a:1]", (4, "zookeeper.hosts", "listed twice", "remove one")),
         replaced(
             " [zk1:2181, zk2:2181]",
             "\n    - a:1\n    # c\n    - b\n",
@@ -104,11 +107,11 @@ fn values_that_cannot_work() {
         appended("heartbeat:\n  retries: -1\n", &[(15, "heartbeat.retries", "-1", "from 0 to 100")]),
         appended("heartbeat:\n  recover_after: 0\n", &[(15, "heartbeat.recover_after", "0", "from 1")]),
         appended("heartbeat:\n  schema: my-ha\n", &[(15, "heartbeat.schema", "`my-ha`", "letters")]),
-        appended("state_dir: state\n", &[(14, "state_dir", "no absolute path", "leading slash")]),
+        appended("state_dir: state\n", &[(14, "state_dir", "not an absolute path", "leading slash")]),
         appended("log:\n  level: loud\n", &[(15, "log.level", "`loud`", "error, warn, info")]),
         appended("http:\n  listen: ':8008'\n", &[(15, "http.listen", "no host", "host:port")]),
-        appended("hooks:\n  fenced: echo $X | mail\n", &[(15, "hooks.fenced", "shell", "list of words")]),
-        appended("hooks:\n  fenced: []\n", &[(15, "hooks.fenced", "no program", "write one")]),
+        appended("hooks:\n  fenced: echo $X | mail\n", &[(15, "hooks.fenced", "shell", "argument list")]),
+        appended("hooks:\n  fenced: []\n", &[(15, "hooks.fenced", "is empty", "set a command")]),
         replaced(
             "durability: lossless",
             "durability: async\n  sync_replicas: 0",
@@ -124,9 +127,9 @@ fn values_that_cannot_work() {
             "durability: async\n  priority: -1",
             (14, "failover.priority", "-1", "0 to 10000"),
         ),
-        replaced("hosts:", "root: mysql-ha\n  hosts:", (4, "zookeeper.root", "no ZooKeeper path", "/mysql-ha")),
-        replaced("hosts:", "root: /ha/\n  hosts:", (4, "zookeeper.root", "no ZooKeeper path", "slash at its end")),
-        replaced("hosts:", "root: /zookeeper/x\n  hosts:", (4, "zookeeper.root", "own", "another parent")),
+        replaced("hosts:", "root: mysql-ha\n  hosts:", (4, "zookeeper.root", "valid ZooKeeper path", "/mysql-ha")),
+        replaced("hosts:", "root: /ha/\n  hosts:", (4, "zookeeper.root", "valid ZooKeeper path", "trailing slash")),
+        replaced("hosts:", "root: /zookeeper/x\n  hosts:", (4, "zookeeper.root", "reserved", "another parent")),
         replaced("hosts:", "auth: {readers: [bob]}\n  hosts:", (4, "zookeeper.auth.readers", "`bob`", "digest")),
     ]);
 }
@@ -137,30 +140,30 @@ fn rules_between_keys() {
         replaced(
             "user: agent",
             "socket: /s\n  host: h\n  user: agent",
-            (7, "mysql.host", "beside mysql.socket", "one way"),
+            (7, "mysql.host", "conflicts with mysql.socket", "socket or TCP"),
         ),
         replaced("user: agent", "port: 3306\n  user: agent", (6, "mysql.port", "without mysql.host", "add mysql.host")),
         replaced(
             "password: hunter2",
             "password: a\n  password_env: SET",
-            (8, "mysql.password_env", "beside mysql.password", "keep one"),
+            (8, "mysql.password_env", "conflicts with mysql.password", "keep one"),
         ),
         replaced("hosts:", "auth: {user: u}\n  hosts:", (4, "zookeeper.auth.password", "missing", "password_file")),
-        replaced("hosts:", "auth: {password: p}\n  hosts:", (4, "zookeeper.auth.user", "missing", "add it")),
+        replaced("hosts:", "auth: {password: p}\n  hosts:", (4, "zookeeper.auth.user", "required", "add the user")),
         replaced(
             "hosts:",
             "tls: {ca_file: /a, cert_file: /c}\n  hosts:",
-            (4, "zookeeper.tls.key_file", "beside", "needs its key"),
+            (4, "zookeeper.tls.key_file", "required with", "set both"),
         ),
         replaced(
             "hosts:",
             "tls: {ca_file: /a, key_file: /c}\n  hosts:",
-            (4, "zookeeper.tls.cert_file", "beside", "needs its key"),
+            (4, "zookeeper.tls.cert_file", "required with", "set both"),
         ),
         replaced(
             "hosts:",
             "tls: {cert_file: /c, key_file: /k}\n  hosts:",
-            (4, "zookeeper.tls.ca_file", "beside", "authority"),
+            (4, "zookeeper.tls.ca_file", "required with", "CA bundle"),
         ),
     ]);
 }
@@ -174,12 +177,15 @@ fn the_timing_names_the_sum_and_the_keys() {
             (
                 4,
                 "zookeeper.session_timeout",
-                "1s + 3 × op_timeout 1.2s + fencing.budget 1s + drift 0.1s = 5.7s > T 5s",
+                "1s + 3 × op_timeout 1.2s + fencing.budget 1s + drift 0.1s = 5.7s > session_timeout 5s",
                 "lower zookeeper.op_timeout to 960ms or less, or raise zookeeper.session_timeout to 5800ms",
             ),
         ),
         // Where the session timeout is left at its default, the fault stands at the key that was changed.
-        appended("fencing:\n  budget: 6s\n", &[(15, "fencing.budget", "= 10.8s > T 10s", "op_timeout to 930ms")]),
+        appended(
+            "fencing:\n  budget: 6s\n",
+            &[(15, "fencing.budget", "= 10.8s > session_timeout 10s", "op_timeout to 930ms")],
+        ),
     ]);
 }
 
@@ -189,16 +195,16 @@ fn what_is_missing_stands_at_its_section() {
         Case {
             file: "name: db1\nmysql:\n  user: a\n  replication: {}\n".into(),
             faults: vec![
-                (1, "cluster", "missing", "the replica set's name"),
-                (1, "zookeeper.hosts", "missing", "members of the ensemble"),
+                (1, "cluster", "missing", "the cluster's name"),
+                (1, "zookeeper.hosts", "missing", "ZooKeeper servers"),
                 (1, "failover.durability", "missing", "lossless or async"),
                 (2, "mysql.advertise", "missing", "replicas and clients"),
                 (2, "mysql.password", "missing", "mysql.password_file"),
-                (4, "mysql.replication.user", "missing", "replicates"),
+                (4, "mysql.replication.user", "missing", "replication account"),
                 (4, "mysql.replication.password", "missing", "mysql.replication.password_env"),
             ],
         },
-        Case { file: "- a\n- b\n".into(), faults: vec![(1, "", "a list, not keys", "agent.yaml.example")] },
+        Case { file: "- a\n- b\n".into(), faults: vec![(1, "", "mapping, found a list", "agent.yaml.example")] },
     ]);
 }
 
@@ -219,7 +225,10 @@ fn all_faults_come_at_once_in_the_order_of_lines() {
 #[test]
 fn the_text_names_file_line_key_and_mend() {
     let faults = read(&least_with("durability: lossless", "durability: lossy")).unwrap_err();
-    assert_eq!(faults.to_string(), "agent.yaml:13: failover.durability: is `lossy` — write one of lossless, async");
+    assert_eq!(
+        faults.to_string(),
+        "agent.yaml:13: failover.durability: invalid value: `lossy`; hint: use one of lossless, async"
+    );
 }
 
 #[test]
@@ -229,7 +238,7 @@ fn text_that_is_no_yaml_names_its_line() {
     {
         let faults = read(file).unwrap_err();
         assert_eq!(faults.faults.len(), 1, "{faults}");
-        assert!(faults.faults[0].what.contains("no valid YAML"), "{faults}");
+        assert!(faults.faults[0].what.contains("invalid YAML"), "{faults}");
         assert!(faults.faults[0].line.is_none_or(|l| l <= line), "{file}: {faults}");
     }
 }

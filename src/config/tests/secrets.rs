@@ -33,8 +33,8 @@ fn a_form_that_gives_nothing_is_a_fault() {
         (empty.as_str(), "mysql.password_file", "is empty"),
         ("password_env: UNSET", "mysql.password_env", "not set"),
         ("password: ''", "mysql.password", "is empty"),
-        ("password:", "mysql.password", "not text"),
-        ("password: 12345", "mysql.password", "not text"),
+        ("password:", "mysql.password", "expected a string"),
+        ("password: 12345", "mysql.password", "expected a string"),
     ] {
         let faults = read(&least_with("password: hunter2", form)).unwrap_err();
         assert_eq!(faults.faults.len(), 1, "{faults}");

@@ -24,7 +24,7 @@ pub fn not_seen_yet(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     if !not_adopted(case) || (case.healthy() && case.view.ensemble.agents.contains_key(case.me())) {
         return None;
     }
-    Some(Outcome::wait(Role::Unknown, Reason::Starting, "waits for the first answer of this host's server"))
+    Some(Outcome::wait(Role::Unknown, Reason::Starting, "waiting for the first response from the local MySQL server"))
 }
 
 /// Two servers take writes: which one is right, no program can know.
@@ -42,8 +42,8 @@ pub fn two_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     }
     writable.sort_unstable();
     let text = format!(
-        "{} servers take writes: {}; make all but the right one read-only (SET PERSIST super_read_only=ON) and replicate \
-         from it, then start the agents again; nothing was changed",
+        "{} servers are writable: {}; nothing was changed; hint: run SET PERSIST super_read_only=ON on all but the \
+         primary, make them its replicas, then start the agents again",
         writable.len(),
         writable.join(", ")
     );
@@ -61,14 +61,15 @@ pub fn adopt(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let facts = case.facts()?;
     if facts.channel.is_some() {
-        let text = "takes writes and is configured as a replica: RESET REPLICA ALL if it is the primary, SET GLOBAL super_read_only=ON if not";
+        let text = "this server is writable but configured as a replica; \
+             hint: run RESET REPLICA ALL if it is the primary, otherwise SET GLOBAL super_read_only=ON";
         return Some(Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text));
     }
     let followers: Vec<&AgentRecord> =
         case.others().filter(|agent| changes::follows(agent, &facts.server_uuid)).collect();
     if followers.is_empty() {
-        let text = "this server takes writes, but no other agent's server follows it yet: start the agents of its replicas, \
-                    or run 'mysql-ha-agent bootstrap' if this is the first server of a new cluster";
+        let text = "this server is writable but has no replica with an agent; \
+             hint: start the replicas' agents, or run 'mysql-ha-agent bootstrap' for a new cluster";
         return Some(Outcome::wait(Role::Unknown, Reason::NothingFollows, text));
     }
     // Replicas that are connected belong to the cluster: their agents get one session timeout to appear, so that
@@ -79,14 +80,13 @@ pub fn adopt(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     };
     let unknown = facts.replicas.iter().filter(|uuid| !known(uuid)).count();
     if unknown > 0 && case.now < since + granted {
-        let text = format!("waits for the agents of {unknown} connected replicas before the replica set is adopted");
+        let text = format!("adoption is waiting for the agents of connected replicas ({unknown} missing)");
         return Some(Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text).urgent());
     }
     memory.opened_incarnation = Some(facts.incarnation.clone());
     memory.adopting = Some(case.now);
     memory.degrade = Counters::unfailed();
-    let text =
-        format!("adopts the running replica set: this server is its primary, {} replicas follow", followers.len());
+    let text = format!("adopting the replica set with this server as primary (replicas: {})", followers.len());
     Some(
         Outcome::wait(Role::Unknown, Reason::Adopted, text)
             .write(Purpose::Adopt, adoption_ops(case, Reason::Adopted)?)
@@ -171,14 +171,14 @@ pub fn wait_for_adoption(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         Some(primary) => Outcome::wait(
             Role::Unknown,
             Reason::WaitingForAdoption,
-            format!("waits for {} (the server that takes writes) to adopt the replica set", primary.name),
+            format!("waiting for the writable server {} to adopt the replica set", primary.name),
         ),
         None => Outcome::wait(
             Role::Unknown,
             Reason::NoWritableServer,
             // Not by hand: a server that was under our care before would be closed again at once (S4, and the guard).
-            "no server of the agents present takes writes, so none can be adopted as the primary: start the primary's \
-             agent, or run 'mysql-ha-agent bootstrap' on the host whose server is to be the primary; nothing was changed",
+            "no server with an agent is writable; nothing was changed; \
+             hint: start the primary's agent, or run 'mysql-ha-agent bootstrap' on the intended primary",
         ),
     })
 }

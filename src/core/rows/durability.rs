@@ -126,7 +126,7 @@ pub fn degrade(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         if let Some(first) = certainly_degraded(memory, topology) {
             return Some(first);
         }
-        let text = "degraded: commits wait for no acknowledgement any more";
+        let text = "degraded: disabling semi-sync";
         let action = MysqlAction::AwaitAcknowledgements { count: 0 };
         return Some(Outcome::wait(Role::Primary, Reason::Degraded, text).mysql(action));
     }
@@ -136,8 +136,8 @@ pub fn degrade(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     memory.degraded_over = Some(topology.version);
     let (times, period) = (policy.times.unwrap_or(0), policy.period.as_secs_f64());
     let text = format!(
-        "no acknowledgement {times} times in a row ({period:.1} s each): degrades to asynchronous; acknowledged writes may be \
-         here alone, and nobody is promoted automatically until it is restored"
+        "no acknowledgement {times} times in a row ({period:.1} s each); degrading to asynchronous replication: new \
+         commits may exist only on the primary, and automatic failover is off"
     );
     let next = Durability { degraded: true, ..durability.clone() };
     let note = incident(case, Reason::Degraded, case.me(), text.clone());
@@ -154,7 +154,7 @@ pub fn certainly_degraded(memory: &mut Memory, topology: &view::Seen<Topology>) 
         return None;
     }
     memory.degraded_over = Some(version);
-    let text = "degraded: makes sure that it is recorded before nobody is waited for".to_owned();
+    let text = "degraded: recording the state in ZooKeeper before disabling semi-sync".to_owned();
     Some(record(topology, topology.record.durability.clone(), Vec::new(), text))
 }
 
@@ -195,7 +195,7 @@ pub fn mark(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         memory.marked.extend(served.into_iter().map(|name| (name, sent)));
         return None;
     }
-    let text = format!("{name} acknowledges while commits wait: commits one more, with which it acknowledges all");
+    let text = format!("{name} resumed semi-sync; writing a marker to release blocked commits");
     Some(Outcome::wait(Role::Primary, Reason::Blocked, text).mysql(MysqlAction::CommitMarker))
 }
 
@@ -219,7 +219,7 @@ pub fn keep_waiting(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if durability.degraded || case.facts()?.semi_sync.waits_for_exactly(count) || !rested(case) {
         return None;
     }
-    let text = format!("commits are to wait for {count} acknowledgements and do not: sets semi-sync accordingly");
+    let text = format!("configuring semi-sync with ack count {count}");
     Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::AwaitAcknowledgements { count }))
 }
 
@@ -272,11 +272,11 @@ pub fn note(case: &Case<'_>) -> Option<String> {
     let waits = case.facts()?.semi_sync.waits_for(durability.k());
     Some(match (durability.is_enough(able), waits) {
         (false, _) => format!(
-            "degraded: {able} of {} replicas could acknowledge, commits wait for none, nobody is promoted automatically",
+            "degraded: {able} of {} required replicas can acknowledge, so semi-sync and automatic failover are off",
             durability.k()
         ),
-        (true, false) => "degraded: commits are about to wait for acknowledgements".to_owned(),
-        (true, true) => "degraded: commits wait, the first acknowledgement is still to come".to_owned(),
+        (true, false) => "degraded: about to enable semi-sync".to_owned(),
+        (true, true) => "degraded: semi-sync is enabled, waiting for the first acknowledgement".to_owned(),
     })
 }
 
@@ -296,7 +296,7 @@ pub fn restore(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let since = match settled(case, memory, durability.k()) {
         Ok(since) => since,
         Err(action) => {
-            let text = "enough replicas acknowledge: lets commits wait for them";
+            let text = "enough replicas can acknowledge; enabling semi-sync";
             return action.map(|action| Outcome::wait(Role::Primary, Reason::Degraded, text).mysql(action));
         }
     };
@@ -304,7 +304,7 @@ pub fn restore(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     memory.setting = None;
     memory.restored_over = Some(topology.version);
     let next = Durability { degraded: false, floor: watermark.clone(), ..durability.clone() };
-    Some(record(topology, next, Vec::new(), "acknowledged again: no longer degraded".to_owned()).urgent())
+    Some(record(topology, next, Vec::new(), "semi-sync is working; no longer degraded".to_owned()).urgent())
 }
 
 /// Asks a member that cannot be counted on for longer than T, or that stands in our room ([`rooms`]), to leave S, or takes
@@ -328,7 +328,7 @@ pub fn retire(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         let mut next = durability.clone();
         next.retiring.retain(|name| name != back);
         memory.missed.remove(back);
-        return Some(record(topology, next, Vec::new(), format!("{back} follows again and stays in the sync set")));
+        return Some(record(topology, next, Vec::new(), format!("{back} is replicating and stays in the sync set")));
     }
     if durability.degraded {
         return None;
@@ -351,13 +351,13 @@ pub fn retire(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     });
     let name = leaving?;
     let why = if missed(name) {
-        "does not acknowledge"
+        "is not acknowledging"
     } else if lacks_data(name) {
-        "filters what it applies, so that what it acknowledges cannot be had from it"
+        "has incomplete data because of replication filters"
     } else {
-        "stands in the primary's room, and enough elsewhere acknowledge"
+        "is in the primary's zone, and enough replicas in other zones acknowledge"
     };
-    let text = format!("{name} {why}: it is to leave the sync set");
+    let text = format!("{name} {why}; removing it from the sync set");
     let mut next = durability.clone();
     next.retiring.push(name.clone());
     Some(record(topology, next, Vec::new(), text))
@@ -419,7 +419,7 @@ pub fn count_anew(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let mut next = durability.clone();
     next.incarnations.insert(name.clone(), known.life.clone());
     let checks = vec![Op::Check(Path::Agent(name.clone()), seen.version)];
-    let text = format!("{name} was restarted and has caught up: its vote counts again");
+    let text = format!("{name} caught up after a restart; its vote counts again");
     Some(record(topology, next, checks, text))
 }
 
@@ -427,12 +427,12 @@ pub fn count_anew(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 pub fn acknowledge(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let on = to_switch(case)?;
     if on && !said_so(case) {
-        let text = "is recorded as one that acknowledges: says so before it does";
+        let text = "this replica is in the sync set; announcing semi-sync before enabling it";
         return Some(Outcome::wait(Role::Replica, Reason::Following, text).urgent());
     }
     let text = match on {
-        true => "acknowledges from now on what it receives",
-        false => "is not recorded as one that acknowledges: switches semi-sync off",
+        true => "enabling semi-sync on this replica",
+        false => "disabling semi-sync: this replica is not an active member of the sync set",
     };
     Some(Outcome::wait(Role::Replica, Reason::Following, text).mysql(MysqlAction::Acknowledge { on }))
 }

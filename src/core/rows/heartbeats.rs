@@ -20,7 +20,7 @@
 
 use std::time::Duration;
 
-use super::{incident, replica};
+use super::{incident, plural, replica};
 use crate::core::action::{MysqlAction, MysqlKind, Purpose};
 use crate::core::case::Case;
 use crate::core::memory::Memory;
@@ -48,19 +48,19 @@ pub fn give(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if !holds_nothing_else(case) {
         return awaited(case);
     }
-    let what = format!("{} heartbeats of an agent that {} does not have ({errant})", errant.count(), primary.name);
+    let what = format!("{} ({errant}) to {}", plural(errant.count(), "errant heartbeat"), primary.name);
     let failure = server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::GiveHeartbeats);
     if let Some(failure) = failure.filter(|failure| case.now.since(failure.at) < AGAIN) {
-        let text = format!("holds {what}, and could not give them to it: {}; tried again", failure.why);
+        let text = format!("cannot copy {what}, retrying: {}", failure.why);
         // `rejoin` tells it and ends.
         return server.rejoin.is_none().then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));
     }
     let published = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
     if !published.is_some_and(|server| server.given.contains(errant)) {
-        let text = format!("holds {what}: tells the others, and gives them to it then");
+        let text = format!("notifying the other agents before copying {what}");
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text));
     }
-    let text = format!("gives {what} to it, and follows then");
+    let text = format!("copying {what} before rejoining");
     let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone()).mysql(action(primary, case)).urgent();
     Some(match replica::tells_of(case, memory, true) {
         true => outcome.write(Purpose::Incident, vec![incident(case, Reason::Diverged, case.me(), text)]),
@@ -92,6 +92,6 @@ fn awaited(case: &Case<'_>) -> Option<Outcome> {
         return None;
     }
     let (_, compared) = server.done.filter(|(kind, _)| *kind == MysqlKind::Follow)?;
-    let text = "holds transactions that the primary does not have: looks in the binary log what they are";
+    let text = "inspecting errant transactions in the binlog";
     (case.now.since(compared) < EXAMINED_WITHIN).then(|| Outcome::wait(Role::Replica, Reason::Diverged, text))
 }

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use super::adoption::{own_master, write_lease};
-use super::operator;
 use super::primary::claim_lease;
 use super::race::{SLICE, counted, enter, holds_unapplied_alone, is_candidate, vacancy, vote_ops, votes_missing};
 use super::repair::data_differ;
+use super::{operator, plural};
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::core::case::Case;
 use crate::core::changes;
@@ -41,8 +41,12 @@ pub fn quorum(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let forced = consent::told(case).is_some_and(|request| request.record.force);
     if let Some(missing) = votes_missing(case, &counted).filter(|_| !forced) {
         return Some(
-            Outcome::wait(Role::Replica, Reason::NoQuorum, format!("leads the race, waits for votes: {missing}"))
-                .urgent(),
+            Outcome::wait(
+                Role::Replica,
+                Reason::NoQuorum,
+                format!("leading the election, waiting for votes: {missing}"),
+            )
+            .urgent(),
         );
     }
     let voted = |name: &str| counted.iter().any(|(_, lock)| lock.record.name == name);
@@ -50,7 +54,7 @@ pub fn quorum(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if let Some(agent) = silent
         && case.now < race.noticed + VOTE_PATIENCE
     {
-        let text = format!("leads the race, gives {} a moment to vote", agent.name);
+        let text = format!("leading the election, waiting briefly for the vote of {}", agent.name);
         return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
     }
     if mode == DurabilityMode::Lossless && !forced {
@@ -58,9 +62,8 @@ pub fn quorum(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             .subtract(&election::received(&counted))
             .subtract(&case.facts()?.received());
         if !lacking.is_empty() {
-            let text = format!(
-                "no candidate has received {lacking}, which the last primary had acknowledged: nobody is promoted"
-            );
+            let text =
+                format!("failover is blocked: no candidate has received the acknowledged transactions {lacking}");
             return Some(Outcome::wait(Role::Replica, Reason::BehindWatermark, text).urgent());
         }
     }
@@ -95,10 +98,12 @@ fn too_far_behind(case: &Case<'_>, race: &Race, counted: &[Lock<'_>], mode: Dura
         Some(age) if age <= own.max_lag => None,
         _ if counted.iter().any(|(_, lock)| Some(lock.record.name.as_str()) == case.last_writer()) => None,
         age => {
-            let lag =
-                age.map_or_else(|| "of unknown length".to_owned(), |age| format!("of {:.0} s", age.as_secs_f64()));
+            let lag = age.map_or_else(
+                || "is unknown and may exceed".to_owned(),
+                |age| format!("of {:.0} s exceeds", age.as_secs_f64()),
+            );
             let text = format!(
-                "leads the race with a lag {lag}, more than failover.max_lag ({:.0} s): not promoted",
+                "this server cannot be promoted: replication lag {lag} failover.max_lag ({:.0} s)",
                 own.max_lag.as_secs_f64()
             );
             Some(Outcome::wait(Role::Replica, Reason::TooFarBehind, text).urgent())
@@ -118,7 +123,7 @@ pub fn give_way(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let may_yield = !has_given_way(case, race, &counted) && !is_fetching(case, race);
     if let Some((name, behind)) = far_ahead(case, &counted).filter(|_| may_yield) {
-        let why = format!("{behind} transactions are to be fetched or applied here, and far fewer on {name}");
+        let why = format!("this server has {behind} transactions to fetch or apply, and {name} has far fewer");
         return gives_way(case, memory, Reason::CatchingUp, &why);
     }
     if facts.executed.contains(&facts.received()) {
@@ -133,13 +138,13 @@ pub fn give_way(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return None;
     }
     if broken && starts_again(case, channel, race.led) {
-        let text = format!("its applier has stopped ({}): starts it again", channel.sql_error);
+        let text = format!("restarting the stopped applier: {}", channel.sql_error);
         return Some(Outcome::wait(Role::Replica, Reason::CatchingUp, text).mysql(MysqlAction::StartApplier).urgent());
     }
     let (reason, why) = if broken {
-        (Reason::ApplierBroken, format!("its applier has stopped: {}", channel.sql_error))
+        (Reason::ApplierBroken, format!("the applier has stopped: {}", channel.sql_error))
     } else {
-        (Reason::CatchingUp, "it did not catch up within failover.catch_up_timeout".to_owned())
+        (Reason::CatchingUp, "this server did not catch up within failover.catch_up_timeout".to_owned())
     };
     if !has_given_way(case, race, &counted) && rivals(case, &counted).next().is_some() {
         return gives_way(case, memory, reason, &why);
@@ -239,7 +244,7 @@ fn cannot_fetch(case: &Case<'_>, memory: &mut Memory, counted: &[Lock<'_>]) -> O
     if !whole && (has_given_way(case, race, counted) || rivals(case, counted).next().is_none()) {
         return None;
     }
-    let why = format!("what another has received more cannot be fetched: {}", failure.why);
+    let why = format!("cannot fetch missing transactions: {}", failure.why);
     let go = if whole { to_the_end } else { gives_way };
     go(case, memory, Reason::Fetching, &why)
 }
@@ -274,7 +279,7 @@ fn to_the_end(case: &Case<'_>, memory: &mut Memory, reason: Reason, why: &str) -
     let mut ops = vote_ops(case, memory)?;
     ops.extend(case.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
     memory.race.as_mut()?.led = None;
-    let text = format!("{why}: goes to the end of the queue");
+    let text = format!("yielding to the next candidate: {why}");
     Some(Outcome::wait(Role::Replica, reason, text).write(Purpose::Withdraw, ops).urgent())
 }
 
@@ -287,8 +292,8 @@ pub fn catch_up(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if facts.executed.contains(&received) {
         return None;
     }
-    let text =
-        format!("applies what it has received ({} transactions left)", received.subtract(&facts.executed).count());
+    let left = plural(received.subtract(&facts.executed).count(), "transaction");
+    let text = format!("applying the relay log ({left} left)");
     let outcome = Outcome::wait(Role::Replica, Reason::CatchingUp, text).urgent();
     Some(if facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero()) {
         // Told to lead all the same.
@@ -313,7 +318,10 @@ pub fn fetch(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     // transactions of every server's own (found by simulation). After this time its outcome is known, or the view is not complete.
     let claimed = enter(case, memory, cause)?.claim;
     if claimed.is_some_and(|claim| case.now < claim.at + case.view.own.op_timeout) {
-        let text = format!("{} transactions are to be fetched; a claim is on its way", missing.count());
+        let text = format!(
+            "waiting for the result of a pending claim before fetching {}",
+            plural(missing.count(), "transaction")
+        );
         return Some(Outcome::wait(Role::Replica, Reason::Fetching, text).urgent());
     }
     enter(case, memory, cause)?.fetching = Some(case.now);
@@ -324,9 +332,13 @@ pub fn fetch(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let text = match stopped {
         // Only what is applied there can be fetched, and only a person can mend that.
         Some(error) => {
-            format!("waits for {} transactions that {} alone has: {error}", missing.count(), lock.record.name)
+            format!(
+                "waiting for {} that only {} has: {error}",
+                plural(missing.count(), "transaction"),
+                lock.record.name
+            )
         }
-        None => format!("fetches {} transactions from {}", missing.count(), lock.record.name),
+        None => format!("fetching {} from {}", plural(missing.count(), "transaction"), lock.record.name),
     };
     let fetch =
         MysqlAction::Fetch { from: source.address.clone(), set: lock.record.received.clone(), limit: SLICE * 4 };
@@ -340,16 +352,16 @@ pub fn permitted(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let why = match permission::of_race(case, race) {
         Permission::Given => return None,
         Permission::Awaited => {
-            let text = "leads the race with everything; waits for the answer of hooks.pre_promote";
+            let text = "leading the election, waiting for hooks.pre_promote";
             return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
         }
-        Permission::Refused(why) => format!("hooks.pre_promote refuses ({why})"),
+        Permission::Refused(why) => format!("hooks.pre_promote refused the promotion: {why}"),
     };
     let (counted, _) = counted(case)?;
     if !has_given_way(case, race, &counted) && rivals(case, &counted).next().is_some() {
         return gives_way(case, memory, Reason::HookFailed, &why);
     }
-    let text = format!("{why}; no other candidate can take over: it is asked again every {} s", ASK_AGAIN.as_secs());
+    let text = format!("no other candidate can take over, retrying every {} s: {why}", ASK_AGAIN.as_secs());
     Some(Outcome::wait(Role::Replica, Reason::HookFailed, text).urgent())
 }
 
@@ -364,7 +376,7 @@ pub fn win(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let race = enter(case, memory, cause)?;
     let cause = race.cause;
     if race.fetching.is_some_and(|asked| may_still_fetch(case, asked)) {
-        let text = "has everything; what was to be fetched before may still come";
+        let text = "caught up; waiting for the last fetch to finish";
         return Some(Outcome::wait(Role::Replica, Reason::Fetching, text).urgent());
     }
     let (counted, topology) = counted(case)?;
@@ -415,7 +427,7 @@ pub(super) fn claim(case: &Case<'_>, memory: &mut Memory, cause: Reason, counted
     }
     ops.push(Op::Create(Path::Master, Record::Master(own_master(case, epoch)?)));
     ops.push(write_lease(case, claim_lease(case, epoch, claim.wait_until)?));
-    let text = format!("has everything that was received: claims epoch {epoch}");
+    let text = format!("caught up; claiming the primary role for epoch {epoch}");
     Some(Outcome::wait(Role::Replica, cause, text).write(Purpose::Claim, ops).urgent())
 }
 

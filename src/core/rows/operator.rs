@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::adoption::{next_lease, own_master};
 use super::primary::{holder, release_ops};
 use super::race::{counted, enter, vacancy};
+use super::{join, with_hint};
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::core::case::Case;
 use crate::core::changes;
@@ -38,7 +39,7 @@ pub fn take_again(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         Op::Create(Path::Master, Record::Master(own_master(case, topology.record.epoch)?)),
         Op::Set(Path::Lease, Record::Lease(next_lease(case)?), lease.version),
     ];
-    let text = "paused: the session was lost, the role was not; makes its node master anew";
+    let text = "paused: recreating the master node after losing the ZooKeeper session";
     Some(Outcome::wait(Role::Primary, Reason::Paused, text).write(Purpose::TakeOver, ops).urgent())
 }
 
@@ -72,14 +73,14 @@ pub fn fenced_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     // The fence has returned, not only begun: while its statement waits for commits the variable reads ON already.
     let read_only = case.view.server.fenced.is_some() && case.facts().is_some_and(|facts| facts.super_read_only);
     if !read_only {
-        let text = "fenced by hand: makes sure that it takes no writes";
+        let text = "manually fenced; disabling writes";
         return Some(
             Outcome::wait(Role::Primary, Reason::FencedByHand, text).act(Action::Fence(Reason::FencedByHand)).urgent(),
         );
     }
     memory.promotion = None;
     memory.switch = None;
-    let text = "fenced by hand and read-only: gives the lease up";
+    let text = "manually fenced and read-only; releasing the lease";
     let ops = release_ops(case, topology, Reason::FencedByHand, case.stays_closed(held))?;
     Some(Outcome::wait(Role::Replica, Reason::FencedByHand, text).write(Purpose::Release, ops).urgent())
 }
@@ -89,7 +90,7 @@ pub fn fenced_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 pub(super) fn keeps_role(case: &Case<'_>, why: &str) -> Option<Outcome> {
     let (topology, _) = holder(case)?;
     let (reason, stays) = consent::role_stays(case)?;
-    let outcome = Outcome::wait(Role::Primary, reason, format!("{why}; {stays}"));
+    let outcome = Outcome::wait(Role::Primary, reason, join(why, &stays));
     if topology.record.primary.is_none() || !case.exited() {
         return Some(outcome);
     }
@@ -108,7 +109,7 @@ pub fn end_pause(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if !ended || memory.pause.is_some() {
         return None;
     }
-    let text = "the pause is over: failover is automatic again";
+    let text = "the pause has expired; resuming normal operation";
     let ops = vec![Op::Delete(Path::Pause, pause.version)];
     Some(Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Progress, ops))
 }
@@ -124,7 +125,7 @@ pub fn not_told(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
                 return None;
             }
             // Frozen, commits of the old primary would wait, and read-only with them.
-            (Reason::Paused, format!("{to} proves the old primary read-only before anybody freezes"))
+            (Reason::Paused, format!("waiting for {to} to fence the old primary before the election"))
         }
         Some(_) => return None,
         None => consent::barred(case, memory)?,
@@ -163,12 +164,14 @@ pub fn prove_fenced(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let last = came.map(|came| came.unwrap_or_else(|failure| failure.at));
     let text = match came.and_then(Result::err) {
-        Some(failure) => format!(
-            "{old} may take writes under a paused lease and cannot be made read-only over the network ({}): not promoted; \
-             bring it back, or 'promote --allow-data-loss' if that host is certainly off",
-            failure.why
+        Some(failure) => with_hint(
+            &format!(
+                "promotion is blocked: {old} may be writable under a paused lease and cannot be fenced remotely: {}",
+                failure.why
+            ),
+            "bring that host back, or use 'promote --allow-data-loss' if it is certainly powered off",
         ),
-        None => format!("{old} may take writes under a paused lease: makes its server read-only first"),
+        None => format!("{old} may be writable under a paused lease; fencing it before the election"),
     };
     let fence = MysqlAction::FenceRemote {
         address: member.address.clone(),

@@ -44,7 +44,7 @@ pub fn take_back(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     ops.extend(old.map(|master| Op::Delete(Path::Master, master.version)));
     ops.push(Op::Create(Path::Master, Record::Master(own_master(case, topology.record.epoch)?)));
     ops.push(Op::Set(Path::Lease, Record::Lease(next), lease.version));
-    let text = "ZooKeeper is back, nobody has taken the role over: makes its node master anew, the epoch stays";
+    let text = "ZooKeeper is available again; recreating the master node in the same epoch";
     Some(Outcome::wait(Role::Primary, Reason::Failsafe, text).write(Purpose::TakeBack, ops).urgent())
 }
 
@@ -66,7 +66,7 @@ pub fn close_first(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if !receives || answered || case.now >= asked + CLOSE_FIRST * 3 / 2 {
         return None;
     }
-    let text = format!("no primary; {old} may still take writes: makes its server read-only over the network first");
+    let text = format!("no primary, but {old} may still be writable; fencing it remotely");
     let fence = MysqlAction::FenceRemote {
         address: member.address.clone(),
         server_uuid: member.server_uuid.clone(),
@@ -123,14 +123,14 @@ fn early(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     match looked(case, memory)? {
         Looked::Silent if !stopped => Some(frozen(name).mysql(MysqlAction::StopIo)),
         Looked::Silent => silent(case, memory, name),
-        Looked::NotYet => Some(looks(name)),
+        Looked::NotYet => Some(looks(case, lease)),
         Looked::Rests => None,
         Looked::Again { missed } => {
             let early = memory.early.as_mut()?;
             (early.asked, early.missed) = (case.now, missed);
-            reach(case, name, looks(name))
+            reach(case, name, looks(case, lease))
         }
-        Looked::AsksStill => reach(case, name, looks(name)),
+        Looked::AsksStill => reach(case, name, looks(case, lease)),
     }
 }
 
@@ -222,13 +222,21 @@ fn reach(case: &Case<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
     Some(outcome.mysql(MysqlAction::Reach { address, limit: REACH }))
 }
 
-fn looks(name: &str) -> Outcome {
-    let text = format!("{name} does not renew its lease: looks whether its server answers");
+/// Reports a probe of the primary. With a short lease TTL, probing starts before the next renewal is even due, so it
+/// also happens in a healthy cluster.
+fn looks(case: &Case<'_>, lease: &Seen<Lease>) -> Outcome {
+    let (name, own) = (&lease.record.name, &case.view.own);
+    let overdue = case.now.since(lease.first_seen) > own.renew_interval + own.op_timeout;
+    if !overdue && !is_blind(case) {
+        let text = format!("routine connectivity check of {name}");
+        return Outcome::wait(Role::Replica, Reason::Following, text).urgent().routine();
+    }
+    let text = format!("no recent lease renewal seen from {name}; checking that it is reachable");
     Outcome::wait(Role::Replica, Reason::Following, text).urgent()
 }
 
 fn frozen(name: &str) -> Outcome {
-    let text = format!("{name} does not renew its lease and its server does not answer: receives nothing from it");
+    let text = format!("{name} is unreachable; stopping the IO thread while waiting for a lease renewal");
     Outcome::wait(Role::Replica, Reason::FrozenEarly, text).urgent()
 }
 
@@ -239,7 +247,7 @@ fn frozen(name: &str) -> Outcome {
 fn hears_again(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = &case.others_master()?.record;
     memory.early = None;
-    let text = format!("{} answers again: receives from it, ZooKeeper or not", primary.name);
+    let text = format!("{} is reachable again; resuming replication", primary.name);
     Some(replica::follow(case, memory, primary, Reason::Following, text))
 }
 

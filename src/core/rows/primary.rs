@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::adoption::{master_of, next_lease, own_lease, own_master};
 use super::durability;
-use super::{incident, operator, plugins, restart, rooms, shut_out, terms};
+use super::{incident, join, operator, plugins, plural, restart, rooms, shut_out, terms};
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::core::case::Case;
 use crate::core::changes;
@@ -41,18 +41,22 @@ pub fn take_over(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         false => own_master(case, topology.record.epoch)?,
     };
     Some(
-        Outcome::wait(Role::Primary, Reason::AgentRestarted, "takes over the lease of this agent's last process")
-            .write(
-                Purpose::TakeOver,
-                vec![
-                    // The version of topology says that no other epoch has begun; that of the lease, that nobody renewed it.
-                    Op::Check(Path::Topology, topology.version),
-                    Op::Delete(Path::Master, master.version),
-                    Op::Create(Path::Master, Record::Master(own)),
-                    Op::Set(Path::Lease, Record::Lease(next_lease(case)?), lease.version),
-                ],
-            )
-            .urgent(),
+        Outcome::wait(
+            Role::Primary,
+            Reason::AgentRestarted,
+            "taking over the lease from this agent's previous session",
+        )
+        .write(
+            Purpose::TakeOver,
+            vec![
+                // The version of topology says that no other epoch has begun; that of the lease, that nobody renewed it.
+                Op::Check(Path::Topology, topology.version),
+                Op::Delete(Path::Master, master.version),
+                Op::Create(Path::Master, Record::Master(own)),
+                Op::Set(Path::Lease, Record::Lease(next_lease(case)?), lease.version),
+            ],
+        )
+        .urgent(),
     )
 }
 
@@ -87,8 +91,8 @@ pub fn mysqld_exited(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     // What `topology` and `history` give as the cause is what led to it, not the last rung of our own ladder.
     let cause = case.view.server.exit_cause();
     let text = match cause {
-        Reason::MysqlDown => "mysqld has exited: giving the lease up".to_owned(),
-        _ => format!("mysqld was ended by a fence ({cause}): giving the lease up"),
+        Reason::MysqlDown => "mysqld is not running; releasing the lease".to_owned(),
+        _ => format!("mysqld was stopped by a fence ({cause}); releasing the lease"),
     };
     let outcome = Outcome::wait(Role::Replica, cause, text);
     Some(outcome.write(Purpose::Release, release_ops(case, topology, cause, held.opened)?).urgent())
@@ -107,15 +111,15 @@ pub fn mysqld_silent(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let read_only_since = server.fenced.is_some() && seen && !case.writable();
     if read_only_since {
         memory.promotion = None;
-        let text = format!("{why}; it takes no writes now: giving the lease up");
+        let text = format!("releasing the lease of the fenced primary: {why}");
         let ops = release_ops(case, topology, Reason::MysqlSilent, case.stays_closed(held))?;
         return Some(Outcome::wait(Role::Replica, Reason::MysqlSilent, text).write(Purpose::Release, ops).urgent());
     }
     if let Some(reason) = reason_not_to_fence(case, memory, *since) {
-        let text = format!("{why}; not fencing: {reason}");
+        let text = join(why, &format!("not fencing: {reason}"));
         return Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text));
     }
-    let text = format!("{why}: making sure that it takes no writes");
+    let text = format!("fencing the primary: {why}");
     Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text).act(Action::Fence(Reason::MysqlSilent)).urgent())
 }
 
@@ -267,11 +271,11 @@ pub fn wait_old_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let text = match waits {
         true if for_proof => format!(
-            "promoted; waits {:.1} s until no acknowledgement can let the old primary write, or its server is proven read-only",
+            "promotion: waiting up to {:.1} s until the old primary is fenced or its failsafe window ends",
             rest.as_secs_f64()
         ),
-        true => format!("promoted; waits {:.1} s until the old primary's lease cannot be in use", rest.as_secs_f64()),
-        false => "promoted; the old primary's agent is gone: makes that server read-only over the network".to_owned(),
+        true => format!("promotion: waiting {:.1} s for the old primary's lease to expire", rest.as_secs_f64()),
+        false => "promotion: the old primary did not release its lease; fencing it remotely".to_owned(),
     };
     let outcome = Outcome::wait(Role::Replica, Reason::WaitingOldLease, text).urgent();
     Some(match old {
@@ -351,10 +355,10 @@ pub fn open(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
                 memory.cannot_open = Some((now, failure.why.clone()));
                 return give_up(case, topology, &failure.why);
             }
-            format!("cannot make this server writable, and nobody else could take over: {}", failure.why)
+            format!("cannot enable writes, and no other candidate can take over: {}", failure.why)
         }
-        Some(failure) => format!("makes this server writable; the last try failed: {}", failure.why),
-        None => "makes this server writable".to_owned(),
+        Some(failure) => format!("enabling writes; the last attempt failed: {}", failure.why),
+        None => "enabling writes".to_owned(),
     };
     let outcome = opens(case, memory, &topology.record, Outcome::wait(Role::Replica, Reason::Opening, text).urgent());
     if !outcome.actions.is_empty() {
@@ -377,7 +381,7 @@ fn opens(case: &Case<'_>, memory: &Memory, topology: &Topology, outcome: Outcome
 /// Yields the role because writes cannot be enabled. Our statement may still be in flight, so the lease is left to
 /// expire. The statement's deadline passes before it does (`docs/hazards.md#2-early-release`).
 fn give_up(case: &Case<'_>, topology: &Seen<Topology>, why: &str) -> Option<Outcome> {
-    let text = format!("cannot make this server writable, leaves the role to another: {why}");
+    let text = format!("cannot enable writes, giving up the primary role: {why}");
     let ops = release_ops(case, topology, Reason::CannotOpen, false)?;
     Some(Outcome::wait(Role::Replica, Reason::CannotOpen, text).write(Purpose::Release, ops).urgent())
 }
@@ -413,7 +417,7 @@ pub fn publish(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     ops.extend(finished_request(case));
     ops.extend(case.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
     Some(
-        Outcome::wait(Role::Primary, Reason::Opening, "writable: naming it in topology")
+        Outcome::wait(Role::Primary, Reason::Opening, "writes are enabled; publishing the new primary")
             .write(Purpose::Publish, ops)
             .urgent(),
     )
@@ -427,7 +431,7 @@ fn finished_request(case: &Case<'_>) -> Option<Op> {
     }
     let progress = if seen.record.to == case.me() { Progress::Done } else { Progress::Undone };
     let detail = match progress {
-        Progress::Undone => format!("{} did not take over in time; {} takes writes again", seen.record.to, case.me()),
+        Progress::Undone => format!("{} did not take over in time; {} is now the primary", seen.record.to, case.me()),
         _ => String::new(),
     };
     let record = SwitchoverRequest { progress, detail, ..seen.record.clone() };
@@ -458,15 +462,14 @@ pub fn record_history(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         writes_stopped_ms,
         asked_by: asked_by(case, promotion.epoch),
     };
-    let text =
-        format!("is the primary of epoch {}, {:.0} ms after the loss was noticed", record.epoch, record.phases.total());
+    let text = format!("became primary of epoch {} in {:.0} ms", record.epoch, record.phases.total());
     let lost = (!record.lost.is_empty()).then(|| {
         let old = record.from.as_deref().unwrap_or("the old primary");
         let detail = format!(
-            "epoch {} begins without {} transactions that {old} had executed: {}; whatever it executed after its last \
-             renewal is named when its server comes back",
+            "epoch {} lacks {} that {old} had executed: {}; any executed after its last lease renewal will be \
+             reported when it returns",
             record.epoch,
-            record.lost.count(),
+            plural(record.lost.count(), "transaction"),
             record.lost
         );
         incident(case, Reason::TransactionsLost, old, detail)
@@ -519,8 +522,8 @@ pub fn read_only_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome
     let for_switch = topology.record.closing;
     let ours = server.fenced.is_some() || server.fence_begun.is_some() || facts.offline_mode || late || for_switch;
     if !restarted && (made_way || !ours) {
-        let text = "read-only was set by hand on the primary: no server takes writes until it is cleared \
-                    (SET GLOBAL super_read_only=OFF, read_only=OFF)";
+        let text = "the primary was manually set read-only, so no server is writable; \
+             hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
         let outcome = Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text);
         if !is_published(case, &topology.record) {
             return Some(outcome);
@@ -531,9 +534,12 @@ pub fn read_only_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome
         }
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     }
-    let outcome =
-        Outcome::wait(Role::Primary, Reason::Opening, "still holds the lease: making the server writable again")
-            .urgent();
+    let outcome = Outcome::wait(
+        Role::Primary,
+        Reason::Opening,
+        "the primary is read-only but still holds the lease; enabling writes",
+    )
+    .urgent();
     Some(opens(case, memory, &topology.record, outcome))
 }
 
@@ -543,12 +549,12 @@ fn give_up_read_only(case: &Case<'_>, memory: &mut Memory, to: &str) -> Option<O
     let (topology, held) = holder(case)?;
     let closed = case.view.server.fenced.is_some() && case.facts().is_some_and(|facts| facts.super_read_only);
     if !closed {
-        let text = format!("read-only by hand, and {to} is to be promoted: makes sure that nothing is written here");
+        let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
         let fence = Action::Fence(Reason::ReadOnlyByHand);
         return Some(Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text).act(fence).urgent());
     }
     memory.promotion = None;
-    let text = format!("read-only by hand, and {to} is to be promoted: gives the lease up");
+    let text = format!("manually set read-only; releasing the lease so that {to} can be promoted");
     let ops = release_ops(case, topology, Reason::ReadOnlyByHand, case.stays_closed(held))?;
     Some(Outcome::wait(Role::Replica, Reason::ReadOnlyByHand, text).write(Purpose::Release, ops).urgent())
 }
@@ -564,7 +570,7 @@ pub fn name_again(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     next.reason = Reason::Primary;
     let ops = vec![Op::set_topology(next, topology.version)];
     Some(
-        Outcome::wait(Role::Primary, Reason::Opening, "writable again: naming it in topology")
+        Outcome::wait(Role::Primary, Reason::Opening, "writes are enabled again; publishing this server as primary")
             .write(Purpose::Publish, ops)
             .urgent(),
     )
@@ -575,7 +581,10 @@ pub fn drop_own_locks(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     holder(case)?;
     let (sequence, lock) = case.own_locks().next()?;
     let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
-    Some(Outcome::wait(Role::Primary, Reason::Primary, "removes its lock of the race").write(Purpose::Withdraw, ops))
+    Some(
+        Outcome::wait(Role::Primary, Reason::Primary, "the election is over; withdrawing this server's vote")
+            .write(Purpose::Withdraw, ops),
+    )
 }
 
 /// Steady: keep what a restart needs, record members, report.
@@ -589,30 +598,33 @@ pub fn steady(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let (reason, text) = match &case.view.server.health {
         Health::Blocked { by } => {
-            (Reason::Blocked, format!("takes writes, but one does not finish: {by}; roles stay as they are"))
+            (Reason::Blocked, format!("the primary keeps its role, but a write is blocked: {by}"))
         }
         Health::Slow { why } => (Reason::Blocked, format!("the primary is slow and keeps its role: {why}")),
-        Health::Unreachable { why } => (Reason::Unhealthy, format!("{why}; roles stay as they are")),
-        Health::Unknown => (Reason::Starting, "waits for the first answer of this host's server".to_owned()),
+        Health::Unreachable { why } => (Reason::Unhealthy, format!("the primary keeps its role: {why}")),
+        Health::Unknown => (Reason::Starting, "waiting for the first response from the local MySQL server".to_owned()),
         Health::Healthy | Health::Failed { .. } => {
             (Reason::Primary, format!("primary of epoch {}", topology.record.epoch))
         }
     };
     let (reason, text) = match durability::note(case) {
-        Some(note) if reason == Reason::Primary => (Reason::Degraded, format!("{text}; {note}")),
-        Some(note) => (reason, format!("{text}; {note}")),
+        Some(note) if reason == Reason::Primary => (Reason::Degraded, join(&text, &note)),
+        Some(note) => (reason, join(&text, &note)),
         None => (reason, text),
     };
-    let text = terms::note(case).map_or_else(|| text.clone(), |note| format!("{text}; {note}"));
-    let text = shut_out::note(case).map_or_else(|| text.clone(), |note| format!("{text}; {note}"));
+    let text = terms::note(case).map_or_else(|| text.clone(), |note| join(&text, &note));
+    let text = shut_out::note(case).map_or_else(|| text.clone(), |note| join(&text, &note));
     let unfenced = unfenced(case, memory);
     let (reason, text) = match &unfenced {
         Some((old, _)) => (
             if reason == Reason::Primary { Reason::OldPrimaryUnfenced } else { reason },
-            format!(
-                "{text}; the server of {old} may still take writes: its agent was lost and nobody has seen it read-only \
-                 (tried again every {} s; if that host is off, all is well)",
-                FENCE_AGAIN.as_secs()
+            join(
+                &text,
+                &format!(
+                    "the old primary {old} may still be writable, retrying the fence every {} s; \
+                     hint: no action is needed if that host is powered off",
+                    FENCE_AGAIN.as_secs()
+                ),
             ),
         ),
         None => (reason, text),
@@ -673,7 +685,7 @@ fn outage_is_over(case: &Case<'_>, since: Moment) -> Op {
             kind: Reason::Failsafe,
             subject: case.me().to_owned(),
             noticed_by: case.me().to_owned(),
-            detail: format!("ZooKeeper could not be used: took writes on acknowledgements alone for {length:.1} s"),
+            detail: format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s"),
         }),
     )
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::adoption::master_of;
 use super::lead::{claim, held_up, is_fetching, starts_again};
-use super::{incident, replica, restart};
+use super::{describe_errant, incident, replica, restart};
 use crate::core::action::{Action, MysqlAction, Op, Path, Purpose, Record};
 use crate::core::case::Case;
 use crate::core::changes;
@@ -123,7 +123,7 @@ pub fn settle(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         Outcome::wait(
             Role::Replica,
             Reason::Settling,
-            "ZooKeeper has just come back: gives the primary a moment to renew",
+            "just connected to ZooKeeper; giving the primary time to renew its lease",
         )
         .urgent(),
     )
@@ -140,7 +140,7 @@ pub fn name_nobody(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let lost = topology.record.primary.clone()?;
     enter(case, memory, cause)?;
     let next = changes::without_primary(&topology.record, case, cause);
-    let detail = format!("the primary of epoch {} is lost", topology.record.epoch);
+    let detail = format!("lost the primary of epoch {}", topology.record.epoch);
     let mut ops = match case.view.ensemble.master.here() {
         Some(_) => Vec::new(),
         None => nobody_is_master(case, topology.record.epoch),
@@ -148,7 +148,7 @@ pub fn name_nobody(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     ops.extend(case.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
     ops.extend([Op::set_topology(next, topology.version), incident(case, cause, &lost, detail)]);
     Some(
-        Outcome::wait(Role::Replica, cause, format!("{lost} is lost: names nobody in topology"))
+        Outcome::wait(Role::Replica, cause, format!("lost the primary {lost}; publishing that there is no primary"))
             .write(Purpose::Members, ops)
             .urgent(),
     )
@@ -174,7 +174,7 @@ pub fn held_back(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if handover.to == case.me() || case.now >= until {
         return None;
     }
-    let text = format!("planned switch: {} takes over", handover.to);
+    let text = format!("switchover: waiting for {} to take over", handover.to);
     let outcome = Outcome::wait(Role::Replica, Reason::HeldBack, text).urgent();
     Some(match replica::follow_target(case, memory, handover) {
         Some(follow) => outcome.mysql(follow),
@@ -201,11 +201,11 @@ pub fn take_handover(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     // All that the old primary ever had is in there: written here by hand, the rest would be everybody's from now on.
     let extra = facts.received().subtract(&handover.final_set).subtract(&no_ops::known(case));
     if !extra.is_empty() {
-        let text = format!("planned switch: holds transactions of its own ({extra}): does not take over");
+        let text = format!("switchover: this server cannot be promoted: {}", describe_errant(&extra));
         return Some(Outcome::wait(Role::Replica, Reason::Diverged, text).urgent());
     }
     if !facts.executed.contains(&handover.final_set) {
-        let text = "planned switch: applies the last of the old primary's transactions";
+        let text = "switchover: applying the old primary's last transactions";
         let wait = MysqlAction::WaitApplied { set: handover.final_set.clone(), limit: SLICE };
         return Some(Outcome::wait(Role::Replica, Reason::CatchingUp, text).mysql(wait).urgent());
     }
@@ -213,11 +213,11 @@ pub fn take_handover(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     match permission::of_switch(case, &handover.operation) {
         Permission::Given => {}
         Permission::Awaited => {
-            let text = "planned switch: waits for the answer of hooks.pre_promote";
+            let text = "switchover: waiting for hooks.pre_promote";
             return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
         }
         Permission::Refused(why) => {
-            let text = format!("planned switch: hooks.pre_promote refuses ({why})");
+            let text = format!("switchover: hooks.pre_promote refused the promotion: {why}");
             return Some(Outcome::wait(Role::Replica, Reason::HookFailed, text).urgent());
         }
     }
@@ -254,18 +254,15 @@ pub fn unfit(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     enter(case, memory, cause)?;
     let (reason, text) = if case.member().is_none() {
-        (Reason::NotMember, "this server is no member of the cluster: it takes no part in the race".to_owned())
+        (Reason::NotMember, "not voting: this server is not a cluster member".to_owned())
     } else if case.exited() {
-        (Reason::Unhealthy, format!("{}; until then it takes no part in the race", restart::who_starts(case)))
+        (Reason::Unhealthy, format!("not voting: {}", restart::who_starts(case)))
     } else if !case.healthy() {
-        (
-            Reason::Unhealthy,
-            format!("this host's server does not answer ({}): it takes no part in the race", why_unhealthy(case)),
-        )
+        (Reason::Unhealthy, format!("not voting: the local MySQL server is unavailable: {}", why_unhealthy(case)))
     } else if let Some(extra) = own_transactions(case) {
-        (Reason::Diverged, format!("holds transactions of its own ({extra}): it takes no part in the race"))
+        (Reason::Diverged, format!("not voting: {}", describe_errant(&extra)))
     } else if let Some(why) = fitness::takes_no_part(case) {
-        (Reason::NotTrusted, format!("{why}; it takes no part in the race"))
+        (Reason::NotTrusted, format!("not voting: {why}"))
     } else {
         return None;
     };
@@ -281,7 +278,7 @@ pub fn unfit(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 fn why_unhealthy<'a>(case: &Case<'a>) -> &'a str {
     match &case.view.server.health {
         Health::Failed { why, .. } | Health::Unreachable { why } | Health::Slow { why } => why,
-        Health::Unknown | Health::Healthy | Health::Blocked { .. } => "not seen yet",
+        Health::Unknown | Health::Healthy | Health::Blocked { .. } => "no response yet",
     }
 }
 
@@ -324,7 +321,7 @@ pub fn freeze(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     // whose `master` was removed behind its back; found by simulation). In the life in which we opened it, read-only
     // counts once our fence has returned: until then its commits may still end.
     if !facts.super_read_only || case.may_still_commit(memory) {
-        let text = "no primary, and this server took writes: makes sure that it does not any more";
+        let text = "no primary; fencing this server before voting, because it may still commit";
         return Some(Outcome::wait(Role::Replica, cause, text).act(Action::Fence(cause)).urgent());
     }
     let channel = facts.channel.as_ref();
@@ -339,7 +336,7 @@ pub fn freeze(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return None;
     }
     Some(
-        Outcome::wait(Role::Replica, Reason::Racing, "no primary: stops its IO thread")
+        Outcome::wait(Role::Replica, Reason::Racing, "no primary; stopping the IO thread")
             .mysql(MysqlAction::StopIo)
             .urgent(),
     )
@@ -368,12 +365,12 @@ pub fn vote(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         // Over as soon as those ahead have voted: theirs are the lower locks then, which is all the delay is for.
         let all_ahead_voted = u32::try_from(voted.len()).is_ok_and(|voted| voted >= rank);
         if own.is_empty() && !all_ahead_voted && case.now < noticed + RANK_DELAY * rank {
-            let text = "another replica has received as much or more: gives it a moment's start";
+            let text = "waiting briefly for a higher-ranked replica to vote first";
             return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
         }
         if own.is_empty() {
             return Some(
-                Outcome::wait(Role::Replica, Reason::Racing, "votes with what it has received")
+                Outcome::wait(Role::Replica, Reason::Racing, "voting in the election")
                     .write(Purpose::Vote, vote_ops(case, memory)?)
                     .urgent(),
             );
@@ -382,7 +379,7 @@ pub fn vote(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (sequence, lock) = own.first()?;
     let ops = vec![Op::Delete(Path::Lock(*sequence), lock.version)];
     Some(
-        Outcome::wait(Role::Replica, Reason::Racing, "withdraws an outdated vote")
+        Outcome::wait(Role::Replica, Reason::Racing, "withdrawing an outdated vote")
             .write(Purpose::Withdraw, ops)
             .urgent(),
     )
@@ -467,10 +464,10 @@ pub fn another_leads(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let leader = election::leader(&counted);
     let text = match leader {
         Some((_, lock)) if lock.record.name == case.me() => return None,
-        Some((_, lock)) => format!("{} leads the race", lock.record.name),
+        Some((_, lock)) => format!("{} leads the election", lock.record.name),
         None => match fitness::steps_back(case, memory) {
-            Some(why) => format!("no candidate may be promoted; this server: {why}"),
-            None => "no candidate may be promoted (failover.priority 0)".to_owned(),
+            Some(why) => format!("no eligible candidate; this server cannot be promoted: {why}"),
+            None => "no eligible candidate (failover.priority 0)".to_owned(),
         },
     };
     // Ends sessions, a backup's for one: only where somebody may be promoted by it.

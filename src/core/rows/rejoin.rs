@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{incident, replica};
+use super::{describe_errant, incident, join, replica, with_hint};
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose};
 use crate::core::case::Case;
 use crate::core::memory::{Attempt, Memory};
@@ -51,9 +51,9 @@ fn phase<'a>(case: &Case<'a>, memory: &Memory, copy: &Copy) -> Phase<'a> {
     match begun.said.state {
         CopyState::Completed => Phase::Complete,
         CopyState::InProgress if begun.said.running && begun.life == copy.life => Phase::Running(begun),
-        CopyState::InProgress => Phase::Broken("mysqld ended in the midst of it".to_owned()),
+        CopyState::InProgress => Phase::Broken("mysqld exited during the clone".to_owned()),
         CopyState::None if begun.said.error.is_empty() => {
-            Phase::Broken("this server's data knows nothing of it".to_owned())
+            Phase::Broken("this server has no record of the clone".to_owned())
         }
         CopyState::Failed | CopyState::None => Phase::Broken(begun.said.error.clone()),
     }
@@ -71,8 +71,8 @@ fn not_begun<'a>(case: &Case<'a>, memory: &Memory, copy: &Copy) -> Phase<'a> {
         Some((_, Some(Err(failure)))) => Phase::Broken(failure.why.clone()),
         // It has begun, and what was read is older. A mysqld that was started since would know of it.
         Some((asked, Some(Ok(_)))) if seen.life == copy.life && case.now.since(asked.asked) < BEGINS => Phase::Unknown,
-        Some(_) => Phase::Broken("it has not begun".to_owned()),
-        None => Phase::Broken("the agent ended before it had begun".to_owned()),
+        Some(_) => Phase::Broken("the clone did not start".to_owned()),
+        None => Phase::Broken("the agent exited before the clone started".to_owned()),
     }
 }
 
@@ -97,7 +97,7 @@ pub fn copying(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     case.connected()?;
     let copy = case.view.server.copy.as_ref()?;
     if let Some((sequence, lock)) = case.own_locks().next() {
-        let text = "its data is being replaced: it has no vote";
+        let text = "a clone is replacing this server's data; withdrawing its vote";
         let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
         return Some(rebuilding(text).write(Purpose::Withdraw, ops).urgent());
     }
@@ -107,15 +107,15 @@ pub fn copying(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         memory.broken = None;
     }
     Some(match now {
-        Phase::Beginning => rebuilding(format!("begins to copy the server of {from}")),
+        Phase::Beginning => rebuilding(format!("starting to clone from {from}")),
         Phase::Unknown if case.exited() => rebuilding(format!(
-            "copies the server of {from}: mysqld has ended, as it does when a copy is complete; waits for it to be started (by its \
-             service manager, else: start it)"
+            "cloning from {from}: mysqld has exited, which is normal at the end of a clone; \
+             hint: start mysqld unless its service manager does"
         )),
-        Phase::Unknown => rebuilding(format!("copies the server of {from}: waits for this host's server to answer")),
+        Phase::Unknown => rebuilding(format!("cloning from {from}: waiting for the local MySQL server to respond")),
         Phase::Running(seen) => running(case, copy, seen),
         Phase::Complete => {
-            let text = format!("has copied the server of {from}: throws its replication channel away, then follows");
+            let text = format!("the clone from {from} is complete; resetting the cloned replication channel");
             let operation = copy.operation.clone();
             rebuilding(text).mysql(MysqlAction::ForgetCopied { operation }).urgent()
         }
@@ -143,11 +143,11 @@ fn running(case: &Case<'_>, copy: &Copy, seen: &CopySeen) -> Outcome {
     // The server names none before it has begun with the first.
     let stage = if seen.said.stage.is_empty() { String::new() } else { format!("{}, ", seen.said.stage) };
     let attempt = numbered(copy.attempt);
-    let text = format!("copies the server of {} ({stage}{megabytes} MB{percent}; {attempt})", copy.donor);
+    let text = format!("cloning from {} ({stage}{megabytes} MB{percent}; {attempt})", copy.donor);
     let server = case.agent(&copy.donor).and_then(|agent| agent.server.as_ref());
     let donor_fails = server.is_none_or(|server| !server.healthy);
     if donor_fails && case.now.since(seen.grew) > STUCK {
-        let text = format!("{text}: that server does not answer any more, and nothing comes: ends this attempt");
+        let text = format!("{text}: aborting, because the donor is unavailable and the transfer has stalled");
         return rebuilding(text).mysql(MysqlAction::EndCopy);
     }
     rebuilding(text)
@@ -163,7 +163,7 @@ fn numbered(attempt: u32) -> String {
 
 fn broken(case: &Case<'_>, memory: &mut Memory, copy: &Copy, why: &str) -> Outcome {
     let server = &case.view.server;
-    let what = format!("{}, copying the server of {}: {why}", numbered(copy.attempt), copy.donor);
+    let what = format!("the clone from {} failed ({}): {why}", copy.donor, numbered(copy.attempt));
     let since = *memory.broken.get_or_insert(case.now);
     // Asked for anew by hand: counted anew.
     let again = server.rejoin.as_ref().filter(|wish| wish.clone && wish.operation != copy.operation);
@@ -181,29 +181,30 @@ fn broken(case: &Case<'_>, memory: &mut Memory, copy: &Copy, why: &str) -> Outco
     let next = if again.is_some() { 1 } else { copy.attempt + 1 };
     if next > ATTEMPTS {
         if !dropped {
-            let detail = format!("given up, this server's data is as it was; {what}");
+            let detail = format!("gave up, and this server's data is unchanged; {what}");
             return rebuilding(detail.clone()).act(ended(operation, false, detail));
         }
         // Behind a note that cannot be read there may be good data: only an operator has it thrown away.
         let unknown = copy.life.is_empty();
         if unknown || case.now.since(since) < NOW_AND_THEN {
-            let tries = if unknown { "" } else { " (another try every 10 minutes)" };
-            let text = format!(
-                "GIVEN UP, and this server's data is gone ({what}): mend that, then 'rejoin --clone' on this \
-                 host{tries}; or restore a backup, then 'rejoin --data-complete'"
+            let tries = if unknown { "" } else { ", retrying every 10 minutes" };
+            let text = with_hint(
+                &format!("gave up, and this server's data is gone{tries}; {what}"),
+                "fix the cause and run 'rejoin --clone' on this host, or restore a backup and run 'rejoin \
+                 --data-complete'",
             );
             return left_to_operator(case, since, text);
         }
     }
     let (text, urgent) = match donor(case, from, Some(&copy.donor)) {
-        Err(none) => (format!("the copy broke ({what}); tried again as soon as it can be: {none}"), None),
+        Err(none) => (join(&what, &format!("waiting for a donor: {none}")), None),
         Ok(_) if case.facts().is_none_or(|facts| !facts.super_read_only) => {
-            (format!("the copy broke ({what}); this server is not read-only"), None)
+            (format!("cannot retry until this server is read-only; {what}"), None)
         }
         Ok(donor) if case.now.since(since) < REST || failed_just_now(case) => {
-            (format!("the copy broke ({what}); tried again from {} in a moment", donor.name), None)
+            (format!("retrying from {} shortly; {what}", donor.name), None)
         }
-        Ok(donor) => (format!("the copy broke ({what}); tries again from {}", donor.name), Some(donor)),
+        Ok(donor) => (format!("retrying from {}; {what}", donor.name), Some(donor)),
     };
     match urgent {
         None => rebuilding(text),
@@ -221,13 +222,13 @@ fn restored(case: &Case<'_>, copy: &Copy, since: Moment, what: &str) -> Option<O
     let said = server.rejoin.as_ref().is_some_and(|wish| wish.data_complete);
     // Without a single transaction it is not whole, whoever says so.
     if said && case.facts().is_some_and(|facts| !facts.executed.is_empty()) {
-        let detail = format!("given up, since this server's data is said to be whole; {what}");
+        let detail = format!("clone cancelled by --data-complete; {what}");
         return Some(rebuilding(detail.clone()).act(ended(&copy.operation, false, detail)));
     }
     holds_other_data(server, copy).then(|| {
-        let text = format!(
-            "the copy broke ({what}), and this server holds data that does not come from that copy: if that is a whole \
-             backup, 'rejoin --data-complete' on this host; 'rejoin --clone' throws it away"
+        let text = with_hint(
+            &format!("this server has data that did not come from the clone; {what}"),
+            "run 'rejoin --data-complete' on this host to keep a complete backup, or 'rejoin --clone' to discard it",
         );
         left_to_operator(case, since, text)
     })
@@ -270,19 +271,19 @@ pub fn rebuild(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let facts = case.facts()?;
     if rejoin::receives(facts) || case.view.server.enabling != Enabling::No {
-        let text = "is to be rebuilt: stops to receive and to acknowledge first";
+        let text = "preparing to clone: stopping the IO thread and semi-sync";
         return Some(rebuilding(text).mysql(MysqlAction::StopIo).urgent());
     }
     if !said_stopped(case) {
-        return Some(rebuilding("is to be rebuilt: says first that it acknowledges nothing any more").urgent());
+        return Some(rebuilding("preparing to clone: announcing that semi-sync is off").urgent());
     }
     if counted_on(case, topology) {
         return Some(rebuilding(
-            "is to be rebuilt: waits for the primary to take it out of the sync set (a session timeout and two heartbeats)",
+            "preparing to clone: waiting to leave the sync set (one session timeout plus two heartbeats)",
         ));
     }
     Some(match donor(case, wanted.from, None) {
-        Err(none) => rebuilding(format!("is to be rebuilt: {none}")),
+        Err(none) => rebuilding(format!("cannot clone yet: {none}")),
         Ok(donor) => first(case, memory, donor, wanted.operation, wanted.from),
     })
 }
@@ -292,15 +293,15 @@ fn first(case: &Case<'_>, memory: &mut Memory, donor: &AgentRecord, operation: &
     // Refused before it was noted (the disk of `state_dir`): asked for again after a rest.
     if let Some(Err(failure)) = failed {
         if case.now.since(failure.at) < REST {
-            return rebuilding(format!("is to be rebuilt: {}", failure.why));
+            return rebuilding(format!("cannot clone yet: {}", failure.why));
         }
         memory.copying = None;
     }
     let new = memory.copying.is_none();
     attempt(case, memory, operation, 1);
     let errant = &case.view.server.errant;
-    let lost = if errant.is_empty() { String::new() } else { format!(", and with it {errant}, which no other has") };
-    let text = format!("drops this server's data{lost}, and copies the server of {}", donor.name);
+    let lost = if errant.is_empty() { String::new() } else { format!(", including {},", describe_errant(errant)) };
+    let text = format!("dropping this server's data{lost} and cloning from {}", donor.name);
     let outcome = rebuilding(text.clone()).mysql(begin(donor, operation, from, 1, false)).urgent();
     match new {
         true => outcome.write(Purpose::Incident, vec![incident(case, Reason::Rebuilding, case.me(), text)]),
@@ -314,7 +315,7 @@ fn void(case: &Case<'_>, epoch: u64) -> Option<Outcome> {
     if wish.epoch.is_none_or(|of| of == epoch) {
         return None;
     }
-    let detail = "roles have changed since it was asked for: nothing was done; look at 'status' and ask again";
+    let detail = "rejoin cancelled because the primary changed; hint: check 'mysql-ha-agent status', then try again";
     Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, detail).act(ended(&wish.operation, false, detail)))
 }
 
@@ -337,7 +338,7 @@ pub fn follow(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         Some(Outcome::wait(Role::Replica, reason, detail.clone()).act(ended(&wish.operation, done, detail)))
     };
     if let Some(why) = channel.and_then(replica::what_is_purged) {
-        return end(false, format!("{why}; 'rejoin --clone' does that"));
+        return end(false, why);
     }
     // Taken as said, it would be forgotten with the next reading, and whoever said it would count on this server.
     let filters =
@@ -347,24 +348,25 @@ pub fn follow(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return end(
             false,
             format!(
-                "still filters what it applies ({filters}): remove the filters first, then say that its data is complete"
+                "replication filters are still set ({filters}); \
+                 hint: remove the filters, then run 'mysql-ha-agent rejoin --data-complete'"
             ),
         );
     }
     let came = case.view.server.came_of(MysqlKind::Follow, asked);
     if let Some(Ok(_)) = came {
         if !errant.is_empty() {
-            let (count, name) = (errant.count(), &primary.name);
+            let (errant, name) = (describe_errant(errant), &primary.name);
             return end(
                 false,
                 format!(
-                    "holds {count} transactions that {name} does not have ({errant}): it stays read-only; 'rejoin --clone' throws \
-                     them away and rebuilds it"
+                    "this server stays read-only: {errant} not on {name}; \
+                     hint: run 'mysql-ha-agent rejoin --clone' to discard this server's data and rebuild it"
                 ),
             );
         }
         if channel.is_some_and(|channel| channel.io == crate::core::view::IoThread::Yes && channel.sql_running) {
-            return end(true, format!("follows {}", primary.name));
+            return end(true, format!("replicating from {}", primary.name));
         }
     }
     // What the server says of its threads counts once it has been pointed there: before, it is of another source.
@@ -374,13 +376,13 @@ pub fn follow(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         None => None,
     };
     if came.is_some() && case.now.since(asked) > CONNECTS {
-        let why = stands.unwrap_or_else(|| "its threads do not run, and the server does not say why".to_owned());
-        let detail = format!("does not follow {} after {} s: {why}", primary.name, CONNECTS.as_secs());
+        let why = stands.unwrap_or_else(|| "replication is not running, and MySQL reports no error".to_owned());
+        let detail = format!("not replicating from {} after {} s: {why}", primary.name, CONNECTS.as_secs());
         let outcome = Outcome::wait(Role::Replica, Reason::ReplicationBroken, detail.clone());
         return Some(outcome.act(ended(&wish.operation, false, detail)));
     }
     let why = stands.map(|why| format!(": {why}")).unwrap_or_default();
-    let text = format!("points its replication at {}{why}", primary.name);
+    let text = format!("changing the replication source to {}{why}", primary.name);
     let due = came.is_none() || replica::rested(case, memory, primary);
     Some(match due {
         true => replica::follow(case, memory, primary, Reason::Repointing, text),

@@ -62,8 +62,9 @@ fn fault(case: &Case<'_>, memory: &Memory, primary: &Master) -> Option<(Fault, S
         return ran.then(|| (Fault::Source, "replication was reset".to_owned()));
     };
     if channel.source != primary.address {
-        return ran
-            .then(|| (Fault::Source, format!("it replicated from {} instead of {}", channel.source, primary.address)));
+        return ran.then(|| {
+            (Fault::Source, format!("the replication source is {} instead of {}", channel.source, primary.address))
+        });
     }
     if data_differ(channel) || channel.is_purged() {
         return None;
@@ -99,7 +100,9 @@ pub fn repair(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
     if consent::paused_lease(case) && fault != Fault::Source {
         memory.repair = None;
-        return wait(format!("{words}: left so during the pause; 'resume', or START REPLICA, lets it go on"));
+        return wait(format!(
+            "{words}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
+        ));
     }
     let patience = patience(case, memory, fault);
     let fresh = Repair { fault, bounds: Bounds::new(case.now, patience) };
@@ -110,7 +113,7 @@ pub fn repair(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return wait(waits(&words, repair, left));
     }
     let tries = repair.bounds.count(case.now, patience);
-    let (mends, given_up) = (format!("{words}: {}", does(fault, primary)), format!("{words}: {}", gives_up(fault)));
+    let (mends, given_up) = (format!("{words}; {}", does(fault, primary)), format!("{words}; {}", gives_up(fault)));
     let text = if tries > TRIES { given_up.clone() } else { mends.clone() };
     let outcome = follow(case, memory, primary, Reason::ReplicationBroken, text);
     // Else it would count as never having run, and be followed anew without bounds.
@@ -118,7 +121,7 @@ pub fn repair(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         attempt.ran = true;
     }
     let told = match tries {
-        1..=TRIES => format!("{mends}, try {tries} of {TRIES}"),
+        1..=TRIES => format!("{mends}, attempt {tries} of {TRIES}"),
         _ if tries == TRIES + 1 => given_up,
         _ => return Some(outcome),
     };
@@ -127,31 +130,32 @@ pub fn repair(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 fn waits(words: &str, repair: &Repair, left: Duration) -> String {
     if repair.bounds.given_up() {
-        return format!("{words}: {}", gives_up(repair.fault));
+        return format!("{words}; {}", gives_up(repair.fault));
     }
     let left = left.as_secs_f64().ceil();
     format!(
-        "{words}: mends it in {left} s (try {} of {TRIES}); 'pause' keeps a stopped thread stopped",
+        "{words}; repairing in {left} s (attempt {} of {TRIES}); \
+         hint: to keep a thread stopped, run 'mysql-ha-agent pause'",
         repair.bounds.tries + 1
     )
 }
 
 fn does(fault: Fault, primary: &Master) -> String {
     match fault {
-        Fault::Receiver | Fault::Applier => "starts it again".to_owned(),
-        Fault::Source => format!("points it at {} ({})", primary.name, primary.address),
+        Fault::Receiver | Fault::Applier => "restarting replication".to_owned(),
+        Fault::Source => format!("changing the source to {} ({})", primary.name, primary.address),
     }
 }
 
 fn gives_up(fault: Fault) -> &'static str {
     match fault {
         Fault::Receiver | Fault::Applier => {
-            "it was started again and again, and stopped each time: given up (another try every 10 minutes); mend what it says and START \
-             REPLICA, or rebuild this server"
+            "repeated repairs failed, retrying every 10 minutes; \
+             hint: fix the cause and run START REPLICA, or rebuild this server"
         }
         Fault::Source => {
-            "it was pointed back again and again, and somebody changes it each time: given up (another try every 10 minutes); find out who \
-             runs CHANGE REPLICATION SOURCE here"
+            "repeated repairs failed, retrying every 10 minutes; \
+             hint: find out what runs CHANGE REPLICATION SOURCE on this server"
         }
     }
 }

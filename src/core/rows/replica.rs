@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::repair::data_differ;
-use super::{durability, incident, plugins, restart};
+use super::{describe_errant, durability, incident, join, plugins, restart, with_hint};
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose};
 use crate::core::case::Case;
 use crate::core::changes;
@@ -53,7 +53,7 @@ pub fn withdraw(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (sequence, lock) = case.own_locks().next()?;
     let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
     Some(
-        Outcome::wait(Role::Replica, Reason::Repointing, "the race is decided: withdraws its lock")
+        Outcome::wait(Role::Replica, Reason::Repointing, "the election is over; withdrawing this server's vote")
             .write(Purpose::Withdraw, ops)
             .urgent(),
     )
@@ -66,7 +66,7 @@ fn end_clients(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         memory.clients_to_end = None;
         return None;
     }
-    let text = "the role has passed on: ends the client connections here";
+    let text = "switchover: closing client connections on the old primary";
     Some(Outcome::wait(Role::Replica, Reason::Switchover, text).mysql(MysqlAction::EndClientConnections).urgent())
 }
 
@@ -77,7 +77,7 @@ pub fn unhealthy(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         _ if case.exited() => restart::who_starts(case),
         Health::Failed { why, .. } | Health::Unreachable { why } => why.clone(),
         _ if case.healthy() => return None,
-        _ => "waits for the first answer of this host's server".to_owned(),
+        _ => "waiting for the first response from the local MySQL server".to_owned(),
     };
     Some(Outcome::wait(Role::Replica, Reason::Unhealthy, text))
 }
@@ -91,14 +91,15 @@ pub fn stranger(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let receives = |channel: &Channel| channel.source == primary.address && channel.io != IoThread::No;
     let recorded = case.topology()?.record.members.contains_key(case.me());
     let who = match recorded {
-        true => "this server has another server_uuid than recorded (a new data directory, or auto.cnf was lost)",
-        false => "this server is no member of the cluster",
+        true => "this server's server_uuid has changed (new data directory or lost auto.cnf)",
+        false => "this server is not a cluster member",
     };
     let text = if case.facts()?.channel.as_ref().is_some_and(receives) {
-        format!("{who}: it replicates from {}, which will record it", primary.name)
+        format!("{who}; waiting for its source {} to add it", primary.name)
     } else {
         format!(
-            "{who}: 'rejoin' on this host makes it follow {} ({}), 'rejoin --clone' where it lacks its data",
+            "{who}; hint: run 'mysql-ha-agent rejoin' on this host to replicate from {} ({}), or 'rejoin --clone' \
+             if data is missing",
             primary.name, primary.address
         )
     };
@@ -206,14 +207,14 @@ pub fn diverged(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let examined = case.view.server.examined.as_ref().filter(|examined| examined.extra == *errant);
     let known = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
-    let holds = format!("holds {} transactions that {} does not have ({errant}){known}", errant.count(), primary.name);
+    let holds = format!("{} not on {}{known}", describe_errant(errant), primary.name);
     let waits =
         rejoin::wanted(case).filter(|wanted| !wanted.by_hand).and_then(|wanted| rejoin::hindered(case, &wanted));
-    let waits =
-        waits.map(|why| format!("; rejoin.policy does not rebuild it by itself now: {why}")).unwrap_or_default();
-    let text = format!(
-        "{holds}: stays read-only and is not promoted; rebuild it with 'rejoin --clone'; only where they have changed \
-         no rows (ANALYZE TABLE) commit an empty transaction of each on the primary instead{waits}"
+    let waits = waits.map(|why| format!("; rejoin.policy cannot rebuild it now: {why}")).unwrap_or_default();
+    let text = with_hint(
+        &join(&holds, &format!("this server stays read-only and cannot be promoted{waits}")),
+        "run 'mysql-ha-agent rejoin --clone'; only if no rows were changed (ANALYZE TABLE), commit an empty \
+         transaction for each GTID on the primary instead",
     );
     let manual = case.view.own.rejoin == Policy::Manual;
     let due = !manual && last_attempt_age(case, memory, primary).is_none_or(|age| age > COMPARE_AGAIN);
@@ -246,7 +247,7 @@ pub fn compare(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let came = || case.view.server.came_of(MysqlKind::Compare, known.asked);
     known.ended = known.ended.or_else(|| Some(came()?.unwrap_or_else(|failure| failure.at)));
     let ended = memory.compared.insert(known).ended;
-    let text = format!("holds what {} is not known to have ({extra}): compares", primary.name);
+    let text = format!("checking whether {} also has {extra}", primary.name);
     let compare = MysqlAction::Compare { address: primary.address.clone(), server_uuid: primary.server_uuid.clone() };
     ended.is_none().then(|| Outcome::wait(Role::Replica, Reason::Following, text).mysql(compare))
 }
@@ -265,7 +266,10 @@ pub fn left_alone(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if ran || runs || switched {
         return None;
     }
-    let text = format!("comes back, and rejoin.policy is manual: 'rejoin' lets it follow {}", primary.name);
+    let text = format!(
+        "replication is stopped and rejoin.policy is manual; hint: run 'mysql-ha-agent rejoin' to replicate from {}",
+        primary.name
+    );
     Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text))
 }
 
@@ -290,25 +294,25 @@ pub fn repoint(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     // Our last process died in the midst of its fence: the statement still waits for commits that nobody will acknowledge, and
     // would for ever. The ladder's last rung ends it (found by simulation).
     if case.may_still_commit(memory) {
-        let text = "another is primary, and this server took writes: makes sure that it does not any more";
+        let text = "another server is primary; fencing this former primary";
         let fence = Action::Fence(Reason::LeaseLost);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).act(fence).urgent());
     }
     let gives = memory.switch.as_ref().is_some_and(|switch| switch.closing.is_some() && case.now < switch.deadline);
     if gives && case.topology()?.record.primary.is_none() && enough_others(case, &primary.name) {
-        let text = format!("planned switch: follows {} as soon as it takes writes", primary.name);
+        let text = format!("switchover: waiting for {} to become writable", primary.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
     if gives && says_so_soon(case) {
-        let text = format!("planned switch: follows {} as soon as it is recorded that it acknowledges", primary.name);
+        let text = format!("switchover: announcing semi-sync before replicating from {}", primary.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
     let failed = case.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
     let text = match failed {
         Some(failure) => {
-            format!("points its replication at {}: the last attempt failed: {}", primary.name, failure.why)
+            format!("changing the replication source to {}; the last attempt failed: {}", primary.name, failure.why)
         }
-        None => format!("points its replication at {}", primary.name),
+        None => format!("changing the replication source to {}", primary.name),
     };
     if let Some(again) = lately(case, memory, &primary.address, MysqlKind::Follow) {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
@@ -339,7 +343,7 @@ pub fn broken(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let durability = &case.topology()?.record.durability;
     if channel.io != IoThread::Yes && durability.is_locked_at(case.me(), &primary.name) {
         text = format!(
-            "was shut out while its agent was gone: {} unlocks its replication account as soon as it sees this agent ({text})",
+            "this replica was evicted while its agent was down; waiting for {} to unlock its account: {text}",
             primary.name
         );
     }
@@ -359,8 +363,8 @@ fn is_refused(channel: &Channel) -> bool {
 pub(super) fn what_is_broken(channel: &Channel) -> Option<String> {
     if data_differ(channel) {
         return Some(format!(
-            "the applier stopped: {}; its data differ from the primary's, and nothing is ever skipped: rebuild it from a backup or a \
-             clone, or mend the row and START REPLICA",
+            "the applier stopped because the data differs from the primary's: {}; \
+             hint: fix the row and run START REPLICA, or rebuild this server from a backup or clone",
             channel.sql_error
         ));
     }
@@ -369,8 +373,8 @@ pub(super) fn what_is_broken(channel: &Channel) -> Option<String> {
     }
     if channel.io == IoThread::Connecting && !channel.io_error.is_empty() {
         let mend = if is_refused(channel) {
-            "; check user and password under mysql.replication in this host's configuration file (restart the agent after a \
-             change; it tries the file's password again and again), and that account on the primary"
+            "; hint: check the account on the primary and the user and password in mysql.replication; restart the \
+             agent after a change"
         } else {
             ""
         };
@@ -383,8 +387,8 @@ pub(super) fn what_is_broken(channel: &Channel) -> Option<String> {
 pub(super) fn what_is_purged(channel: &Channel) -> Option<String> {
     channel.is_purged().then(|| {
         format!(
-            "lacks transactions that the primary has no binary logs of any more (as after a copy that was not completed): rebuild it \
-             from a backup or with 'rejoin --clone'; {}",
+            "the primary has purged binlogs that this server needs: {}; \
+             hint: run 'mysql-ha-agent rejoin --clone', or restore a backup",
             channel.io_error
         )
     })
@@ -408,7 +412,7 @@ pub fn following(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     // A replica now: that this life of the server was opened once says nothing any more.
     memory.opened_incarnation = None;
-    let outcome = Outcome::wait(Role::Replica, Reason::Following, format!("follows {}", primary.name));
+    let outcome = Outcome::wait(Role::Replica, Reason::Following, format!("replicating from {}", primary.name));
     // First: what is persisted then covers them.
     if let Some(load) = plugins::load(case, memory, true) {
         return Some(outcome.mysql(load));
@@ -435,8 +439,8 @@ fn other_account(case: &Case<'_>, memory: &mut Memory, primary: &Master) -> Opti
         return None;
     }
     let text = match failed {
-        Some(failure) => format!("follows {}, as '{}' still: {}", primary.name, channel.user, failure.why),
-        None => format!("follows {}, from now on as '{wanted}'", primary.name),
+        Some(failure) => format!("replicating from {}, still as '{}': {}", primary.name, channel.user, failure.why),
+        None => format!("replicating from {}, switching to account '{wanted}'", primary.name),
     };
     // A switch to us is under way: it has better uses for the lane.
     if !rested || named_by_a_switch(case) {
@@ -456,7 +460,11 @@ fn named_by_a_switch(case: &Case<'_>) -> bool {
 /// None of the rows above: `master` and `topology` are of different epochs for the moment, or a vacancy is settling.
 pub fn between(_: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(
-        Outcome::wait(Role::Replica, Reason::WaitingForPrimary, "roles are changing: waits for the next record")
-            .urgent(),
+        Outcome::wait(
+            Role::Replica,
+            Reason::WaitingForPrimary,
+            "role change in progress; waiting for the new topology",
+        )
+        .urgent(),
     )
 }

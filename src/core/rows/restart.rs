@@ -32,9 +32,9 @@
 
 use std::time::Duration;
 
-use super::incident;
 use super::race::{enter, vacancy};
 use super::replica::primary;
+use super::{incident, join};
 use crate::core::action::{Action, Purpose};
 use crate::core::bounds::{Bounds, TRIES};
 use crate::core::case::Case;
@@ -71,7 +71,7 @@ fn down<'a>(case: &Case<'a>) -> Option<Down<'a>> {
 pub fn after_copy(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let copy = case.view.server.copy.as_ref()?;
     let down = down(case).filter(|down| down.end.hand == Hand::Copy)?;
-    let what = format!("the copy of the server of {} is complete, and mysqld has ended", copy.donor);
+    let what = format!("the clone from {} is complete and mysqld has exited", copy.donor);
     Some(start(case, memory, &down, FIRST, Reason::Rebuilding, &what))
 }
 
@@ -95,11 +95,11 @@ pub(super) fn in_role(case: &Case<'_>, memory: &mut Memory, stays: Outcome) -> O
     // First what `stays` writes: that nobody takes writes.
     let Some(down) = fenced(case).filter(|_| stays.actions.is_empty()) else { return stays };
     let started = start(case, memory, &down, FIRST, stays.reason, FENCED);
-    Outcome { role: stays.role, detail: format!("{}; {}", stays.detail, started.detail), ..started }
+    Outcome { role: stays.role, detail: join(&stays.detail, &started.detail), ..started }
 }
 
-const FENCED: &str = "mysqld was ended by a fence";
-const EXITED: &str = "mysqld has exited";
+const FENCED: &str = "mysqld was stopped by a fence";
+const EXITED: &str = "mysqld is not running";
 
 /// That mysqld has exited, whether by a fence, and who starts it again.
 pub(super) fn who_starts(case: &Case<'_>) -> String {
@@ -110,11 +110,11 @@ pub(super) fn who_starts(case: &Case<'_>) -> String {
     let by_fence = case.view.server.own_end.as_ref().is_some_and(|end| end.hand == Hand::Fence);
     let what = if by_fence { FENCED } else { EXITED };
     if let Some(unit) = &case.view.own.service_unit {
-        return format!("{what}: systemd starts it where Restart= of {unit} says so, else 'systemctl start {unit}'");
+        return format!("{what}; hint: run 'systemctl start {unit}' unless systemd restarts it");
     }
     // What has ended otherwise the agent would not start either.
-    let why = if by_fence { " (mysql.service_unit is not set, so the agent cannot)" } else { "" };
-    format!("{what}: its service manager starts it, else you{why}")
+    let why = if by_fence { "; set mysql.service_unit to let the agent start it" } else { "" };
+    format!("{what}; hint: start mysqld unless its service manager does{why}")
 }
 
 fn fenced<'a>(case: &Case<'a>) -> Option<Down<'a>> {
@@ -130,7 +130,7 @@ fn start(
     reason: Reason,
     what: &str,
 ) -> Outcome {
-    let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{what}: {text}"));
+    let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{what}; {text}"));
     let fresh = Restart { since: case.now, bounds: Bounds::new(case.now, FIRST) };
     let restart = memory.restart.get_or_insert(fresh);
     restart.bounds.see(case.now);
@@ -146,11 +146,11 @@ fn start(
         });
     }
     let tries = restart.bounds.count(case.now, FIRST);
-    let (starts, given_up) = (format!("starts {}", down.unit), gives_up(case, down.unit));
+    let (starts, given_up) = (format!("starting {}", down.unit), gives_up(case, down.unit));
     let outcome = wait(if tries > TRIES { given_up.clone() } else { starts.clone() }).act(Action::StartUnit);
     let told = match tries {
-        1..=TRIES => format!("{what}: {starts}, try {tries} of {TRIES}{}", answered(case)),
-        _ if tries == TRIES + 1 => format!("{what}: {given_up}"),
+        1..=TRIES => format!("{what}; {starts}, attempt {tries} of {TRIES}{}", answered(case)),
+        _ if tries == TRIES + 1 => format!("{what}; {given_up}"),
         _ => return outcome,
     };
     outcome.write(Purpose::Incident, vec![incident(case, Reason::Repaired, case.me(), told)])
@@ -161,40 +161,45 @@ fn left_alone(case: &Case<'_>, down: &Down<'_>) -> Option<String> {
     let server = &case.view.server;
     let unit = down.unit;
     if consent::asked_to_pause(case) || consent::paused_lease(case) {
-        return Some(format!("left so during the pause; 'resume', or 'systemctl start {unit}', brings it back"));
+        return Some(format!(
+            "not restarting during the pause; hint: run 'mysql-ha-agent resume' or 'systemctl start {unit}'"
+        ));
     }
     if server.fenced_by_hand {
         return Some(format!(
-            "left so, since it was fenced by hand; 'unfence', or 'systemctl start {unit}', brings it back"
+            "not restarting a manually fenced server; hint: run 'mysql-ha-agent unfence' or 'systemctl start {unit}'"
         ));
     }
     let answered = match &server.start {
-        Start::UnderWay => return Some(format!("systemd starts {unit}")),
+        Start::UnderWay => return Some(format!("systemd is starting {unit}")),
         Start::Answered { at, .. } => Some(*at),
         Start::None => None,
     };
     // What was said before the last start came back is of the time before it.
     let seen = server.unit.as_ref().filter(|seen| Some(seen.at) >= answered && case.now.since(seen.at) < FRESH);
-    let Some(seen) = seen else { return Some(format!("asks systemd for the state of {unit}")) };
+    let Some(seen) = seen else { return Some(format!("querying systemd for the state of {unit}")) };
     if seen.unit.may_start(down.end.hand) {
         return None;
     }
     Some(match &seen.unit {
-        Unit::Silent(why) => format!("systemd does not say how {unit} is ({why}): start mysqld by hand"),
+        Unit::Silent(why) => {
+            format!("cannot get the state of {unit} from systemd ({why}); hint: start mysqld manually")
+        }
         Unit::Unusable(load) => format!(
-            "systemd cannot start {unit} ({load}): mend mysql.service_unit or the unit, restart the agent if it was the first, and start mysqld"
+            "systemd cannot start {unit} ({load}); \
+             hint: fix the unit, or fix mysql.service_unit and restart the agent; then start mysqld"
         ),
-        Unit::Busy(state) => format!("left to systemd, which is at it ({unit} is {state})"),
-        Unit::Active => format!("systemd says that {unit} runs, and no mysqld answers: see 'systemctl status {unit}'"),
+        Unit::Busy(state) => format!("waiting for systemd ({unit} is {state})"),
+        Unit::Active => format!("{unit} is active, but mysqld is not responding; hint: systemctl status {unit}"),
         Unit::Failed | Unit::Inactive => {
-            format!("{unit} was stopped since, and is left so: 'systemctl start {unit}' brings it back")
+            format!("not restarting {unit}, which has since been stopped; hint: systemctl start {unit}")
         }
     })
 }
 
 fn answered(case: &Case<'_>) -> String {
     match &case.view.server.start {
-        Start::Answered { answer: Err(why), .. } => format!(" (the last: {why})"),
+        Start::Answered { answer: Err(why), .. } => format!(" (last error: {why})"),
         _ => String::new(),
     }
 }
@@ -202,14 +207,14 @@ fn answered(case: &Case<'_>) -> String {
 fn waits(case: &Case<'_>, unit: &str, left: Duration, next: u32) -> String {
     let left = left.as_secs_f64().ceil();
     let last = answered(case);
-    format!("starts {unit} in {left} s where systemd does not by itself (try {next} of {TRIES}){last}")
+    format!("starting {unit} in {left} s unless systemd restarts it (attempt {next} of {TRIES}){last}")
 }
 
 fn gives_up(case: &Case<'_>, unit: &str) -> String {
     let last = answered(case);
     format!(
-        "{unit} was started again and again, and no mysqld came of it{last}: given up (another try every 10 minutes); see \
-         'journalctl -u {unit}', mend what it says and 'systemctl start {unit}'"
+        "repeated starts of {unit} failed{last}, retrying every 10 minutes; \
+         hint: check 'journalctl -u {unit}', fix the cause, then run 'systemctl start {unit}'"
     )
 }
 

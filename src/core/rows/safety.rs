@@ -41,19 +41,15 @@ pub fn duplicate_uuid(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         return None; // the one that came later has to go
     }
     let twin = recorded.or_else(present)?;
-    let copy = "one of the two data directories is a copy of the other; stop mysqld, remove auto.cnf from the copy's data \
-                directory, start it and this agent again";
+    let copy = "stop mysqld, remove auto.cnf from the copied data directory, then start mysqld and the agent";
     let mend = match case.agent(&twin) {
         Some(agent) if agent.boot_id == case.view.own.boot_id => {
-            "its agent runs on this very host: two agents watch one server; stop one of them".to_owned()
+            "two agents on this host manage the same server; stop one of them".to_owned()
         }
         Some(_) => copy.to_owned(),
-        None => format!(
-            "whose agent is not running: where this is the same server under another name, set name: {twin} in agent.yaml; \
-             else {copy}"
-        ),
+        None => format!("if this server was renamed, set name: {twin} in agent.yaml; otherwise {copy}"),
     };
-    let text = format!("server_uuid {uuid} is also that of {twin}: {mend}; nothing was changed");
+    let text = format!("server_uuid {uuid} is already used by {twin}; nothing was changed; hint: {mend}");
     Some(Outcome::wait(Role::Unknown, Reason::DuplicateUuid, text.clone()).act(Action::Refuse(text)))
 }
 
@@ -65,11 +61,11 @@ pub fn foreign_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         return None;
     }
     let text = format!(
-        "this server takes writes, but cluster {} already has its servers ({}), and this is none of them: make it \
-         read-only and replicate from the primary ({}), then start the agent again; nothing was changed",
+        "this server is writable but not a member of cluster {} (members: {}); nothing was changed; \
+         hint: make it a read-only replica of the primary ({}), then start the agent again",
         topology.cluster,
         topology.members.keys().cloned().collect::<Vec<_>>().join(", "),
-        topology.primary.as_deref().unwrap_or("none at this moment"),
+        topology.primary.as_deref().unwrap_or("currently none"),
     );
     Some(Outcome::wait(Role::Unknown, Reason::NotMember, text.clone()).act(Action::Refuse(text)))
 }
@@ -96,19 +92,19 @@ pub fn writable_without_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Ou
         return None;
     }
     if has_begun_epoch(case) || has_adopted(case, memory) {
-        let text = "has begun a new epoch; its lease is about to go over to that";
+        let text = "started a new epoch; waiting for ZooKeeper to confirm the lease";
         return Some(Outcome::wait(Role::Primary, Reason::Adopted, text).urgent());
     }
     let (reason, why) = match (&case.view.held, case.topology()) {
         (Some(held), Some(topology)) if held.epoch != topology.record.epoch => (
             Reason::LeaseLost,
-            format!("epoch {} has begun, our lease is of epoch {}", topology.record.epoch, held.epoch),
+            format!("epoch {} has started, but this agent's lease is for epoch {}", topology.record.epoch, held.epoch),
         ),
-        (Some(held), _) if held.opened => (Reason::LeaseLost, "the lease ends and could not be renewed".to_owned()),
-        _ => (Reason::WritableWithoutLease, "the server takes writes and this agent holds no lease".to_owned()),
+        (Some(held), _) if held.opened => (Reason::LeaseLost, "the lease could not be renewed in time".to_owned()),
+        _ => (Reason::WritableWithoutLease, "the server is writable without a lease".to_owned()),
     };
     Some(
-        Outcome::wait(Role::Replica, reason, format!("{why}: making it read-only")).act(Action::Fence(reason)).urgent(),
+        Outcome::wait(Role::Replica, reason, format!("{why}; fencing this server")).act(Action::Fence(reason)).urgent(),
     )
 }
 
@@ -137,13 +133,13 @@ pub fn no_zookeeper(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             Role::Primary,
             Reason::NoZookeeper,
             match &memory.pause {
-                Some(_) => "paused: ZooKeeper cannot be used at this moment, and writes go on all the same".to_owned(),
+                Some(_) => "paused: ZooKeeper is unavailable, but the primary stays writable".to_owned(),
                 None => format!(
-                    "ZooKeeper cannot be used at this moment; writes go on for {:.1} s at the most, then {}",
+                    "ZooKeeper is unavailable; the lease allows writes for another {:.1} s, then {}",
                     (held.until - case.view.own.fencing_budget).until(case.now).as_secs_f64(),
                     match failsafe::until(case) {
-                        Some(_) => "as long as replicas acknowledge them (failover.failsafe)",
-                        None => "the server is made read-only",
+                        Some(_) => "writes continue while replicas acknowledge them (failover.failsafe)",
+                        None => "the server is fenced",
                     }
                 ),
             },
@@ -153,13 +149,9 @@ pub fn no_zookeeper(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         }
         _ if case.view.ensemble.complete => {
             // Not urgent: the name is seen when it stands there, and may be refused for good.
-            Outcome::wait(Role::Unknown, Reason::Starting, "takes its name in ZooKeeper")
+            Outcome::wait(Role::Unknown, Reason::Starting, "registering this agent in ZooKeeper")
         }
-        _ => Outcome::wait(
-            Role::Unknown,
-            Reason::NoZookeeper,
-            "no session with ZooKeeper; nothing is changed until there is one",
-        ),
+        _ => Outcome::wait(Role::Unknown, Reason::NoZookeeper, "waiting for a ZooKeeper session"),
     })
 }
 
@@ -168,8 +160,8 @@ fn on_acknowledgements(case: &Case<'_>) -> String {
     let sync = case.topology().map(|topology| topology.record.durability.sync.join(", ")).unwrap_or_default();
     let left = failsafe::until(case).map(|until| (until - case.view.own.fencing_budget).until(case.now));
     format!(
-        "ZooKeeper cannot be used; writes go on as long as {sync} acknowledge them (failover.failsafe); without another \
-         acknowledgement the server is made read-only in {:.1} s",
+        "ZooKeeper is unavailable; writes continue while the sync set ({sync}) acknowledges them \
+         (failover.failsafe); fencing in {:.1} s without another acknowledgement",
         left.unwrap_or_default().as_secs_f64()
     )
 }
@@ -181,7 +173,7 @@ pub fn unreadable_topology(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(
         role,
         Reason::UnreadableRecord,
-        format!("the node topology cannot be read: {why}; roles stay as they are"),
+        format!("role changes are suspended: cannot read the topology node: {why}"),
     ))
 }
 
@@ -200,7 +192,7 @@ pub fn stray_master(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return None;
     }
     if may_hold_still(case) {
-        let text = "holds the node master: waits for ZooKeeper's word on whether the lease is ours";
+        let text = "this agent owns the master node; waiting for ZooKeeper to confirm the lease";
         return Some(Outcome::wait(Role::Replica, Reason::StrayMaster, text).urgent());
     }
     memory.promotion = None;
@@ -210,12 +202,16 @@ pub fn stray_master(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     // Let the lease expire. Only a holder that enabled writes and is proven read-only may release it
     // (`docs/hazards.md#2-early-release`).
     Some(
-        Outcome::wait(Role::Replica, Reason::StrayMaster, "holds the node master without a lease: removing it")
-            .write(
-                Purpose::DropStrayMaster,
-                vec![Op::Check(Path::Topology, topology.version), Op::Delete(Path::Master, master.version)],
-            )
-            .urgent(),
+        Outcome::wait(
+            Role::Replica,
+            Reason::StrayMaster,
+            "removing the master node, which this agent owns without a lease",
+        )
+        .write(
+            Purpose::DropStrayMaster,
+            vec![Op::Check(Path::Topology, topology.version), Op::Delete(Path::Master, master.version)],
+        )
+        .urgent(),
     )
 }
 

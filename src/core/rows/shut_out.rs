@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::durability::{able, acknowledged_since, primary, record, writing};
-use super::incident;
+use super::{incident, join};
 use crate::core::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::core::case::Case;
 use crate::core::consent::paused_lease;
@@ -71,13 +71,13 @@ pub fn learn(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let mut next = durability.clone();
     let text = match users {
         Some(users) => {
-            let text = format!("{name} replicates as {}: recorded", in_words(&users));
+            let text = format!("recording that {name} replicates as {}", in_words(&users));
             next.accounts.insert(name.clone(), users);
             text
         }
         None => {
             next.accounts.remove(name);
-            format!("{name} does not tell by which account it replicates: recorded")
+            format!("recording that the replication account of {name} is unknown")
         }
     };
     let checks = vec![Op::Check(Path::Agent(name.clone()), version)];
@@ -98,7 +98,7 @@ pub fn own_accounts<'a>(
     name: &str,
 ) -> Result<&'a BTreeSet<String>, String> {
     let durability = &topology.durability;
-    let users = durability.accounts.get(name).ok_or("by which account it replicates was never recorded")?;
+    let users = durability.accounts.get(name).ok_or("the member's replication account was never recorded")?;
     let told = |of: &str| agents.get(of).and_then(|agent| told(&agent.record)).flatten();
     let others: BTreeSet<&String> = topology.members.keys().chain(agents.keys()).filter(|of| *of != name).collect();
     let mut sharing = Vec::new();
@@ -107,7 +107,7 @@ pub fn own_accounts<'a>(
             durability.accounts.get(other).cloned().into_iter().chain(told(other)).flatten().collect();
         let of_file = agents.get(other).and_then(|agent| agent.record.replication_user.as_ref());
         if durability.sync.contains(other) && known.is_empty() && of_file.is_none() {
-            return Err(format!("by which account {other} replicates is not known"));
+            return Err(format!("the replication account of {other} is unknown"));
         }
         if known.iter().chain(of_file).any(|user| users.contains(user)) {
             sharing.push(other.as_str());
@@ -116,7 +116,7 @@ pub fn own_accounts<'a>(
     if sharing.is_empty() {
         return Ok(users);
     }
-    Err(format!("its replication account {} is also that of {}", in_words(users), sharing.join(", ")))
+    Err(format!("the replication account {} is shared with {}", in_words(users), sharing.join(", ")))
 }
 
 /// A retiring member whose agent has been gone for longer than T, with accounts of its own, and without which enough others
@@ -160,7 +160,7 @@ pub fn shut_out(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if !durability.is_locked_at(name, case.me()) {
         let mut next = durability.clone();
         next.shut_out.entry(name.clone()).or_default().insert(case.me().to_owned());
-        let text = format!("{name} is to be shut out: recorded before its account is locked");
+        let text = format!("recording the eviction of {name} before locking its account");
         return Some(record(topology, next, Vec::new(), text));
     }
     let epoch = topology.record.epoch;
@@ -172,8 +172,10 @@ pub fn shut_out(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if let Some(change) = case.view.server.accounts.as_ref().filter(of_this_term) {
         return without(case, memory, topology, name, users, change.ended);
     }
-    let text =
-        format!("the agent of {name} is gone: locks its account {} here and ends its connections", in_words(users));
+    let text = format!(
+        "evicting {name}, whose agent is down: locking account {} and closing its connections",
+        in_words(users)
+    );
     rested(case, AGAIN).then(|| Outcome::wait(Role::Primary, Reason::ShutOut, text).mysql(action))
 }
 
@@ -205,8 +207,7 @@ fn without(
     // Its accounts stay: the next primary has to shut it out as well.
     next.floor = watermark.clone();
     let text = format!(
-        "{name} was shut out of the sync set: its agent is gone, and its replication account {} is locked on {}, so that it can \
-         acknowledge nothing; it is let in again by itself when its agent is back",
+        "{name} was evicted from the sync set: its replication account {} is locked on {} until its agent returns",
         in_words(users),
         case.me()
     );
@@ -244,13 +245,13 @@ pub fn let_in(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     // Who is let in is no longer among these: found since, in accounts that came with another server's data.
     let locked = case.view.server.locked.as_ref().is_some_and(|locked| locked.members.contains(name));
     if locked || case.view.server.accounts.as_ref().is_none_or(|change| change.action != action) {
-        let text = format!("{name} is back: unlocks its account here");
+        let text = format!("readmitting {name}: unlocking its replication account");
         return rested(case, IN_AGAIN).then(|| Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action));
     }
     let mut next = durability.clone();
     next.shut_out.entry(name.clone()).or_default().remove(case.me());
     next.shut_out.retain(|_, by| !by.is_empty());
-    Some(record(topology, next, Vec::new(), format!("{name} is let in again")))
+    Some(record(topology, next, Vec::new(), format!("{name} was readmitted")))
 }
 
 /// Whether the server of an agent that is here tries to replicate from ours and does not come in.
@@ -272,7 +273,7 @@ pub fn take_over_locks(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> 
     let of_this_term = memory.finding_locked.filter(|(of, _)| *of == epoch);
     let (_, since) = *memory.finding_locked.insert(of_this_term.unwrap_or((epoch, case.now)));
     let Some(locked) = case.view.server.locked.as_ref().filter(|locked| locked.begun >= since) else {
-        let text = format!("{} does not get in here: looks whether it was locked out in an earlier term", refused.name);
+        let text = format!("{} cannot replicate; checking for accounts locked by an earlier eviction", refused.name);
         let outcome = Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::FindLocked);
         return rested(case, AGAIN).then_some(outcome);
     };
@@ -280,8 +281,7 @@ pub fn take_over_locks(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> 
     let name = locked.members.iter().find(unknown)?;
     let mut next = durability.clone();
     next.shut_out.entry(name.clone()).or_default().insert(case.me().to_owned());
-    let text =
-        format!("{name} is locked out here since before this record of the cluster was made: recorded, to let it in");
+    let text = format!("the account of {name} is locked by an unrecorded eviction; preparing to readmit it");
     Some(record(topology, next, Vec::new(), text))
 }
 
@@ -292,12 +292,10 @@ pub fn note(case: &Case<'_>) -> Option<String> {
     let failure = case.view.server.failure.as_ref();
     let failed = failure.filter(|failure| matches!(failure.kind, MysqlKind::ShutOut | MysqlKind::LetIn));
     let what = words(&topology.record, &case.view.ensemble.agents);
-    let all: Vec<String> = what
-        .into_iter()
-        .map(|(name, text)| format!("{name} {text}"))
-        .chain(failed.map(|failure| format!("the last try to change its account failed: {}", failure.why)))
-        .collect();
-    (!all.is_empty()).then(|| all.join("; "))
+    what.into_iter()
+        .map(|(name, text)| format!("{name}: {text}"))
+        .chain(failed.map(|failure| format!("cannot lock or unlock a replication account: {}", failure.why)))
+        .reduce(|all, next| join(&all, &next))
 }
 
 /// The same for `status`: by member.
@@ -311,18 +309,16 @@ pub fn words(topology: &Topology, agents: &BTreeMap<String, Seen<AgentRecord>>) 
     };
     let locked = durability.shut_out.iter().filter(out).map(|(name, by)| {
         let by = by.iter().cloned().collect::<Vec<_>>().join(", ");
-        let text = format!(
-            "was shut out of the sync set while its agent was gone (its replication account is locked on {by}): it receives nothing \
-             from there until its agent is back, and is let in by itself then"
-        );
+        let text =
+            format!("evicted from the sync set: its replication account is locked on {by} until its agent returns");
         (name.clone(), text)
     });
     let absent = |name: &&String| durability.mode == DurabilityMode::Lossless && !agents.contains_key(*name);
     let kept = durability.retiring.iter().filter(absent).filter_map(|name| {
         let why = own_accounts(topology, agents, name).err()?;
         let text = format!(
-            "cannot be shut out and stays in the sync set: {why}. Should the primary be lost before its agent is back, its vote may be \
-             missing for a promotion; give each host a replication account of its own (mysql.replication.user)"
+            "cannot be evicted from the sync set, so its missing vote may block a failover: {why}; \
+             hint: give each host its own replication account (mysql.replication.user)"
         );
         Some((name.clone(), text))
     });

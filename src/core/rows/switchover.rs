@@ -13,8 +13,8 @@
 
 use std::time::Duration;
 
-use super::durability;
 use super::primary::released_lease;
+use super::{describe_errant, durability};
 use crate::core::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::core::case::Case;
 use crate::core::changes;
@@ -59,9 +59,9 @@ fn refuse(memory: &mut Memory, seen: &Seen<SwitchoverRequest>, why: String) -> O
     memory.switch = switch.filter(|_| tries > 0);
     let (progress, reason, word) = match tries {
         0 => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
-        _ => (Progress::Undone, Reason::SwitchoverUndone, "undone"),
+        _ => (Progress::Undone, Reason::SwitchoverUndone, "rolled back"),
     };
-    Outcome::wait(Role::Primary, reason, format!("planned switch to {} {word}: {why}", seen.record.to))
+    Outcome::wait(Role::Primary, reason, format!("switchover to {} {word}: {why}", seen.record.to))
         .write(Purpose::Progress, vec![answer(seen, progress, why)])
         .urgent()
 }
@@ -71,7 +71,7 @@ fn wait_or_refuse(case: &Case<'_>, memory: &mut Memory, seen: &Seen<SwitchoverRe
     if memory.switch.as_ref().is_none_or(|switch| case.now >= switch.deadline) {
         return refuse(memory, seen, why);
     }
-    Outcome::wait(Role::Primary, Reason::Switchover, format!("planned switch to {}: waits: {why}", seen.record.to))
+    Outcome::wait(Role::Primary, Reason::Switchover, format!("switchover to {} is waiting: {why}", seen.record.to))
         .urgent()
 }
 
@@ -98,23 +98,23 @@ pub fn unfit(case: &Case<'_>, topology: &Topology, to: &str, allow_newer: bool) 
 /// Transactions too recent to show here are caught by the target itself, against the final set.
 fn unclassified_errant(case: &Case<'_>, to: &str) -> Option<Against> {
     let extra = changes::held_beyond_ours(case, to).filter(|extra| !extra.is_empty())?;
-    Some(Against { why: format!("{to} holds transactions of its own: {extra}"), passes: true })
+    Some(Against { why: format!("{to} has {}", describe_errant(&extra)), passes: true })
 }
 
 /// What does not mend itself.
 fn unfit_as_it_stands(case: &Case<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
     if topology.primary.as_deref() == Some(to) {
-        return Some(format!("{to} is the primary already"));
+        return Some(format!("{to} is already the primary"));
     }
     if let Some(why) = unfit_to_lead(&case.view.ensemble, topology, to, allow_newer) {
         return Some(why);
     }
     let server = case.agent(to)?.server.as_ref()?;
     if let Some(unfit) = server.unfit.first() {
-        return Some(format!("{to} is not to be trusted with the role: {}", unfit.why));
+        return Some(format!("{to} cannot be promoted: {}", unfit.why));
     }
     let error = server.source.as_ref()?.error.as_ref()?;
-    Some(format!("replication of {to} has failed: {error}"))
+    Some(format!("replication on {to} has failed: {error}"))
 }
 
 /// A server that has just come back, or whose primary has just changed, follows within a moment. Judged by what its agent says rather than by its
@@ -128,7 +128,7 @@ fn does_not_follow(case: &Case<'_>, topology: &Topology, to: &str) -> Option<Aga
     // Its own words: it may receive, and apply nothing.
     let why = match left_so {
         true => format!("{to}: {}", agent.detail),
-        false => format!("{to} does not replicate from the primary yet"),
+        false => format!("{to} is not replicating from the primary yet"),
     };
     Some(Against { why, passes: !left_so })
 }
@@ -138,48 +138,49 @@ fn does_not_follow(case: &Case<'_>, topology: &Topology, to: &str) -> Option<Aga
 pub fn unfit_to_lead(ensemble: &Ensemble, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
     let Some(member) = topology.members.get(to) else {
         return Some(format!(
-            "{to} is no member of the cluster (members: {})",
+            "{to} is not a cluster member (members: {})",
             topology.members.keys().cloned().collect::<Vec<_>>().join(", ")
         ));
     };
     let Some(agent) = ensemble.agents.get(to).map(|seen| &seen.record) else {
-        return Some(format!("no agent of {to} is present"));
+        return Some(format!("the agent on {to} is not running"));
     };
     let Some(server) = agent.server.as_ref() else {
-        return Some(format!("the agent of {to} has not seen its server yet"));
+        return Some(format!("the agent on {to} has not reached MySQL yet"));
     };
     if agent.mode == Mode::Observe {
-        return Some(format!("{to} is only observed (failover.mode: observe)"));
+        return Some(format!("{to} is in observe mode (failover.mode: observe)"));
     }
     if agent.fenced_by_hand {
-        return Some(format!("{to} was fenced by hand: run 'mysql-ha-agent unfence' there first"));
+        return Some(format!("{to} was manually fenced; hint: run 'mysql-ha-agent unfence' on {to}"));
     }
     if agent.priority == 0 {
-        return Some(format!("{to} has failover.priority 0: it is never promoted"));
+        return Some(format!("{to} has failover.priority 0 and is never promoted"));
     }
     if !server.healthy {
-        return Some(format!("the server of {to} does not answer"));
+        return Some(format!("MySQL on {to} is not responding"));
     }
     if !server.errant.is_empty() {
-        return Some(format!("{to} holds transactions of its own: {}", server.errant));
+        return Some(format!("{to} has {}", describe_errant(&server.errant)));
     }
     if server.server_uuid != member.server_uuid {
         return Some(format!(
-            "the server of {to} is another than the one recorded (server_uuid {}, recorded {}): it is taken in once it follows the primary",
+            "the server_uuid of {to} has changed (now {}, recorded {}); \
+             hint: run 'mysql-ha-agent rejoin' on {to} once there is a primary",
             server.server_uuid, member.server_uuid
         ));
     }
     if let Some(unfit) = server.unfit.iter().find(|unfit| !unfit.only_behind_others()) {
-        return Some(format!("{to} is not to be trusted with the role: {}", unfit.why));
+        return Some(format!("{to} cannot be promoted: {}", unfit.why));
     }
     // Where there is no primary a stopped applier is started again; one with an error needs a person.
     let broken = server.source.as_ref().filter(|source| !source.sql_running).and_then(|source| source.error.as_ref());
     if let Some(error) = broken.filter(|_| !server.executed.contains(&server.retrieved)) {
-        return Some(format!("replication of {to} has failed: {error}"));
+        return Some(format!("replication on {to} has failed: {error}"));
     }
     let lost = topology.last_writer.as_deref();
     let newer = fitness::too_new(ensemble, topology, to, lost).filter(|_| !allow_newer);
-    newer.map(|why| format!("{to} is not to be trusted with the role: {why}"))
+    newer.map(|why| format!("{to} cannot be promoted: {why}"))
 }
 
 /// How old the target's newest heartbeat may be: it is written every interval and seen by a probe every interval.
@@ -221,7 +222,7 @@ fn considered(
         return Some(refuse(
             memory,
             request,
-            format!("it was meant for epoch {}, this is epoch {}", wanted.epoch, topology.record.epoch),
+            format!("the request is for epoch {}, but the current epoch is {}", wanted.epoch, topology.record.epoch),
         ));
     }
     let known = memory.switch.as_ref().is_some_and(|switch| switch.operation == wanted.operation);
@@ -244,7 +245,7 @@ fn considered(
     // Not by this switch: restarted, fenced, or by hand. It is opened or reported (row P6), and nothing is waited for meanwhile.
     if !case.writable() {
         let failed = switch.failed.as_ref().map(|failed| failed.why.clone());
-        let why = failed.unwrap_or_else(|| format!("the server of {} is read-only at this moment", case.me()));
+        let why = failed.unwrap_or_else(|| format!("the primary {} is currently read-only", case.me()));
         return Some(refuse(memory, request, why));
     }
     if let Some(against) = unfit(case, &topology.record, &wanted.to, wanted.allow_newer) {
@@ -260,13 +261,13 @@ fn considered(
     if case.now >= switch.deadline
         && let Some(failed) = &switch.failed
     {
-        let times = if failed.tries > 1 { format!(" (tried {} times)", failed.tries) } else { String::new() };
-        let why = format!("{}{times}", failed.why);
+        let times = if failed.tries > 1 { format!("tried {} times: ", failed.tries) } else { String::new() };
+        let why = format!("{times}{}", failed.why);
         return Some(refuse(memory, request, why));
     }
     // Before anything is said of the target: its newest heartbeat is old because ours is not written.
     if let Health::Blocked { by } | Health::Slow { why: by } = &case.view.server.health {
-        let why = format!("a write of {} does not finish: {by}", case.me());
+        let why = format!("a write on {} is blocked: {by}", case.me());
         return Some(wait_or_refuse(case, memory, request, why));
     }
     behind(case, memory, request)
@@ -276,10 +277,10 @@ fn considered(
 fn not_permitted(case: &Case<'_>, memory: &mut Memory, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
     let (to, said) = (&request.record.to, case.agent(&request.record.to)?.pre_promote.as_ref()?);
     if said.operation != request.record.operation {
-        let why = format!("hooks.pre_promote of {to} has not answered");
+        let why = format!("hooks.pre_promote on {to} has not finished");
         return Some(wait_or_refuse(case, memory, request, why));
     }
-    let why = format!("hooks.pre_promote of {to} refuses: {}", said.refused.as_ref()?);
+    let why = format!("hooks.pre_promote on {to} refused the promotion: {}", said.refused.as_ref()?);
     Some(refuse(memory, request, why))
 }
 
@@ -291,20 +292,22 @@ fn behind(case: &Case<'_>, memory: &mut Memory, request: &Seen<SwitchoverRequest
     let fresh = switch.started + case.view.own.heartbeat_interval;
     let late = case.now >= switch.deadline;
     if case.view.ensemble.agents.get(to).is_none_or(|seen| seen.first_seen <= fresh) && !late {
-        let text = format!("planned switch: waits for a fresh reading of {to}");
+        let text = format!("switchover: waiting for a status update from {to}");
         return Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent());
     }
     let lag = case.agent(to)?.server.as_ref()?.lag_ms.map(Duration::from_millis);
     if lag.is_some_and(|lag| lag <= caught_up_within(case)) {
-        let why = "its time was over before it could be carried out".to_owned();
+        let why = "the request timed out before the switchover could start".to_owned();
         return late.then(|| refuse(memory, request, why));
     }
     // Lag is the difference of two hosts' clocks, and nothing here tells whether they agree.
     let behind = match lag.map(|lag| lag.as_secs_f64()) {
-        Some(lag) => format!("it is {lag:.1} s behind; if not, compare the hosts' clocks: 'mysql-ha-agent check'"),
+        Some(lag) => {
+            format!("{lag:.1} s behind; hint: if that looks wrong, compare clocks with 'mysql-ha-agent check'")
+        }
         None => "its lag is unknown".to_owned(),
     };
-    Some(wait_or_refuse(case, memory, request, format!("{to} has not caught up ({behind})")))
+    Some(wait_or_refuse(case, memory, request, format!("{to} has not caught up: {behind}")))
 }
 
 /// Clients are led away first, unless somebody is in the way of read-only: they would be sent off for nothing.
@@ -315,14 +318,14 @@ pub fn lead_away(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return None;
     }
     let says = |text: &str| {
-        let text = format!("planned switch to {}: {text}", request.record.to);
+        let text = format!("switchover to {}: {text}", request.record.to);
         Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent())
     };
     let since = *switch.preparing.get_or_insert(case.now);
     match case.view.server.came_of(MysqlKind::LookBeforeClose, since) {
         // Answered once is enough: another action's answer may stand there since.
         None if !topology.record.closing => {
-            return says("looks who is in the way").map(|outcome| outcome.mysql(MysqlAction::LookBeforeClose));
+            return says("checking for blocking sessions").map(|outcome| outcome.mysql(MysqlAction::LookBeforeClose));
         }
         Some(Err(failure)) => {
             give_up_for_now(switch, &failure.why, false, case.now);
@@ -331,9 +334,9 @@ pub fn lead_away(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         _ => {}
     }
     if !topology.record.closing {
-        return says("leads clients away").map(|outcome| tell_clients(outcome, topology, true));
+        return says("draining clients").map(|outcome| tell_clients(outcome, topology, true));
     }
-    if case.now < topology.first_seen + LED_AWAY { says("clients finish what is under way") } else { None }
+    if case.now < topology.first_seen + LED_AWAY { says("waiting for clients to finish") } else { None }
 }
 
 fn tell_clients(outcome: Outcome, topology: &Seen<Topology>, closing: bool) -> Outcome {
@@ -359,14 +362,14 @@ pub fn close(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let to = &request.record.to;
     if let (None, Some(failed)) = (switch.closing, &switch.failed) {
-        let text = format!("planned switch to {to}: tries again until its time is over: {}", failed.why);
+        let text = format!("switchover to {to}: retrying until the timeout: {}", failed.why);
         let outcome = Outcome::wait(Role::Primary, Reason::Switchover, text).urgent();
         // One that was closed in vain is opened first: P11 sees to the rest.
         let may_come_back = topology.record.closing && case.writable();
         return Some(if may_come_back { tell_clients(outcome, topology, false) } else { outcome });
     }
     let limit = (switch.deadline.until(case.now) / 2).min(CLOSE_WITHIN);
-    let text = format!("planned switch to {to}: becomes read-only");
+    let text = format!("switchover to {to}: disabling writes");
     Some(Outcome::wait(Role::Primary, Reason::Switchover, text).mysql(MysqlAction::Close { limit }).urgent())
 }
 
@@ -400,7 +403,7 @@ pub fn release(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         give_up_for_now(switch, &why, true, case.now);
         let ops = vec![answer(request, Progress::Undone, why)];
         return Some(
-            Outcome::wait(Role::Primary, Reason::SwitchoverUndone, "planned switch undone")
+            Outcome::wait(Role::Primary, Reason::SwitchoverUndone, "switchover rolled back: timed out")
                 .write(Purpose::Progress, ops)
                 .urgent(),
         );
@@ -421,7 +424,7 @@ pub fn release(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         released_lease(case)?,
         answer(request, Progress::Released, String::new()),
     ];
-    let text = format!("planned switch: read-only, hands over to {}", switch.to);
+    let text = format!("switchover: writes are disabled; handing over to {}", switch.to);
     Some(Outcome::wait(Role::Replica, Reason::Switchover, text).write(Purpose::Release, ops).urgent())
 }
 

@@ -55,12 +55,12 @@ fn not_yet(case: &Case<'_>) -> Option<String> {
     let topology = &case.topology()?.record;
     if case.facts()?.semi_sync.source.is_none() {
         return Some(
-            "the semi-sync plugin is not loaded here yet (where the agent cannot load it, its log says why)".to_owned(),
+            "the semi-sync plugin is not loaded yet; hint: if this persists, check the agent's log".to_owned(),
         );
     }
     let wanted = Durability { sync_replicas: case.view.own.sync_replicas, ..topology.durability.clone() };
     let follow = topology.members.keys().filter(|name| follower(case, name).is_some()).count();
-    (!wanted.is_enough(follow)).then(|| format!("{follow} replicas follow, {} are to acknowledge", wanted.k()))
+    (!wanted.is_enough(follow)).then(|| format!("only {follow} of {} required replicas are replicating", wanted.k()))
 }
 
 /// From `lossless` to `async` and back.
@@ -84,7 +84,7 @@ pub fn change_mode(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
                 ..durability.clone()
             };
             changes::note_incarnations(&mut next, case);
-            let text = "failover.durability is lossless from now on: nobody is promoted automatically until commits are acknowledged";
+            let text = "failover.durability is now lossless; automatic failover is off until semi-sync is working";
             Some(recorded(case, topology, next, text.to_owned()))
         }
         _ => None,
@@ -97,13 +97,13 @@ fn give_up(case: &Case<'_>, memory: &mut Memory, topology: &Seen<Topology>) -> O
         memory.setting = None;
         memory.degraded_over = Some(topology.version);
         let next = Durability { degraded: true, ..durability.clone() };
-        let text = "failover.durability is async: commits are about to wait for no acknowledgement, from now on";
+        let text = "failover.durability is changing to async; semi-sync will be disabled";
         return Some(recorded(case, topology, next, text.to_owned()));
     }
     if let Some(first) = certainly_degraded(memory, topology) {
         return Some(first);
     }
-    let text = "failover.durability is async: lets commits wait for no acknowledgement";
+    let text = "failover.durability is async; disabling semi-sync";
     match settled(case, memory, 0) {
         Err(action) => action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action)),
         Ok(_) => {
@@ -118,12 +118,7 @@ fn give_up(case: &Case<'_>, memory: &mut Memory, topology: &Seen<Topology>) -> O
                 accounts: Default::default(),
                 ..durability.clone()
             };
-            Some(record(
-                topology,
-                next,
-                Vec::new(),
-                "commits wait for no acknowledgement: recorded as async".to_owned(),
-            ))
+            Some(record(topology, next, Vec::new(), "semi-sync is disabled; recording async durability".to_owned()))
         }
     }
 }
@@ -134,7 +129,7 @@ pub fn change_k(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let durability = &topology.record.durability;
     let next = Durability { sync_replicas: case.view.own.sync_replicas, ..durability.clone() };
     let (from, to) = (durability.k(), next.k());
-    let text = format!("failover.sync_replicas: {to} acknowledgements from now on, {from} before");
+    let text = format!("failover.sync_replicas changed from {from} to {to}");
     if to < from {
         return Some(recorded(case, topology, next, text));
     }
@@ -148,7 +143,7 @@ pub fn change_k(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let since = match settled(case, memory, to) {
         Ok(since) => since,
         Err(action) => {
-            let text = format!("failover.sync_replicas: lets commits wait for {to} acknowledgements");
+            let text = format!("failover.sync_replicas: raising the ack count to {to}");
             return action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action));
         }
     };
@@ -177,17 +172,17 @@ pub fn note(case: &Case<'_>) -> Option<String> {
             let keepers: Vec<&str> = keepers(case).collect();
             (!keepers.is_empty()).then(|| {
                 format!(
-                    "failover.durability: this host's file says async, lossless is in force: the files of {} ask for it still",
+                    "failover.durability is async on this host, but lossless stays in effect while configured on {}",
                     keepers.join(", ")
                 )
             })
         }
         (DurabilityMode::Async, DurabilityMode::Lossless) => {
             let why = not_yet(case)?;
-            Some(format!("failover.durability: this host's file says lossless, in force is async: {why}"))
+            Some(format!("failover.durability is lossless on this host, but async is in effect: {why}"))
         }
         _ => Some(format!(
-            "failover.sync_replicas is {} in this host's file and {} in force: {} replicas acknowledge",
+            "failover.sync_replicas is {} on this host, but {} is in effect (acknowledging replicas: {})",
             own.sync_replicas,
             durability.k(),
             able(case, durability).count()

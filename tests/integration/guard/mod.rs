@@ -37,7 +37,7 @@ async fn fenced_at_the_end_of_the_lease_and_not_before() {
     let (last_open, closed) = bench.closes().await;
     assert!(closed >= until - BUDGET, "closed {:?} before the budget began", (until - BUDGET).since(closed));
     assert!(last_open <= until, "open {:?} after the lease's end", last_open.since(until));
-    guard.says("guard has made the server read-only").await;
+    guard.says("the guard fenced the server").await;
     let word = bench.word().unwrap();
     assert_eq!(word.reason, Reason::LeaseLost);
     assert!(matches!(word.state, WordState::Returned(at) if at >= last_open && at <= now()), "{word:?}");
@@ -154,7 +154,7 @@ async fn the_file_breaks_and_goes() {
     let guard = bench.guard();
     guard.decides("G2").await;
     std::fs::write(bench.lease_path(), "torn").unwrap();
-    guard.says("lease file cannot be read").await;
+    guard.says("cannot read the lease file").await;
     std::fs::remove_file(bench.lease_path()).unwrap();
     let (last_open, closed) = bench.closes().await;
     assert!(closed >= until - BUDGET && last_open <= until);
@@ -238,7 +238,7 @@ async fn the_password_is_rotated() {
     bench.server.root_runs(&["ALTER USER agent IDENTIFIED BY 'rotated'"]).await;
     bench.configure("rotated");
     guard.signal("HUP");
-    guard.says("used from the next connection on").await;
+    guard.says("event=\"reloaded\"").await;
     // Both are open before they are killed: on a busy machine one may have been closed for being slow.
     bench.server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 2").await;
     bench.server.kill_sessions_of("agent").await;
@@ -319,7 +319,7 @@ async fn a_second_guard_is_refused() {
     first.decides("G2").await;
     let mut second = bench.guard();
     assert_eq!(second.ends().await, Some(5));
-    second.says("another guard of this server runs").await;
+    second.says("another guard").await;
     drop(first);
     let third = bench.guard();
     third.decides("G2").await;
@@ -334,10 +334,10 @@ async fn it_says_when_the_agent_comes_and_goes() {
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
-    guard.says("an agent writes the lease file").await;
+    guard.says("event=\"agent_present\"").await;
     guard.forget();
     drop(lease);
-    guard.says("no agent runs on this host").await;
+    guard.says("event=\"agent_missing\"").await;
     assert_eq!(boot_id().len(), 36);
 }
 

@@ -56,7 +56,7 @@ async fn whether_anything_was_dropped_is_told() {
     server.root_runs(&[table, read_only]).await;
     // Loaded by the copy itself the plugin would be gone with the data, and with it what has become of the copy.
     let refused = copy(server.agent(), &donor).await.unwrap_err().to_string();
-    assert!(refused.contains("nothing was dropped") && refused.contains("mysql-ha.cnf"), "{refused}");
+    assert!(refused.contains("clone not started") && refused.contains("mysql-ha.cnf"), "{refused}");
     is_as_it_was(&server).await;
     server.root_runs(&["SET GLOBAL super_read_only=OFF", plugin, read_only]).await;
     // A donor that refuses costs nothing, and so this server stays who it is.

@@ -159,7 +159,7 @@ async fn what_a_killed_primary_held_in_flight_is_kept_and_cannot_have_been_ackno
     assert!(found.extra.to_string().contains(":moved:1"), "one has a tag: {}", found.extra);
     assert_eq!(found.verdict.unacknowledged, found.extra, "{found:?}");
     assert!(
-        found.text().starts_with("they cannot have been acknowledged to a client; a copy is kept in"),
+        found.text().starts_with("the transactions were never acknowledged to a client; a copy is saved in"),
         "{}",
         found.text()
     );
@@ -193,7 +193,7 @@ async fn what_was_written_otherwise_may_have_been_acknowledged() {
     bed.server.terminate().await;
     bed.server.restart().await;
     let found = bed.examined(&topology()).await;
-    assert!(found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("orderly"), "{found:?}");
+    assert!(found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("shut down cleanly"), "{found:?}");
     assert!(read(Path::new(&found.copy.unwrap())).contains("@1=70"));
     // By hand, in a later life; what was in flight before is told apart from it. A set that has grown is copied anew.
     let mut bed = Bed::of(bed.server).await;
@@ -211,7 +211,7 @@ async fn what_was_written_otherwise_may_have_been_acknowledged() {
     bed.server.kill();
     bed.server.restart().await;
     let found = bed.examined(&topology()).await;
-    assert!(found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("not noted"), "{found:?}");
+    assert!(found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("no record"), "{found:?}");
 }
 
 #[tokio::test]
@@ -251,14 +251,17 @@ async fn what_cannot_be_copied_is_named() {
     // A full disk, as far as a test can make one: no folder can be made there.
     std::fs::write(bed.state_dir.path().join("diverged"), "").unwrap();
     let found = bed.examined(&topology()).await;
-    assert!(found.copy.is_none() && found.fault.unwrap().contains("make room"), "{:?}", found.verdict);
+    assert!(found.copy.is_none() && found.fault.unwrap().contains("free disk space"), "{:?}", found.verdict);
     assert_eq!(found.verdict.unacknowledged, found.extra, "what can be said is said");
     std::fs::remove_file(bed.state_dir.path().join("diverged")).unwrap();
     bed.server.root_runs(&["FLUSH BINARY LOGS", "FLUSH BINARY LOGS"]).await;
     let newest = bed.server.row("SHOW BINARY LOG STATUS").await.text_or_empty("File");
     bed.server.root_runs(&[&format!("PURGE BINARY LOGS TO '{newest}'")]).await;
     let found = bed.examined(&topology()).await;
-    assert!(found.copy.is_some() && found.fault.as_ref().unwrap().contains("no binary log file"), "{found:?}");
+    assert!(
+        found.copy.is_some() && found.fault.as_ref().unwrap().contains("not in this server's binlogs"),
+        "{found:?}"
+    );
     assert!(found.verdict.unacknowledged.is_empty());
     let asked = Asked { server_uuid: "another".into(), ..bed.asked.clone() };
     let found = examine(bed.state_dir.path(), &asked, None, Client { tool: "no-such-tool".as_ref(), login: "" });
@@ -311,7 +314,7 @@ async fn an_encrypted_binary_log_is_copied_and_judged_alike() {
         let found = bed.examined(&topology()).await;
         assert!(found.whole, "{found:?}");
         assert_eq!(found.verdict.unacknowledged.is_empty(), orderly, "{found:?}");
-        assert_eq!(found.verdict.why.contains("orderly"), orderly, "{found:?}");
+        assert_eq!(found.verdict.why.contains("shut down cleanly"), orderly, "{found:?}");
         assert!(read(found.copy.unwrap().as_ref()).contains(row));
         assert!(!bed.state_dir.path().join("decrypted").exists(), "what was read for it is gone");
         server = bed.server;

@@ -331,7 +331,7 @@ async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
         ("kill -KILL $0", Rung::Command, ""),
         ("exit 0", Rung::KillProcess, ""),
         ("exit 3", Rung::KillProcess, "exit status: 3"),
-        ("sleep 1000", Rung::KillProcess, "took longer"),
+        ("sleep 1000", Rung::KillProcess, "ms and was killed"),
     ] {
         let server = Server::start().await;
         let mysqld = Mysqld::behind(&server.socket()).unwrap();

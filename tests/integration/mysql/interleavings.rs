@@ -249,7 +249,7 @@ async fn seen_while_an_account_statement_waits(server: &Server) -> Outcome {
 #[ignore = "needs servers"]
 async fn interleaving_16_sessions_with_an_active_role_see_the_account_statement_that_waits() {
     let shown = seen_while_an_account_statement_waits(&primary().await).await;
-    assert!(matches!(&shown, Outcome::Blocked { by } if by.contains("lets nobody log in")), "{shown:?}");
+    assert!(matches!(&shown, Outcome::Blocked { by } if by.contains("prevents all logins")), "{shown:?}");
 }
 
 /// Others hang in most statements too: the probes see a stalled server.

@@ -248,7 +248,7 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
     for path in [&binlog, &index, &data.join("ibdata1")] {
         refused(path, &|| fifo(path), "not a regular file");
     }
-    refused(&data.join("auto.cnf"), &|| fifo(&data.join("auto.cnf")), "is of another");
+    refused(&data.join("auto.cnf"), &|| fifo(&data.join("auto.cnf")), "does not match");
     for path in [&binlog, &data.join("ibdata1")] {
         refused(path, &|| fs::copy(&victim, path).and_then(|_| chown(path, Some(12_345), None)), "uid 12345");
     }
@@ -297,7 +297,7 @@ async fn interleaving_11_three_inserts_in_flight_are_taken_back() {
     assert!(output.status.success() && rows == [1, 1, 1, 3], "{output:?}");
     // A second death finds nothing to take back.
     bed.begin().await;
-    bed.left("T3", "has everything");
+    bed.left("T3", "has every transaction");
 }
 
 /// Many at once, so that groups are committed together, and the file ends within another one.
@@ -388,7 +388,7 @@ async fn interleaving_11_other_definitions_and_engines_are_left() {
     for (statement, transaction) in statements.iter().zip(transactions) {
         let leave = bed.decided(&scene, false, false).expect_err(statement);
         let it_is_this = leave.why.starts_with(&format!("{} is ", transaction.gtid));
-        let why = "the engine would not take it back";
+        let why = "might not roll it back";
         assert!(leave.row == "T6" && it_is_this && leave.why.contains(why), "{statement}: {leave:?}");
         bed.before = bed.before.union(&transaction.gtid);
     }
@@ -448,7 +448,7 @@ async fn interleaving_11_compressed_transactions_are_rewound() {
 
     bed.begin().await;
     bed.in_flight(&["INSERT INTO app.myisam VALUES (REPEAT('x', 1000))"]).await;
-    bed.left("T6", "without transactions");
+    bed.left("T6", "non-transactional table");
 }
 
 #[tokio::test]
@@ -466,12 +466,12 @@ async fn interleaving_11_encrypted_files_are_left() {
 async fn interleaving_11_gtids_with_a_tag_are_left() {
     let mut bed = Bed::with(&[]).await;
     bed.waits(&["SET gtid_next='AUTOMATIC:tag'"], "INSERT INTO app.x VALUES (11)").await;
-    bed.left("T1", "GTID with a tag");
+    bed.left("T1", "tagged GTID");
     // Also where they stand in earlier files alone.
     bed.server.restart().await;
     bed.begin().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (12)"]).await;
-    bed.left("T1", "earlier files");
+    bed.left("T1", "Previous_gtids");
 }
 
 #[tokio::test]
@@ -505,7 +505,7 @@ async fn interleaving_11_unsynced_degraded_or_not_waiting_is_left() {
     for (set, lossless, row, part) in [
         ("SET GLOBAL sync_binlog=0", Some(true), "L11", "sync_binlog"),
         ("SET GLOBAL sync_binlog=1", Some(false), "L10", "degraded"),
-        ("SET GLOBAL sync_binlog=1", None, "L7", "took no writes"),
+        ("SET GLOBAL sync_binlog=1", None, "L7", "no record"),
         ("SET GLOBAL rpl_semi_sync_source_wait_point=AFTER_COMMIT", Some(true), "L10", "semi-sync"),
     ] {
         bed.server.root_runs(&[set]).await;
@@ -526,7 +526,7 @@ async fn interleaving_11_a_mysqld_that_runs_is_left() {
     for signal in ["CONT", "STOP"] {
         bed.server.signal(signal);
         let leave = bed.prestart(false).unwrap_err();
-        assert!(leave.row == "L3" && leave.why.contains("mysqld runs"), "{leave:?}");
+        assert!(leave.row == "L3" && leave.why.contains("mysqld is running"), "{leave:?}");
     }
     bed.server.signal("CONT");
     bed.server.terminate().await;

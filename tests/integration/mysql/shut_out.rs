@@ -125,7 +125,7 @@ async fn what_cannot_be_made_certain_fails() {
     shut_out(&server, &["nobody"]).await.unwrap();
     server.root_runs(&["CREATE USER ''@'%'"]).await;
     let missing = shut_out(&server, &["nobody"]).await.unwrap_err().to_string();
-    assert!(missing.contains("no account 'nobody'") && missing.contains("anonymous"), "{missing}");
+    assert!(missing.contains("'nobody' does not exist") && missing.contains("anonymous"), "{missing}");
     server.root_runs(&["DROP USER ''@'%'"]).await;
     let own = shut_out(&server, &["agent"]).await.unwrap_err().to_string();
     assert!(own.contains("mysql.user"), "{own}");
@@ -179,7 +179,7 @@ async fn a_replica_connects_by_an_account_that_lets_it_in() {
     let server_uuid = primary.uuid().await;
     let follow = MysqlAction::Follow { address: primary.address(), server_uuid, acknowledge: false };
     let refused = act(&replica, follow.clone()).await.unwrap_err().to_string();
-    assert!(refused.contains("goes on by the present one"), "{refused}");
+    assert!(refused.contains("current account stays in use"), "{refused}");
     assert_eq!(status(&replica, "Source_User").await, "old");
     assert_eq!(status(&replica, "Replica_IO_Running").await, "Yes");
     primary.root_runs(&["ALTER USER repl ACCOUNT UNLOCK"]).await;

@@ -80,7 +80,7 @@ async fn interleaving_08_without_waiting_commits_mysqld_ends_cleanly() {
     let mut client = session(&server.app(), &["INSERT INTO app.x VALUES (1)"]).await;
     let _locks = session(&server.root(), &["LOCK TABLES app.x WRITE"]).await;
     let output = prestop(&server, "agent-secret").await;
-    assert!(said(&output).starts_with("Some(0) no commit waits"), "{}", said(&output));
+    assert!(said(&output).starts_with("Some(0) mysqld can be stopped"), "{}", said(&output));
     assert!(client.run("SELECT 1", LONG).await.is_err(), "a client is left, and could commit before the end");
     assert_eq!(server.value("@@global.offline_mode").await, "1");
     assert!(server.terminate().await.success(), "it did not end in an orderly way");
@@ -96,7 +96,7 @@ async fn interleaving_08_a_replica_is_left_as_it_is() {
     let (_primary, mut replica) = pair().await;
     let mut reader = session(&replica.app(), &["SELECT 1"]).await;
     let output = prestop(&replica, "agent-secret").await;
-    assert!(said(&output).starts_with("Some(0) no commit waits"), "{}", said(&output));
+    assert!(said(&output).starts_with("Some(0) mysqld can be stopped"), "{}", said(&output));
     reader.run("SELECT 1", LONG).await.unwrap();
     let flags = "CONCAT(@@global.offline_mode, @@global.super_read_only)";
     assert_eq!(replica.value(flags).await, "01");
@@ -109,7 +109,7 @@ async fn interleaving_08_a_replica_is_left_as_it_is() {
 async fn interleaving_08_who_cannot_look_kills_only_what_is_silent() {
     let mut server = server().await;
     let refused = said(&prestop(&server, "wrong").await);
-    assert!(refused.starts_with("Some(4) mysqld was left as it is") && refused.contains("access denied"), "{refused}");
+    assert!(refused.starts_with("Some(4) mysqld was left running") && refused.contains("access denied"), "{refused}");
     server.signal("STOP");
     let silent = said(&prestop(&server, "agent-secret").await);
     assert!(silent.starts_with("Some(0) mysqld was killed"), "{silent}");

@@ -76,10 +76,10 @@ async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
     assert!(!cipher(&agent()).await.unwrap().is_empty(), "over TCP with TLS, whose first login sends the password");
     assert!(cipher(&server.agent().with_tls(good.clone())).await.unwrap().is_empty(), "a socket stays plain");
 
-    said(over_tcp(&server, "agent"), &["lets nobody in without TLS", "mysql.tls.ca_file"]).await;
+    said(over_tcp(&server, "agent"), &["requires TLS", "mysql.tls.ca_file"]).await;
     let elsewhere = tempfile::tempdir().unwrap();
     let deceived = files(elsewhere.path(), &unknown, None);
-    said(over_tcp(&server, "agent").with_tls(deceived), &["127.0.0.1", "not signed by an authority"]).await;
+    said(over_tcp(&server, "agent").with_tls(deceived), &["127.0.0.1", "not signed by a trusted CA"]).await;
     let missing = Files::new("mysql.tls", folder.path().join("none"), None);
     said(over_tcp(&server, "agent").with_tls(missing), &["mysql.tls.ca_file", "cannot be read"]).await;
 
@@ -90,12 +90,12 @@ async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
         assert!(SystemTime::now() < end + LONG, "still accepted");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    said(agent(), &["has expired", "renew it"]).await;
+    said(agent(), &["has expired", "renew the certificate"]).await;
     change(&server, &known, &known.sign(&["db1.example.org"])).await;
-    said(agent(), &["for another name", "db1.example.org", "subject alternative name"]).await;
+    said(agent(), &["does not match", "db1.example.org", "subject alternative name"]).await;
     // The server's certificate comes from another authority now, and so does the file: without any restart.
     change(&server, &unknown, &unknown.sign(&["127.0.0.1"])).await;
-    said(agent(), &["not signed by an authority"]).await;
+    said(agent(), &["not signed by a trusted CA"]).await;
     files(folder.path(), &unknown, None);
     assert!(!cipher(&agent()).await.unwrap().is_empty());
 
@@ -107,7 +107,7 @@ async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
     assert!(!cipher(&holder(own)).await.unwrap().is_empty());
     let strangers = tempfile::tempdir().unwrap();
     let own = files(strangers.path(), &unknown, Some(&known.sign(&["db1"])));
-    said(holder(own), &["refuses our certificate", "mysql.tls.cert_file"]).await;
+    said(holder(own), &["rejected the client certificate", "mysql.tls.cert_file"]).await;
 }
 
 /// A server without TLS is told from one that is gone.
@@ -117,7 +117,7 @@ async fn a_server_that_has_no_tls_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start_with(|_| vec!["--tls-version=".into()]).await;
     let files = files(folder.path(), &Authority::new("a"), None);
-    said(over_tcp(&server, "agent").with_tls(files), &["it has no TLS", "ssl_cert"]).await;
+    said(over_tcp(&server, "agent").with_tls(files), &["TLS disabled", "ssl_cert"]).await;
 }
 
 async fn follow(replica: &Server, primary: &Server, files: Option<Files>) -> Result<Done, ControlError> {

@@ -44,7 +44,7 @@ async fn one_that_nobody_ends_keeps_the_role_where_it_is() {
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     branch(&server, "a", 1).await.run("XA PREPARE 'a'", LONG).await.unwrap();
     let error = act(&server, MysqlAction::Close { limit: Duration::from_millis(300) }).await.unwrap_err();
-    assert!(error.to_string().contains("two-phase") && error.touched(), "{error}");
+    assert!(error.to_string().contains("XA transactions") && error.touched(), "{error}");
     server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
     // Once it has stood there for two seconds nothing is touched any more.
     let error = loop {

@@ -578,9 +578,9 @@ async fn with_authentication_others_read_topology_and_no_more() {
     let link = Link::open(server.options(), clock);
     link.connected(PATIENCE).await.unwrap();
     let misspelt = Writer::new(&link, Tree::new("/mysql-ha", "order"));
-    assert_eq!(misspelt.misnamed().await.as_deref(), Some("no cluster 'order' below /mysql-ha; there is: orders"));
+    assert_eq!(misspelt.misnamed().await.as_deref(), Some("no cluster 'order' under /mysql-ha (found: orders)"));
     let closed = misspelt.prepare().await.unwrap_err();
-    assert!(closed.starts_with("creating /mysql-ha/order: not allowed"), "{closed}");
+    assert!(closed.starts_with("creating /mysql-ha/order: permission denied"), "{closed}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -49,7 +49,7 @@ fn grants(server: &mut Server, milliseconds: u32) {
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_granted_timeout_that_is_too_short_ends_a_start_and_is_named_after_a_reconnection() {
-    const SUM: [&str; 2] = ["= 5.64s > T 2s", "raise zookeeper.session_timeout to 5800ms"];
+    const SUM: [&str; 2] = ["= 5.64s > session_timeout 2s", "raise zookeeper.session_timeout to 5800ms"];
     let mut server = Server::start().await;
     let folder = tempfile::tempdir().unwrap();
     grants(&mut server, 2000);
@@ -57,9 +57,10 @@ async fn a_granted_timeout_that_is_too_short_ends_a_start_and_is_named_after_a_r
     says(folder.path(), &SUM).await;
     assert_eq!(first.wait().unwrap().code(), Some(2));
     let mut check = Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"));
-    let said = check.args(["check", "--config"]).arg(folder.path().join("agent.yaml")).output().unwrap().stdout;
-    let said = String::from_utf8_lossy(&said);
-    assert!(said.contains("FAIL  timing "), "{said}");
+    check.args(["check", "--json", "--config"]).arg(folder.path().join("agent.yaml"));
+    let report: serde_json::Value = serde_json::from_slice(&check.output().unwrap().stdout).unwrap();
+    let findings = report["findings"].as_array().unwrap();
+    assert!(findings.iter().any(|finding| finding["rule"] == "timing" && finding["verdict"] == "fail"), "{report}");
 
     grants(&mut server, 60_000);
     let mut second = agent(folder.path(), server.port);

@@ -136,22 +136,22 @@ async fn each_fault_is_named_with_its_mend() {
     link.connected(PATIENCE).await.expect("with the right files it connects");
     drop(link);
 
-    said(secure.options(None), &["TLS is spoken there", "zookeeper.tls.ca_file", "clientPort"]).await;
+    said(secure.options(None), &["requires TLS", "zookeeper.tls.ca_file", "clientPort"]).await;
     let plain = Options { hosts: secure.plain_port(), ..secure.options(Some(good.clone())) };
-    said(plain, &["plain port", "secureClientPort"]).await;
-    said(secure.options(Some(files(folder.path(), &known, None))), &["without a certificate of ours", "cert_file"])
+    said(plain, &["during the TLS handshake", "secureClientPort"]).await;
+    said(secure.options(Some(files(folder.path(), &known, None))), &["requires a client certificate", "cert_file"])
         .await;
 
     let elsewhere = tempfile::tempdir().unwrap();
     let stranger = files(elsewhere.path(), &known, Some(&unknown.sign(&["db1"])));
-    said(secure.options(Some(stranger)), &["refuses our certificate", "authority that it trusts"]).await;
+    said(secure.options(Some(stranger)), &["rejected the client certificate", "issuer"]).await;
     let deceived = files(elsewhere.path(), &unknown, Some(&agents));
-    said(secure.options(Some(deceived)), &["127.0.0.1", "not signed by an authority in zookeeper.tls.ca_file"]).await;
+    said(secure.options(Some(deceived)), &["127.0.0.1", "add its CA to zookeeper.tls.ca_file"]).await;
     let missing = Files::new("zookeeper.tls", folder.path().join("none"), None);
-    said(secure.options(Some(missing)), &["zookeeper.tls.ca_file", "cannot be read", "name a file"]).await;
+    said(secure.options(Some(missing)), &["zookeeper.tls.ca_file", "cannot be read", "file exists"]).await;
 
     secure.restart_with(&known, &known.sign_expired(&["127.0.0.1"]));
-    said(secure.options(Some(good.clone())), &["has expired", "renew it"]).await;
+    said(secure.options(Some(good.clone())), &["has expired", "renew the certificate"]).await;
     secure.restart_with(&known, &known.sign(&["zk1.example.org"]));
-    said(secure.options(Some(good)), &["for another name", "zk1.example.org", "subject alternative name"]).await;
+    said(secure.options(Some(good)), &["does not match", "zk1.example.org", "subject alternative name"]).await;
 }

@@ -297,7 +297,9 @@ fn the_status_is_as_its_schema_says() {
     }
     let status = of(&all[0]);
     assert_eq!(status["failover"]["reason"], "ready");
-    assert!(of(&all[5])["warnings"][0].as_str().unwrap().starts_with("not ready for a failover (no_quorum): 1 of"));
+    assert!(
+        of(&all[5])["warnings"][0].as_str().unwrap().starts_with("failover NOT READY (no_quorum): too few voters: 1 ")
+    );
     for (pointer, wrong) in [
         ("/epoch", serde_json::json!("7")),
         ("/failover/reason", serde_json::json!("perhaps")),

@@ -102,8 +102,8 @@ fn the_dashboard_is_whole() {
         let targets = panel["targets"].as_array().map_or(0, Vec::len);
         assert_eq!(targets == 0, panel["type"] == "row", "{panel}");
     }
-    // The names of phases in it are the code's.
-    let phases = panels.iter().find(|panel| panel["title"] == "What each agent says").unwrap();
+    // The dashboard's phase names must match the reason codes.
+    let phases = panels.iter().find(|panel| panel["title"] == "Reason code of each agent").unwrap();
     let names = &phases["fieldConfig"]["defaults"]["mappings"][0]["options"];
     for reason in Reason::ALL {
         assert_eq!(names[phase_code(*reason).to_string()]["text"], reason.code());

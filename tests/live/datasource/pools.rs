@@ -61,11 +61,11 @@ pub(crate) async fn what_is_in_use_ends_with_its_server_where_that_is_wanted(han
     for statement in sleeping {
         let ended = tokio::time::timeout(LIMIT, statement).await.expect("it sleeps on");
         let error = ended.expect_err("db1 is lost").to_string();
-        assert!(error.contains("db1 was lost during the statement"), "{error}");
+        assert!(error.contains("db1 became unavailable"), "{error}");
     }
     let impatient = pool.waiting_up_to(Duration::from_millis(50));
     let said = impatient.get_connection_as("app", "app-secret").await.expect_err("nobody takes writes").to_string();
-    assert!(said.contains("a connection of the pool: none within"), "it was the group's limit: {said}");
+    assert!(said.contains("waiting for a pooled connection"), "it was the group's limit: {said}");
     drop((used, own));
     hand.publish(["READ_WRITE", "READ"]).await;
 }
@@ -76,7 +76,7 @@ pub(crate) async fn a_connection_comes_back_as_new(hand: &Hand) {
     let mut first = pool.get_connection().await.expect("db1 is there");
     let busy = pool.waiting_up_to(Duration::from_millis(50)).get_connection().await;
     let said = busy.expect_err("it is in use").to_string();
-    assert!(said.contains("1 connections of 1") && said.contains("db1 READ_WRITE"), "{said}");
+    assert!(said.contains("1 of 1 connections") && said.contains("db1 READ_WRITE"), "{said}");
     let id = first.id();
     first.query_drop("SET @left = 1").await.expect("db1 answers");
     first.query_drop("BEGIN").await.expect("db1 answers");

@@ -226,7 +226,7 @@ pub(crate) async fn it_says_why_nobody_can_be_led_on(hand: &Hand) {
         other => Ok(other),
     })
     .await;
-    assert!(code == 2003 && text.contains("a server of cluster live that takes writes: none within"), "{code} {text}");
+    assert!(code == 2003 && text.contains("waiting for a writable server in cluster live"), "{code} {text}");
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 

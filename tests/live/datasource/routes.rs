@@ -39,9 +39,9 @@ pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &Hand) {
             let sum: Option<u64> = connection.exec_first("SELECT ? + 1", (1,)).await.expect("it reads");
             assert_eq!(sum, Some(2));
             let shown = connection.query_drop("INSERT INTO t (id) VALUES (201)").await.expect_err("it writes");
-            assert!(shown.to_string().contains("reading scope `slave`: INSERT was not sent"), "{shown}");
+            assert!(shown.to_string().contains("read-only scope `slave`: INSERT was not sent"), "{shown}");
             let hidden = connection.exec_drop("INSERT INTO t (id) VALUES (?)", (202,)).await.expect_err("it writes");
-            assert!(hidden.to_string().contains("reading scope `slave`: the server says"), "{hidden}");
+            assert!(hidden.to_string().contains("read-only scope `slave`: rejected by the server"), "{hidden}");
             let inside = run(&shop, Work::idempotent(), |mut transaction| async move {
                 transaction.exec_drop("INSERT INTO t (id) VALUES (?)", (203,)).await
             });
@@ -146,7 +146,7 @@ pub(crate) async fn work_is_not_begun_again_after_its_limit(hand: &Hand) {
     });
     let ended = tokio::time::timeout(LIMIT, working).await.expect("it waits for as long as the pool does");
     let error = ended.expect_err("db1 is lost").to_string();
-    assert!(error.contains("db1 was lost during the statement"), "{error}");
+    assert!(error.contains("db1 became unavailable"), "{error}");
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 

@@ -74,7 +74,7 @@ pub(crate) async fn a_waiter_is_woken_by_the_change(hand: &Hand) {
     .await;
     let impatient = group.waiting_up_to(Duration::from_millis(50)).get_connection().await;
     let said = impatient.expect_err("nobody takes writes").to_string();
-    for part in ["a server of cluster live that takes writes: none within ", " s (epoch", "db1 NA, db2 READ"] {
+    for part in ["timed out after ", "a writable server in cluster live: epoch", "db1 NA, db2 READ"] {
         assert!(said.contains(part), "no '{part}': {said}");
     }
 
@@ -113,7 +113,7 @@ pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile
     assert!((&mut statement).now_or_never().is_none() && (&mut connecting).now_or_never().is_none(), "db1 is frozen");
     hand.publish(["NA", "READ_WRITE"]).await;
     let error = statement.await.expect_err("db1 is frozen").to_string();
-    assert!(error.contains("db1 was lost during the statement"), "{error}");
+    assert!(error.contains("db1 became unavailable"), "{error}");
     assert_eq!(connecting.await.expect("db2 is there").server(), Some("db2"));
     db1.resume(Kind::Mysqld);
     hand.publish(["READ_WRITE", "READ"]).await;
@@ -142,7 +142,7 @@ pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Ha
     let replicas = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default());
     let pool = ConnectionPool::new(replicas, PoolOptions::default().waiting_up_to(Duration::from_millis(200)));
     wait_for("the pool says why there is no connection", LIMIT, async || match pool.get_connection().await {
-        Err(error) if error.to_string().contains("; db2: Input/output error") => Ok(()),
+        Err(error) if error.to_string().contains(" db2: Input/output error") => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;
