@@ -26,6 +26,8 @@ enum Through {
 impl Way {
     /// All of them, ready.
     pub(crate) async fn all(hand: &Hand, folder: &Path, connections: usize) -> [Self; 4] {
+        let fetched = Command::new(repository().join("tests/servers")).args(["tools", "mysqlrouter"]).status();
+        assert!(fetched.is_ok_and(|status| status.success()), "tests/servers failed");
         let db1 = format!("{}:{MYSQL_PORT}", hand.cluster.host("db1").address);
         let router = hand.cluster.start_router(json!({"max_connections": connections}));
         let all = [
@@ -82,8 +84,6 @@ fn haproxy(hand: &Hand, folder: &Path, server: &str, connections: usize) -> Way 
 /// TLS and login pass through it as well.
 fn mysqlrouter(hand: &Hand, folder: &Path, server: &str, connections: usize) -> Way {
     let port = free();
-    let fetched = Command::new(repository().join("tests/servers")).arg("mysqlrouter").status();
-    assert!(fetched.is_ok_and(|status| status.success()), "tests/servers has not brought MySQL Router");
     let plugins = repository().join("target/servers/mysqlrouter/usr/lib/mysqlrouter/plugin");
     let (plugins, folder_name) = (plugins.display(), folder.display());
     let text = format!(

@@ -245,12 +245,19 @@ mod tests {
     /// A process does not see its own lock: so another one looks (this test's program, started again for the next test).
     #[test]
     fn a_living_holder_is_seen_by_another_process_and_cannot_be_joined() {
+        // The test runs itself as the other process.
+        if let Some(path) = std::env::var_os("PRESENCE_TEST_PATH") {
+            let holder = holder(Path::new(&path));
+            let take = Presence::take(Path::new(&path)).err().map(|error| error.kind());
+            println!("holder={holder:?} take={take:?}");
+            return;
+        }
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("x");
         let held = Presence::take(&path).unwrap();
         let look = || {
             let output = Command::new(std::env::current_exe().unwrap())
-                .args(["--exact", "host::presence::tests::look_from_outside", "--nocapture", "--ignored"])
+                .args(["a_living_holder_is_seen_by_another_process", "--nocapture"])
                 .env("PRESENCE_TEST_PATH", &path)
                 .output()
                 .unwrap();
@@ -261,14 +268,5 @@ mod tests {
         assert!(seen.contains("take=Some(AddrInUse)"), "{seen}");
         drop(held);
         assert!(look().contains("holder=None take=None"));
-    }
-
-    #[test]
-    #[ignore = "run by another test, in a process of its own"]
-    fn look_from_outside() {
-        let Some(path) = std::env::var_os("PRESENCE_TEST_PATH") else { return };
-        let holder = holder(Path::new(&path));
-        let take = Presence::take(Path::new(&path)).err().map(|error| error.kind());
-        println!("holder={holder:?} take={take:?}");
     }
 }

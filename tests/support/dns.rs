@@ -20,7 +20,7 @@ const ZONE: &str = "$TTL 60\n@ SOA ns hostmaster 1 60 60 60 60\n@ NS ns\nns A 12
 
 impl Bind {
     pub fn start() -> Self {
-        assert!(Command::new(repository().join("tests/servers")).status().unwrap().success());
+        assert!(Command::new(repository().join("tests/servers")).arg("tools").status().unwrap().success());
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         let port = free_port();

@@ -63,7 +63,8 @@ fn tool(name: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let path = root.join("target/servers/bin").join(name);
     if !path.exists() {
-        let status = Command::new(root.join("tests/servers")).status().expect("tests/servers can be started");
+        let status =
+            Command::new(root.join("tests/servers")).arg("tools").status().expect("tests/servers can be started");
         assert!(status.success() && path.exists(), "tests/servers did not provide {name}");
     }
     path
