@@ -112,7 +112,7 @@ fn a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it() {
     run("readme_running", async |stage| {
         // Nothing has loaded semi-sync's plugins there, and no mysqld is restarted for them.
         let mysqld = vec!["--plugin-load=clone=mysql_clone.so".to_owned()];
-        let options = ClusterOptions { mysqld, ..with_printed_accounts(lossless().standalone()) };
+        let options = ClusterOptions { mysqld, ..with_printed_accounts(lossless().standalone().default_timing()) };
         let cluster = Cluster::start(&stage, options).await;
         let [db1, db2, db3] = &cluster.hosts[..] else { panic!("there are three") };
         db1.execute(&["DROP USER agent", "DROP ROLE mysql_ha_agent"]).await;
@@ -228,7 +228,7 @@ async fn db3_is_promoted_all_the_same(cluster: &Cluster) {
 #[ignore = "needs servers"]
 fn bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it() {
     run("readme_bare", async |stage| {
-        let options = ClusterOptions { hosts: 4, replicate: false, ..lossless().standalone() };
+        let options = ClusterOptions { hosts: 4, replicate: false, ..lossless().standalone().default_timing() };
         // The set is degraded until the first copy has acknowledged for ten of these periods: 5 s, and not 20.
         let options = options.set("db1", "degrade.check_period", "500ms");
         let cluster = Cluster::start(&stage, with_printed_accounts(options)).await;
