@@ -262,11 +262,18 @@ async fn status_verb(config: &Config, json: bool, watch: bool) -> ExitCode {
 }
 
 async fn history_verb(config: &Config, json: bool, last: usize) -> ExitCode {
-    let tree = match session::open(config).await {
+    let mut tree = match session::open(config).await {
         Ok(tree) => tree,
         Err(end) => return fail(end),
     };
-    match tree.writer.history(last).await {
+    // One slow ZooKeeper server is not an outage. Give the session time to move to another.
+    let deadline = tokio::time::Instant::now() + session::connect_timeout(config);
+    let mut history = tree.writer.history(last).await;
+    while history.is_err() && tokio::time::Instant::now() < deadline {
+        tree.changed().await;
+        history = tree.writer.history(last).await;
+    }
+    match history {
         Ok(records) => {
             show(json, &records, || status::history_text(&records));
             Exit::Done.into()

@@ -19,6 +19,11 @@ use crate::host::lease_file::{self, LeaseFile, LeaseState};
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Writer};
 
+/// Returns how long a subcommand waits for ZooKeeper: long enough to try three servers.
+pub(super) fn connect_timeout(config: &Config) -> Duration {
+    config.zookeeper.op_timeout * 3 + Duration::from_secs(2)
+}
+
 /// A connected look at the cluster's tree.
 pub struct Tree {
     /// Follows the tree.
@@ -35,7 +40,7 @@ pub struct Tree {
 pub async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
     let (viewer, writer) = crate::agent::run::open_tree(config, false);
     let mut view = viewer.view();
-    let limit = config.zookeeper.op_timeout * 3 + Duration::from_secs(2);
+    let limit = connect_timeout(config);
     let complete = timeout(limit, view.wait_for(|ensemble| ensemble.complete)).await.is_ok_and(|found| found.is_ok());
     if !complete {
         let hosts: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
