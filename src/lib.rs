@@ -1,21 +1,21 @@
 //! mysql-ha-agent: a failover agent for MySQL replica sets.
 //!
-//! | module | holds | may use |
+//! | Module | Purpose | May use |
 //! | --- | --- | --- |
-//! | [`core`] | every decision, pure | std, serde derives |
-//! | [`binlog`] | binary log files, read from their bytes | core types |
-//! | [`zookeeper`] | the tree, the only user of the ZooKeeper client crate | core types, tls |
-//! | [`mysql`] | probes and control, the only user of the MySQL client crate | core types, tls |
+//! | [`core`] | all decisions, without I/O | std, serde derives |
+//! | [`binlog`] | binlog file parser | core types |
+//! | [`zookeeper`] | cluster state; the only user of the ZooKeeper client crate | core types, tls |
+//! | [`mysql`] | probes and controls MySQL servers | core types, tls |
 //! | `driver` | turns panics of the MySQL client crate into errors | nothing |
-//! | [`tls`] | certificate files, and failed handshakes in words | nothing |
-//! | [`datasource`] | the client side: connections that follow `topology` | core, tls, zookeeper |
-//! | [`config`] | the file as typed → the validated configuration | core |
-//! | [`agent`] | observe → step → execute → publish | all of these |
-//! | [`guard`] | the third party on the host that fences when the lease ends | config, mysql, host, parts of agent |
-//! | [`router`] | leads applications to the right server | config, datasource, host, http |
-//! | [`cli`] | verbs, rendering, exit codes | agent, config |
-//! | [`host`] | the host: clock, process, systemd, state directory | core types |
-//! | [`http`] | pure path and status → answer, the metrics' text, the sockets | core |
+//! | [`tls`] | certificate loading and handshake diagnostics | nothing |
+//! | [`datasource`] | client library: connections that track `topology` | core, tls, zookeeper |
+//! | [`config`] | configuration parsing and validation | core |
+//! | [`agent`] | control loop: observe, decide, execute, publish | all of these |
+//! | [`guard`] | separate process that fences when the lease expires | config, mysql, host, parts of agent |
+//! | [`router`] | routes application connections | config, datasource, host, http |
+//! | [`cli`] | subcommands, output, exit codes | agent, config |
+//! | [`host`] | clocks, processes, systemd, state files | core types |
+//! | [`http`] | health checks, status and metrics | core |
 
 #[cfg(feature = "agent")]
 pub mod agent;

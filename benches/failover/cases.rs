@@ -1,4 +1,4 @@
-//! The cases: what is done to the primary, and what a run found.
+//! The benchmark's faults and measurements.
 
 use std::fmt;
 use std::time::{Duration, Instant, SystemTime};
@@ -17,22 +17,21 @@ use support::{
 pub(crate) enum Case {
     /// Its mysqld is killed.
     Mysqld,
-    /// Its host loses power: mysqld, agent and ZooKeeper member, which follows.
+    /// Its host loses power, including a ZooKeeper follower.
     Host,
-    /// The same, and its ZooKeeper member leads the ensemble: an election comes first, and the new leader gives every
-    /// session its whole timeout anew.
+    /// Its host loses power, including the ZooKeeper leader. The next ZooKeeper leader restarts all session timeouts.
     Leader,
-    /// `promote`.
+    /// A switchover with `promote`.
     Switch,
-    /// Its mysqld is frozen: it keeps its connections and answers nothing.
+    /// Its mysqld is suspended. Connections stay open but get no response.
     Frozen,
     /// Its agent is killed and not started again; a guard runs.
     Agent,
     /// Agent and guard are killed and not started again.
     Unwatched,
-    /// It alone cannot reach ZooKeeper.
+    /// Only the primary loses its connection to ZooKeeper.
     Zookeeper,
-    /// Its host's cable is pulled.
+    /// Its host is disconnected from the network.
     Cable,
 }
 
@@ -49,11 +48,11 @@ impl Case {
         Self::Cable,
     ];
 
-    /// The gap that the project wants to keep to: median and maximum, in ms. None: measured to be known.
+    /// Returns the target median and maximum write gap in ms, if the case has a target.
     pub(crate) fn targets(self) -> Option<(f64, f64)> {
         match self {
             Self::Mysqld => Some((300.0, 800.0)),
-            // Session timeout + 0.5 s; and 1.5 ticks of ZooKeeper more.
+            // Median: session timeout + 0.5 s. Maximum: another 1.5 ZooKeeper ticks.
             Self::Host | Self::Leader => Some((3500.0, 3800.0)),
             Self::Switch => Some((60.0, 200.0)),
             Self::Frozen | Self::Agent | Self::Unwatched | Self::Zookeeper | Self::Cable => None,
@@ -80,15 +79,15 @@ impl fmt::Display for Case {
 /// The phases that `history` records, in their order.
 const RECORDED: [&str; 6] = ["raced", "caught_up", "claimed", "waited", "promoted", "published"];
 
-/// What a run found. Lengths in ms.
+/// The result of one run. Durations are in ms.
 pub(crate) struct Run {
     /// The client's longest gap.
     pub(crate) gap: f64,
-    /// The same of an application that writes through the client library, and of one that writes through the router.
+    /// The longest gaps through the client library and through the router.
     pub(crate) applications: [f64; 2],
-    /// How often the one with the router was answered with an error.
+    /// Errors returned to the application that uses the router.
     pub(crate) refused: u64,
-    /// The phases from its last write on the old primary to its first on the new one, in their order.
+    /// The phases between the last write on the old primary and the first on the new one, in order.
     pub(crate) phases: Vec<(&'static str, f64)>,
     /// Acknowledged writes that the new primary does not have.
     pub(crate) lost: usize,
@@ -115,11 +114,11 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    /// Starts everything and waits until it is at rest.
+    /// Starts the cluster and waits until it is stable.
     pub(crate) async fn start(stage: &Stage, hosts: u8, timeline: bool) -> Self {
         let options = ClusterOptions { name: "bench".into(), hosts, ..lossless() };
         let options = if hosts < 3 { options.standalone() } else { options };
-        // How long each step took is told at `debug`.
+        // Step durations are logged at `debug`.
         let options = if timeline { options.set("*", "log.level", "debug") } else { options };
         let cluster = Cluster::start(stage, options).await;
         cluster.start_agents();
@@ -128,7 +127,7 @@ impl Bench {
         Self { cluster, primary: "db1".into(), timeline }
     }
 
-    /// One run, from rest to rest.
+    /// Injects the fault, measures the gap and restores the cluster.
     pub(crate) async fn run(&mut self, case: Case) -> Run {
         self.choose_primary(case).await;
         let writer = Writer::start(&self.cluster, WriterOptions::default());
@@ -168,7 +167,7 @@ impl Bench {
         run
     }
 
-    /// Moves the role to, or away from, the host whose ZooKeeper member leads, where the case asks for it.
+    /// Moves the primary to or from the ZooKeeper leader's host, as the case requires.
     async fn choose_primary(&mut self, case: Case) {
         if !matches!(case, Case::Host | Case::Leader) {
             return;
@@ -223,7 +222,7 @@ impl Bench {
         .await
     }
 
-    /// The old primary back as a replica, everything at rest.
+    /// Restores the old primary as a replica and waits until the cluster is stable.
     async fn heal(&self, case: Case, old: &str) {
         match case {
             Case::Mysqld => {
@@ -243,7 +242,7 @@ impl Bench {
                 self.cluster.host(old).start(Kind::Guard);
             }
             Case::Zookeeper | Case::Cable => self.cluster.heal(old),
-            // The fence has killed it.
+            // Fencing has killed mysqld.
             Case::Frozen => {}
         }
         if matches!(case, Case::Frozen | Case::Agent | Case::Unwatched | Case::Zookeeper | Case::Cable) {
@@ -252,7 +251,7 @@ impl Bench {
         at_rest(&self.cluster, &self.primary).await;
     }
 
-    /// What the agents logged from shortly before the gap until shortly after it.
+    /// Prints the agents' logs around the gap.
     fn print_timeline(&self, gap: Gap, clocks: (Instant, SystemTime)) {
         let margin = Duration::from_millis(20);
         let (from, to) = (rfc3339(wall(gap.from, clocks) - margin), rfc3339(wall(gap.to, clocks) + margin));
@@ -270,7 +269,7 @@ impl Bench {
     }
 }
 
-/// The writes around the end of a gap: when each was sent and answered.
+/// Prints the send time and outcome of each write during the gap.
 fn print_writes(written: &Written, gap: Gap, clocks: (Instant, SystemTime)) {
     for (id, write) in written.writes.iter().filter(|(_, write)| write.sent >= gap.from && write.sent <= gap.to) {
         let sent = rfc3339(wall(write.sent, clocks));
@@ -282,7 +281,7 @@ fn print_writes(written: &Written, gap: Gap, clocks: (Instant, SystemTime)) {
     }
 }
 
-/// From the last acknowledgement of the old primary to the first of the new one: as a rule the longest gap.
+/// Returns the gap between the old primary's last acknowledgement and the new one's first. It is usually the longest.
 fn change_of_hands(written: &Written, old: &str, new: &str) -> Option<Gap> {
     let times = |host: &str| -> Vec<Instant> {
         let its = written.writes.values().filter(|write| write.host == host);
@@ -291,13 +290,13 @@ fn change_of_hands(written: &Written, old: &str, new: &str) -> Option<Gap> {
     Some(Gap { from: times(old).into_iter().max()?, to: times(new).into_iter().min()? })
 }
 
-/// Faults come at no particular phase of the heartbeat (500 ms) or of a renewal.
+/// Sleeps for a random time, so that faults do not align with heartbeats (500 ms) or renewals.
 async fn random_phase() {
     let nanos = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().subsec_nanos();
     tokio::time::sleep(Duration::from_micros(u64::from(nanos) % 500_000)).await;
 }
 
-/// Between two answers of which the later came after `since`.
+/// Returns the longest gap between responses that ends at or after `since`.
 fn longest_pause(answers: &[Instant], since: Instant) -> Duration {
     let pauses = answers.windows(2).filter(|pair| pair[1] >= since).map(|pair| pair[1] - pair[0]);
     pauses.max().unwrap_or_default()
@@ -307,7 +306,7 @@ fn ms(length: Duration) -> f64 {
     length.as_secs_f64() * 1000.0
 }
 
-/// The wall time of an instant; `clocks` are both clocks at one moment.
+/// Converts `instant` to wall time. `clocks` is a simultaneous reading of both clocks.
 fn wall(instant: Instant, clocks: (Instant, SystemTime)) -> SystemTime {
     match instant.checked_duration_since(clocks.0) {
         Some(later) => clocks.1 + later,
@@ -319,7 +318,7 @@ fn rfc3339(at: SystemTime) -> String {
     format!("{:.6}", jiff::Timestamp::try_from(at).expect("now is within the calendar"))
 }
 
-/// The gap's parts (see the module [`crate`]).
+/// Splits the gap into the phases described in [`crate`].
 fn phases(gap: Gap, clocks: (Instant, SystemTime), history: &Value) -> Vec<(&'static str, f64)> {
     let recorded: Vec<(&'static str, f64)> =
         RECORDED.into_iter().map(|name| (name, history["phases"][name].as_f64().unwrap_or(f64::NAN))).collect();

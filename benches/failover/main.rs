@@ -1,22 +1,20 @@
-//! How fast, on real servers: `cargo bench --bench failover [-- --runs N] [--only CASE] [--hosts N] [--timeline]`.
+//! Measures failover time: `cargo bench --bench failover [-- --runs N] [--only CASE] [--hosts N] [--timeline]`.
 //!
-//! Three hosts, each with mysqld, a ZooKeeper member and the release build of the agent; session timeout 3 s, heartbeat
-//! 500 ms, renewals 300 ms, ZooKeeper's tick 200 ms, `lossless` with semi-sync. A client writes 200 rows a second all the
-//! while, follows `topology` by a watch and keeps a connection open to every server. Printed are Markdown tables.
+//! Three hosts each run mysqld, ZooKeeper and a release build of the agent in `lossless` mode. The session timeout is 3
+//! s, the heartbeat 500 ms, the renewal interval 300 ms and the ZooKeeper tick 200 ms. A client writes 200 rows per
+//! second, watches `topology` and stays connected to every server. The output is Markdown.
 //!
-//! **What is measured how.** The *gap* is the client's: the longest time without an acknowledged write, as a rule
-//! that from its last on the old primary to its first on the new one, which the phases divide. *raced*, *caught up*, *claimed*, *waited*, *promoted* and *published* are the winner's own, from
-//! `history/<epoch>`. *noticed* is what lies before them (from the last acknowledged write to the winner's noticing that
-//! there is no primary), *writing again* what comes after, by the wall clock that all processes of one machine share (the
-//! record has it in whole milliseconds). The percentiles of each row are its own: they do not add up. When mysqld is
-//! killed, most of *noticed* is the kernel's: a process counts as dead when all its memory and threads are gone
-//! (`--timeline` shows when the agent's watch on it fired). A host is killed with its ZooKeeper member, the cable first.
+//! The *gap* is the client's longest time without an acknowledged write. It is usually the change of primary:
 //!
-//! Two applications write beside that client, one through the client library and one through the router: their gaps should be the same but for
-//! some milliseconds.
+//! - *noticed* runs from the last acknowledged write until the winner detects the failure. After a mysqld kill, this is
+//!   mostly the kernel freeing memory and threads. `--timeline` shows when the agent saw the exit.
+//! - *raced*, *caught up*, *claimed*, *waited*, *promoted* and *published* come from `history/<epoch>`.
+//! - *writing again* is the rest. It uses the machine's wall clock, which the record stores in whole milliseconds.
 //!
-//! Nothing is asserted about time. Acknowledged writes that were lost and servers that were writable at once are
-//! counted in every run and printed; both have to be 0.
+//! Percentiles are per row and do not add up. Killing a host cuts its network first and includes its ZooKeeper server.
+//! Two more clients use the library and the router. Their gaps should differ by only a few milliseconds.
+//!
+//! Timings are not asserted. Each run reports lost acknowledged writes and overlapping writers. Both must be 0.
 
 mod cases;
 mod rest;
@@ -26,16 +24,16 @@ use clap::Parser;
 
 use cases::{Bench, Case};
 
-/// What may be chosen.
+/// Measures failover time on real servers.
 #[derive(Parser)]
 struct Options {
     /// Runs of each case.
     #[arg(long, default_value_t = 20)]
     runs: u32,
-    /// One case alone.
+    /// Run only this case.
     #[arg(long, value_enum)]
     only: Option<Case>,
-    /// Hosts of the cluster; below three with one member of ZooKeeper, for `mysqld` and `switch` alone.
+    /// Number of hosts. Fewer than three use one ZooKeeper server and support only `mysqld` and `switch`.
     #[arg(long, default_value_t = 3)]
     hosts: u8,
     /// Print what the agents logged during each gap, on stderr.

@@ -1,22 +1,22 @@
-//! Agent and guard at rest: no client, nothing wrong.
+//! Resource usage of the agent and the guard in a healthy, idle cluster.
 
 use std::time::{Duration, Instant};
 
 use support::{Cluster, Kind, resident_kb};
 
-/// How long it is watched.
+/// The measurement period.
 const LENGTH: Duration = Duration::from_secs(20);
 
 /// `USER_HZ`: 100 on every Linux that Rust runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// What was found.
+/// The measurements for the cluster.
 pub(crate) struct Rest {
-    /// Agent by agent.
+    /// One entry per host.
     pub(crate) agents: Vec<AgentAtRest>,
-    /// How long it was watched.
+    /// The elapsed time.
     pub(crate) length: Duration,
-    /// Transactions of the ensemble meanwhile, by its zxid: all agents' writes, and whatever else there was.
+    /// ZooKeeper transactions from all clients, counted by zxid.
     pub(crate) transactions: u64,
 }
 
@@ -28,13 +28,13 @@ pub(crate) struct AgentAtRest {
     pub(crate) resident_kb: u64,
     /// Processor time used, as a share of one core.
     pub(crate) cpu: f64,
-    /// Writes of its node below `agents`: one in each renewal.
+    /// Writes to `agents/<name>`, one per renewal.
     pub(crate) renewals: u64,
-    /// `VmRSS` of the guard beside it, in kB.
+    /// `VmRSS` of the host's guard, in kB.
     pub(crate) guard_kb: u64,
 }
 
-/// Watches the agents of a cluster at rest, and their guards.
+/// Measures the agents and guards of an idle cluster.
 pub(crate) async fn measure(cluster: &Cluster) -> Rest {
     let before = snapshot(cluster).await;
     let started = Instant::now();
@@ -63,7 +63,7 @@ struct Snapshot {
 }
 
 async fn snapshot(cluster: &Cluster) -> Snapshot {
-    // The session is made first: that is a transaction too.
+    // Connect first, because creating a session is also a transaction.
     let client = cluster.tree.client().await.unwrap_or_else(|failure| panic!("{failure}"));
     let leader = cluster.zookeeper_leader().await;
     let answer = cluster.four_letters(&leader.name, "srvr").await.unwrap_or_else(|failure| panic!("{failure}"));

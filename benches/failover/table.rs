@@ -10,7 +10,7 @@ fn row(name: &str, mut values: Vec<f64>, targets: &str) {
     println!("| {name} | {median:.0} | {p90:.0} | {max:.0} | {targets} |");
 }
 
-/// The gap and its phases.
+/// Prints the gap and its phases.
 pub(crate) fn print_case(case: Case, runs: &[Run]) {
     let Some(first) = runs.first() else { return };
     println!("\n| {case}, {} runs, ms | median | p90 | max | wanted |\n| --- | ---: | ---: | ---: | --- |", runs.len());
@@ -31,7 +31,7 @@ pub(crate) fn print_case(case: Case, runs: &[Run]) {
     println!("Acknowledged writes lost: {lost}. Runs in which two servers took writes at once: {overlaps}.");
 }
 
-/// The agent at rest.
+/// Prints the idle resource usage.
 pub(crate) fn print_rest(rest: &Rest) {
     println!(
         "\n| agent at rest, {:.0} s | resident MB | % of a core | renewals | its guard, resident MB |\n\

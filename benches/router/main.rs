@@ -1,11 +1,11 @@
-//! What it costs to go through a router: `cargo bench --bench router`, some two minutes.
+//! Measures router overhead: `cargo bench --bench router`. Takes about two minutes.
 //!
-//! One mysqld, and the same load on it four ways: directly, through `mysql-ha-agent route`, through HAProxy in TCP mode, and through MySQL Router.
-//! They take turns of a second, so that whatever else the machine does meets all of them. All of it, the client too, runs on this one machine:
-//! the fewer cores, the more of the difference in throughput is the processor time that each of them takes from mysqld and client.
+//! The same load reaches one mysqld directly and through `mysql-ha-agent route`, HAProxy (TCP mode) and MySQL Router.
+//! The routes alternate in one-second samples, so background noise affects all of them. Everything runs on one machine.
+//! With few cores, throughput largely reflects the CPU time that a proxy takes from mysqld and the client.
 //!
-//! *Added* is the difference to the direct way. Resident is the process in between with so many idle connections, each logged in. Nothing
-//! is asserted about any of it.
+//! *Added* is the difference from the direct route. *Resident* is the proxy's memory with idle, authenticated
+//! connections. No result is asserted.
 
 mod ways;
 
@@ -22,22 +22,22 @@ use tokio::task::JoinSet;
 
 use ways::Way;
 
-/// How often each way has its turn.
+/// Samples per route.
 const ROUNDS: usize = 8;
-/// How long a turn takes, once for each figure.
+/// Duration of one latency or throughput sample.
 const TURN: Duration = Duration::from_secs(1);
-/// Connections that ask at once for the throughput; one alone for the time that an answer takes.
+/// Concurrent connections for throughput. Latency uses one.
 const BUSY: usize = 8;
 const IDLE: usize = 5000;
-/// What mysqld and the routers are to take.
+/// The connection limit of mysqld and the proxies.
 const CONNECTIONS: usize = IDLE + 500;
 
-/// What was found of one way.
+/// The measurements for one route.
 #[derive(Default)]
 struct Found {
-    /// Answers a second, turn by turn.
+    /// Queries per second in each sample.
     rates: Vec<f64>,
-    /// Microseconds, answer by answer.
+    /// Latency of each query in microseconds.
     times: Vec<f64>,
     idle_mb: Option<f64>,
 }
@@ -51,7 +51,7 @@ fn main() {
         let mut all = ways.each_ref().map(|_| Found::default());
         for _ in 0..ROUNDS {
             for (way, found) in ways.iter().zip(&mut all) {
-                // A task, as applications have it: an answer to what runs here would come by way of another thread.
+                // Spawn a task, as applications do. Waking the main future would add a thread hop.
                 let alone = tokio::spawn(answers(way.connect().await, Instant::now() + TURN));
                 found.times.extend(alone.await.expect("it does not panic"));
                 found.rates.push(rate(way).await);
@@ -67,7 +67,7 @@ fn main() {
     });
 }
 
-/// How long each answer took until `end`, one question after the other.
+/// Runs queries sequentially until `end` and returns their latencies in microseconds.
 async fn answers(mut conn: Conn, end: Instant) -> Vec<f64> {
     let mut times = Vec::new();
     while Instant::now() < end {
@@ -91,7 +91,7 @@ async fn idle_mb(way: &Way, pid: u32) -> f64 {
     resident_kb(pid) as f64 / 1024.0
 }
 
-/// Waits until mysqld has ended the connections of the last turn.
+/// Waits until mysqld has closed the previous sample's connections.
 async fn all_gone(hand: &Hand) {
     wait_for("idle connections are closed", LIMIT, async || {
         let count =

@@ -1,4 +1,4 @@
-//! The ways from a client to the same server.
+//! The compared routes from a client to one server.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,12 +8,11 @@ use serde_json::json;
 use support::manual_topology::{Hand, LIMIT, app};
 use support::{MYSQL_PORT, Program, Router, free, repository, wait_for};
 
-/// One of them.
+/// A direct or proxied route.
 pub(crate) struct Way {
     pub(crate) name: &'static str,
     host: String,
     port: u16,
-    /// What stands in between.
     through: Through,
 }
 
@@ -24,7 +23,7 @@ enum Through {
 }
 
 impl Way {
-    /// All of them, ready.
+    /// Starts all routes and waits until they accept connections.
     pub(crate) async fn all(hand: &Hand, folder: &Path, connections: usize) -> [Self; 4] {
         let fetched = Command::new(repository().join("tests/servers")).args(["tools", "mysqlrouter"]).status();
         assert!(fetched.is_ok_and(|status| status.success()), "tests/servers failed");
@@ -62,7 +61,7 @@ impl Way {
         Conn::new(self.options()).await.unwrap_or_else(|error| panic!("{}: {error}", self.name))
     }
 
-    /// The process in between.
+    /// Returns the proxy's process id.
     pub(crate) fn pid(&self) -> Option<u32> {
         match &self.through {
             Through::Nothing => None,
@@ -81,7 +80,7 @@ fn haproxy(hand: &Hand, folder: &Path, server: &str, connections: usize) -> Way 
     Way::local("HAProxy, TCP mode", port, start(hand, folder, "haproxy", &["-db", "-f"], &text))
 }
 
-/// TLS and login pass through it as well.
+/// Starts MySQL Router. Like the other proxies, it passes TLS and authentication through.
 fn mysqlrouter(hand: &Hand, folder: &Path, server: &str, connections: usize) -> Way {
     let port = free();
     let plugins = repository().join("target/servers/mysqlrouter/usr/lib/mysqlrouter/plugin");
@@ -94,7 +93,7 @@ fn mysqlrouter(hand: &Hand, folder: &Path, server: &str, connections: usize) -> 
     Way::local("MySQL Router", port, start(hand, folder, "mysqlrouter", &["-c"], &text))
 }
 
-/// A program with a configuration file, which is named last.
+/// Writes `text` to a configuration file and starts the program with that file as its last argument.
 fn start(hand: &Hand, folder: &Path, name: &str, words: &[&str], text: &str) -> Through {
     let file = folder.join(name).with_extension("conf").display().to_string();
     std::fs::write(&file, text).expect("its configuration can be written");

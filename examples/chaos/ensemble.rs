@@ -1,13 +1,12 @@
-//! An ensemble that stands still although all its members are up and follow a leader.
+//! Detects two ZooKeeper bugs that only an operator can repair. The chaos run repairs and counts them.
 //!
-//! ZooKeeper 3.8 can end up so when its leader was cut off for less than it takes to step down: the followers connect to it anew, the
-//! acknowledgement of a proposal that it had outstanding counts as that of their joining (see ZOOKEEPER-4685), and from then on
-//! nothing is committed any more. Sessions live, reads are answered, no write is. It is nothing that an agent could mend: an
-//! operator restarts the leader, and so does the chaos. How often is among the figures.
+//! **Stalled ensemble.** A ZooKeeper 3.8 leader is partitioned too briefly to step down. When the followers reconnect,
+//! it mistakes the ack of an outstanding proposal for the ack of their joining (ZOOKEEPER-4685). Sessions and reads
+//! still work, but nothing commits. The fix is to restart the leader.
 //!
-//! And a member that holds other data than the ensemble: a follower that loses its leader keeps writing its log from before beside the
-//! new one (ZOOKEEPER-4712, ZOOKEEPER-4785; mended in 3.9.3), and what was never committed is in its data after a restart. Seen: an
-//! agent's node that was there on four members and gone on the fifth, for good. `check` names it; the mend is to empty its data.
+//! **Inconsistent server.** A follower that loses its leader keeps writing its old log next to the new one. After a
+//! restart it has uncommitted data (ZOOKEEPER-4712, ZOOKEEPER-4785, fixed in 3.9.3). In one run, an agent's node was
+//! permanently missing on one of five servers. `check` reports this. The fix is to wipe that server's data.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,7 +19,7 @@ const STILL: Duration = Duration::from_secs(10);
 /// How long one write may take before another is tried.
 const WRITE: Duration = Duration::from_secs(2);
 
-/// The leader, where nothing has been committed for a while, not even a write of ours: agents that write no more are no fault of ZooKeeper's.
+/// Returns the leader if the ensemble is stalled. Tries a write, so that idle agents are not mistaken for a stall.
 pub(crate) async fn stands_still(cluster: &Cluster) -> Option<Arc<Host>> {
     let (leader, before) = last_applied(cluster).await?;
     if tokio::time::timeout(STILL, commit(cluster)).await.is_ok() {
@@ -30,7 +29,7 @@ pub(crate) async fn stands_still(cluster: &Cluster) -> Option<Arc<Host>> {
     (leader.name == same.name && before == after).then_some(leader)
 }
 
-/// Ends when a write of ours is committed.
+/// Retries a write until it commits.
 async fn commit(cluster: &Cluster) {
     let write = async || {
         let client = cluster.tree.client().await.ok()?;
@@ -41,7 +40,7 @@ async fn commit(cluster: &Cluster) {
     }
 }
 
-/// The leader and the last transaction that it has applied, where every member serves.
+/// Returns the leader and its last zxid, if all servers are serving.
 async fn last_applied(cluster: &Cluster) -> Option<(Arc<Host>, String)> {
     let mut found = None;
     for host in &cluster.hosts {
@@ -54,7 +53,7 @@ async fn last_applied(cluster: &Cluster) -> Option<(Arc<Host>, String)> {
     found
 }
 
-/// The member whose ephemeral nodes are not those of most others, where that stays so.
+/// Returns a server whose ephemeral nodes differ from all others' in two consecutive checks.
 pub(crate) async fn holds_other_data(cluster: &Cluster) -> Option<Arc<Host>> {
     let before = differs(cluster).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;

@@ -1,8 +1,7 @@
-//! The program behind `tests/chaos`: random faults on real servers under writers, for as long as asked, and every promise
-//! checked after each round.
+//! Implements `tests/chaos`: injects random faults into real servers under load, and checks every guarantee.
 //!
-//! Ends with 0 only if everything held; with 1 if not (the files of all hosts are kept, and how to repeat it is printed), 2
-//! for a wrong option. `MYSQL_HA_AGENT` is the agent's binary (default: the one in the same Cargo profile).
+//! Exits with 0 on success, 1 on a violation and 2 on a usage error. A failed run keeps all hosts' files and prints the
+//! command to repeat it. `MYSQL_HA_AGENT` overrides the agent binary (default: the one in the same Cargo profile).
 
 mod ensemble;
 mod password;
@@ -20,11 +19,11 @@ use clap::Parser;
 use run::{Order, Story, run};
 use support::interrupt::Interrupt;
 
-/// Random faults on real servers under writers; every promise is checked after each round.
+/// Injects random faults into real servers under load, and checks every guarantee after each round.
 #[derive(Parser)]
 #[command(name = "tests/chaos")]
 struct Options {
-    /// For how long; a round that has begun is brought to its end.
+    /// How long to run. The last round always completes.
     #[arg(long, default_value_t = 3)]
     minutes: u64,
     /// Decides what happens, where and when.
@@ -62,7 +61,7 @@ fn main() {
         })
     }));
     if interrupt.is_raised() {
-        // A copy that was under way may have gone on after the stage was cleared.
+        // A running copy may have recreated files after the cleanup.
         places.iter().for_each(|place| drop(std::fs::remove_dir_all(place)));
     }
     std::process::exit(outcome.unwrap_or_else(|_| {

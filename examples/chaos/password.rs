@@ -1,12 +1,12 @@
-//! The agents' password, changed under running agents as by an operator: `ALTER USER` on the primary, and their files later.
+//! Rotates the agents' password as an operator would: `ALTER USER` on the primary first, the configuration files later.
 //!
-//! Until both agree, no agent can open a new connection to any server. The hazards and their rules:
+//! Until both match, agents cannot open new connections. Three cases need care:
 //!
-//! | hazard | rule |
-//! | --- | --- |
-//! | the statement waits for its acknowledgement, and every new login with it | given up after a while, and tried again: it may have come to its end |
-//! | a server was down meanwhile and knows the old password when it is back | each file has the one that its own server knows ([`hand_out`]) |
-//! | that agent cannot log in to the primary, and without this it follows nobody; the same where an old primary alone has the new one | both are right on the primary until all follow ([`put_back`]) |
+//! - The statement can wait for a semi-sync ack and block all new logins. It times out, may still commit, and is
+//!   retried.
+//! - A server that was down still has the old password. Each file gets its own server's password ([`hand_out`]).
+//! - That server's agent cannot log in to the primary, so it cannot rejoin. The same happens if only an old primary has
+//!   the new password. The primary accepts both passwords until all servers replicate ([`put_back`]).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,19 +19,18 @@ use support::{Cluster, Host};
 use super::plan::Place;
 use super::strike::{Struck, host_of};
 
-/// With this one every round begins and ends; [`Cluster::rebuild`] knows no other.
+/// The password at the start and end of each round. [`Cluster::rebuild`] requires it.
 const FIRST: &str = "agent-secret";
 const SECOND: &str = "another-secret";
-/// How long a login or a statement is waited for.
+/// Timeout for a login or a statement.
 const LIMIT: Duration = Duration::from_secs(2);
 
-/// Makes the second password the only one, on the primary and by replication everywhere.
+/// Sets the second password on the primary. The change replicates.
 pub(crate) async fn change(cluster: &Cluster) -> Result<(), String> {
     alter(host_of(cluster, Place::Primary).await, &format!("IDENTIFIED BY '{SECOND}'")).await
 }
 
-/// Each agent whose server knows another password than its file gets that one. An error while a server knows the second alone, or does
-/// not answer.
+/// Configures each agent with its server's password. Fails while a server rejects the first one or does not respond.
 pub(crate) async fn hand_out(cluster: &Cluster, struck: &Struck) -> Result<(), String> {
     join_all(cluster.hosts.iter().map(|host| hand_out_to(host, struck))).await.into_iter().collect()
 }
@@ -46,7 +45,7 @@ async fn hand_out_to(host: &Host, struck: &Struck) -> Result<(), String> {
     if known == FIRST { Ok(()) } else { Err(format!("{} does not know the agents' first password yet", host.name)) }
 }
 
-/// The faults are over: lets the agents in by both passwords, and gives them the first again. An error while something is left to do.
+/// Makes the primary accept both passwords, and moves the agents back to the first. Fails until that is complete.
 pub(crate) async fn put_back(cluster: &Cluster, struck: &Struck) -> Result<(), String> {
     if !struck.rotated.load(Ordering::Relaxed) {
         return Ok(());
@@ -61,11 +60,11 @@ pub(crate) async fn put_back(cluster: &Cluster, struck: &Struck) -> Result<(), S
     handed_out
 }
 
-/// All follow, and their agents have the first password: the second is right no more.
+/// Discards the second password. All servers must be replicating, and all agents must use the first.
 pub(crate) async fn forget_second(cluster: &Cluster, struck: &Struck) -> Result<(), String> {
     if struck.rotated.load(Ordering::Relaxed) {
         let primary = host_of(cluster, Place::Primary).await;
-        // In this order the first is right all the while, whichever of the two is the older one.
+        // This order keeps the first password valid throughout, whichever is the older one.
         alter(primary, &format!("IDENTIFIED BY '{FIRST}'")).await?;
         alter(primary, "DISCARD OLD PASSWORD").await?;
         struck.rotated.store(false, Ordering::Relaxed);
@@ -73,7 +72,7 @@ pub(crate) async fn forget_second(cluster: &Cluster, struck: &Struck) -> Result<
     Ok(())
 }
 
-/// Changes the agents' account. An error also where the statement still waits.
+/// Alters the agents' account. After a timeout error, the statement may still be running.
 async fn alter(primary: &Host, change: &str) -> Result<(), String> {
     let mut conn = primary.connect(false).await?;
     match tokio::time::timeout(LIMIT, conn.query_drop(format!("ALTER USER agent {change}"))).await {
@@ -82,7 +81,7 @@ async fn alter(primary: &Host, change: &str) -> Result<(), String> {
     }
 }
 
-/// Whether the server lets the agents in by this password. An error where it does not say.
+/// Returns whether the server accepts `password`. Fails on any error other than access denied.
 async fn lets_in(host: &Host, password: &str) -> Result<bool, String> {
     const ACCESS_DENIED: u16 = 1045;
     let login = OptsBuilder::default().user(Some("agent")).pass(Some(password)).socket(host.socket().to_str());

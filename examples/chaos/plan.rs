@@ -1,7 +1,7 @@
-//! What happens, where and when: decided by the seed alone, so that a run can be repeated.
+//! Generates the fault schedule from the seed, so that a run can be repeated.
 //!
-//! A plan is a list of rounds; each begins and ends at rest. Where a fault strikes is a place (*the primary* at the moment
-//! of the fault, or a host by its number): who is the primary depends on the machine's timing, the plan does not.
+//! Each round starts and ends with a stable cluster. A fault targets a numbered host or the current primary. Which host
+//! is the primary depends on timing, but the plan does not.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use support::{Kind, Way};
 
 use super::workload::Job;
 
-/// What is done.
+/// The kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum What {
     /// SIGKILL, and started again afterwards.
@@ -20,52 +20,52 @@ pub(crate) enum What {
     Freeze(Kind),
     /// SIGTERM, and started again afterwards.
     Stop(Kind),
-    /// Agent and guard of the host stand still at once.
+    /// Suspends the host's agent and guard together.
     FreezeWatchers,
-    /// The host's power.
+    /// Powers off the host.
     KillHost,
-    /// The power of its whole room.
+    /// Powers off the host's zone.
     KillRoom,
-    /// The host's virtual machine stands still.
+    /// Suspends the whole host, like a paused VM.
     FreezeHost,
-    /// The host's cable.
+    /// Disconnects the host from the network.
     CutHost,
-    /// Between the agent of the host and ZooKeeper.
+    /// Blocks traffic between the agent and ZooKeeper.
     CutZookeeper,
-    /// The same, one way.
+    /// Blocks ZooKeeper traffic in one direction.
     CutZookeeperOneWay(Way),
-    /// MySQL's traffic between the host and one other.
+    /// Blocks MySQL traffic between the host and one peer.
     CutMysql,
-    /// The same, one way.
+    /// Blocks MySQL traffic with one peer in one direction.
     CutMysqlOneWay(Way),
-    /// MySQL's traffic between the host and all others.
+    /// Blocks MySQL traffic between the host and all others.
     CutMysqlAll,
     /// `FLUSH TABLES WITH READ LOCK`.
     ReadLock,
     /// `LOCK INSTANCE FOR BACKUP`.
     InstanceLock,
-    /// The connections of the host's agent, killed again and again.
+    /// Repeatedly kills the agents' connections to the server.
     KillConnections,
-    /// Every connection that the host's server has to give.
+    /// Exhausts `max_connections`.
     TakeConnections,
     /// `STOP REPLICA SQL_THREAD`.
     StopApplier,
     /// `STOP REPLICA IO_THREAD`.
     StopReceiver,
-    /// The agents' password is changed on the servers; their files learn of it afterwards.
+    /// Changes the agents' password in MySQL, and later in their configuration.
     RotatePassword,
-    /// The disk with the data of the host's server is full.
+    /// Fills the server's data disk.
     FillDisk,
-    /// `promote`, to wherever the best candidate is.
+    /// Runs `promote` without a target.
     Promote,
-    /// `pause` for the fault's length.
+    /// Runs `pause` for the fault's duration.
     Pause,
-    /// All ZooKeeper members stand still.
+    /// Suspends all ZooKeeper servers.
     FreezeEnsemble,
 }
 
 impl What {
-    /// The kind's name, for the figures at the end.
+    /// Returns the name used in the report.
     pub(crate) fn name(self) -> String {
         match self {
             Self::Kill(kind) => format!("kill {kind:?}").to_lowercase(),
@@ -112,10 +112,10 @@ impl What {
     }
 }
 
-/// Where it is done.
+/// The target of a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// On the host of the primary, or of the last one.
+    /// The current or most recent primary.
     Primary,
     /// On db`n`.
     Host(u8),
@@ -124,20 +124,20 @@ pub(crate) enum Place {
 /// One fault.
 #[derive(Clone, Debug)]
 pub(crate) struct Fault {
-    /// What.
+    /// The kind of fault.
     pub(crate) what: What,
-    /// Where.
+    /// The target.
     pub(crate) place: Place,
-    /// The other end of a partial partition: this many hosts further.
+    /// The other end of a partial partition, as an offset from the target host.
     pub(crate) peer: u8,
-    /// When, from the round's beginning.
+    /// The delay before the fault starts.
     pub(crate) after: Duration,
-    /// For how long.
+    /// The duration.
     pub(crate) length: Duration,
 }
 
 impl Fault {
-    /// Whether it keeps the primary away for much longer than its lease lasts (10 s): another has to take over meanwhile.
+    /// Returns whether the primary is down for much longer than the lease TTL (10 s), so a failover is expected.
     pub(crate) fn outlasts_the_lease(&self) -> bool {
         let away = matches!(self.what, What::Kill(Kind::Mysqld) | What::KillHost | What::FreezeHost | What::CutHost);
         away && self.place == Place::Primary && self.length > Duration::from_secs(16)
@@ -158,14 +158,14 @@ impl fmt::Display for Fault {
 /// A round's faults.
 pub(crate) type Round = Vec<Fault>;
 
-/// Whether a role may change by these faults: by one alone, or because several ZooKeeper members are gone at once.
+/// Returns whether these faults may change a role. Losing several ZooKeeper servers at once also counts.
 pub(crate) fn may_change_a_role(faults: &[Fault]) -> bool {
     let members = [What::Kill(Kind::Zookeeper), What::Freeze(Kind::Zookeeper)];
     let of_members = faults.iter().filter(|fault| members.contains(&fault.what)).count();
     of_members > 1 || faults.iter().any(|fault| !fault.what.changes_no_role())
 }
 
-/// How long a pause may take to be in force: nothing else strikes before.
+/// Other faults wait this long for a pause to take effect.
 const IN_FORCE: Duration = Duration::from_secs(3);
 
 /// The plan of a seed, round by round.
@@ -175,12 +175,12 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// The plan for so many hosts.
+    /// Creates the plan for a cluster of `hosts` hosts.
     pub(crate) fn new(seed: u64, hosts: u8) -> Self {
         Self { chance: Chance::new(seed), hosts }
     }
 
-    /// The next round: one fault as a rule, several at once now and then. During a pause something always fails: by itself it shows nothing.
+    /// Returns the next round of one to three faults. A pause tests nothing alone, so it always gets another fault.
     pub(crate) fn round(&mut self) -> Round {
         let count = match self.chance.between(0, 10) {
             0..=5 => 1,
@@ -190,7 +190,7 @@ impl Plan {
         let mut round: Round = Vec::new();
         while round.len() < count || round.iter().all(|fault| fault.what == What::Pause) {
             let fault = self.fault(round.is_empty());
-            // Twice the same at one place is one.
+            // Skip duplicates.
             if !round.iter().any(|other| other.what == fault.what && other.place == fault.place) {
                 round.push(fault);
             }
@@ -210,11 +210,11 @@ impl Plan {
     fn fault(&mut self, first: bool) -> Fault {
         let what = self.what();
         let at_primary = match what {
-            // No other server takes the statement.
+            // Only the primary accepts `ALTER USER`.
             What::RotatePassword => true,
-            // One in a round: a second would take the place of the first.
+            // A fixed target allows one pause per round. A second would replace the first.
             What::Pause => true,
-            // On a primary nothing happens by these.
+            // These have no effect on a primary.
             What::StopApplier | What::StopReceiver => false,
             _ => self.chance.percent(60),
         };
@@ -223,9 +223,9 @@ impl Plan {
             false => Place::Host(1 + self.small(self.hosts)),
         };
         let after = if first || what == What::Pause { 0 } else { self.chance.between(0, 4000) };
-        // Shorter than a session's timeout, about as long, and much longer (it is 10 s).
+        // Shorter than, close to, or much longer than the 10 s session timeout.
         let length = match self.chance.between(0, 3) {
-            // So long that without it others would take over meanwhile.
+            // Long enough that an unpaused cluster would fail over.
             _ if what == What::Pause => self.chance.between(20_000, 30_000),
             0 => self.chance.between(100, 6000),
             1 => self.chance.between(6000, 14_000),

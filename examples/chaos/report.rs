@@ -1,56 +1,56 @@
-//! The figures of a run.
+//! The statistics of a run.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// Everything that is counted.
+/// Counters for the final report.
 #[derive(Debug, Default)]
 pub(crate) struct Figures {
-    /// Rounds that came to their end.
+    /// Completed rounds.
     pub(crate) rounds: u32,
     /// Faults by kind.
     pub(crate) faults: BTreeMap<String, u32>,
-    /// Faults that kept the primary away for longer than its lease lasts.
+    /// Faults that kept the primary down for longer than the lease TTL.
     pub(crate) outlasting: u32,
-    /// Role changes that nobody had asked for.
+    /// Unplanned role changes.
     pub(crate) failovers: u32,
-    /// Of those, the ones by which another server took over.
+    /// Failovers to a different server.
     pub(crate) taken_over: u32,
-    /// Of those, the ones in a round of which no fault is to change a role. A machine that stands still for seconds has some, too.
+    /// Failovers in rounds whose faults should change no role. A stalled test machine also causes these.
     pub(crate) unprovoked: u32,
-    /// Planned switches that changed the role.
+    /// Completed switchovers.
     pub(crate) switches: u32,
-    /// Planned switches that were refused or undone.
+    /// Switchovers that were refused or rolled back.
     pub(crate) refused: u32,
-    /// Pauses that were in force while something failed.
+    /// Pauses that were active during a fault.
     pub(crate) pauses: u32,
     /// Transactions that sysbench committed.
     pub(crate) sysbench_transactions: u64,
-    /// Writes that a server said OK to.
+    /// Writes acknowledged to a client.
     pub(crate) acknowledged: usize,
-    /// Of those, the ones that are missing.
+    /// Acknowledged writes that are missing.
     pub(crate) lost: usize,
-    /// How long two servers took writes at once.
+    /// Time with two writable servers, excluding the two allowed cases below.
     pub(crate) two_writers: Duration,
-    /// The same within the second that a thawed host has.
+    /// Overlap within one second after a suspended host resumed.
     pub(crate) thawed: Duration,
-    /// The same while agent and guard of its host were gone at once.
+    /// Overlap while a host's agent and guard were both down.
     pub(crate) unwatched: Duration,
-    /// Servers that came back with transactions of their own and were rebuilt.
+    /// Servers rebuilt because of errant transactions or purged binary logs.
     pub(crate) rebuilt: u32,
-    /// How often the ensemble stood still with all its members up, and its leader was restarted.
+    /// ZooKeeper leader restarts because the ensemble stalled.
     pub(crate) stood_still: u32,
-    /// How often a ZooKeeper member held other data than the others, and was emptied.
+    /// ZooKeeper servers wiped because of inconsistent data.
     pub(crate) other_data: u32,
-    /// Rounds that did not heal.
+    /// Rounds after which the cluster did not recover.
     pub(crate) unhealed: u32,
-    /// The longest healing after the last fault of a round had ended.
+    /// The longest recovery time after a round's last fault.
     pub(crate) longest_healing: Duration,
 }
 
 impl Figures {
-    /// Whether every promise was kept.
+    /// Returns whether every guarantee held.
     pub(crate) fn all_kept(&self) -> bool {
         self.lost == 0 && self.two_writers.is_zero() && self.unhealed == 0
     }

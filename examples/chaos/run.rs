@@ -1,4 +1,4 @@
-//! A run: rounds of faults under several writers, and what has to hold after each.
+//! Runs rounds of faults under load and checks the invariants after each.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,12 +16,12 @@ use super::strike::{Strike, Struck, Why, host_of, room, supervise};
 use super::workload::{self, Job, Sysbench};
 use super::{ensemble, password};
 
-/// How long the cluster may take to come back to one primary with all others following, once every fault is over: some
-/// session timeouts, mysqld's crash recovery, and a rebuilt server, on a machine that does other things too.
+/// Timeout for full recovery after the last fault. Covers several session timeouts, crash recovery and a rebuild on a
+/// busy machine.
 const HEALED: Duration = Duration::from_secs(90);
-/// How often a mysqld that has found its disk full looks for room.
+/// The interval at which mysqld retries a write to a full disk.
 const ROOM: Duration = Duration::from_secs(60);
-/// Clients that write all the while, each with so many connections and rows a second.
+/// Number of writers. Each has `WORKERS` connections and writes `RATE` rows per second.
 const WRITERS: usize = 3;
 const WORKERS: u32 = 2;
 const RATE: u32 = 20;
@@ -36,10 +36,10 @@ const MYSQLD: [&str; 5] = [
     "--loose-innodb-redo-log-capacity=100M",
 ];
 
-/// What was asked for.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Order {
-    /// For how long; a round that has begun is brought to its end.
+    /// How long to run. The last round always completes.
     pub(crate) length: Duration,
     /// Decides the plan.
     pub(crate) seed: u64,
@@ -49,10 +49,9 @@ pub(crate) struct Order {
     pub(crate) no_faults: bool,
 }
 
-/// What has happened so far: for the report of a failure, which comes out of a panic.
+/// The event log. It is shared so that it can be printed after a panic.
 pub(crate) type Story = Arc<Mutex<Vec<String>>>;
 
-/// A run under way.
 struct Run<'a> {
     cluster: &'a Cluster,
     struck: &'a Struck,
@@ -64,7 +63,7 @@ struct Run<'a> {
     started: Instant,
 }
 
-/// A cluster in which all is well.
+/// The state of a healthy cluster.
 #[derive(Clone, Debug)]
 struct Rest {
     primary: String,
@@ -72,7 +71,7 @@ struct Rest {
     renewals: u64,
 }
 
-/// Runs rounds until the time is over; the figures. Panics with what was broken, so that the files are kept.
+/// Runs rounds until time is up and returns the statistics. Panics on a violation, which keeps the hosts' files.
 pub(crate) async fn run(stage: &Stage, order: Order, story: &Story) -> Figures {
     let options = ClusterOptions {
         name: "chaos".into(),
@@ -146,7 +145,7 @@ async fn disturbance(cluster: &Cluster) -> String {
     }
 }
 
-/// Follows `topology` and ends only when its epoch went backwards.
+/// Watches `topology` and returns only if its epoch decreases.
 async fn epochs_grow(cluster: &Cluster) -> String {
     let mut topology = cluster.tree.follow_topology();
     let mut highest = 0;
@@ -169,7 +168,7 @@ impl Run<'_> {
         self.story.lock().unwrap_or_else(PoisonError::into_inner).push(line);
     }
 
-    /// One round, from rest to rest.
+    /// Injects one round of faults, waits for recovery and checks the invariants.
     async fn round(&mut self, faults: &Round, (job, head_start): (Job, Duration)) {
         let number = self.figures.rounds + 1;
         let at = self.started.elapsed().as_secs();
@@ -200,7 +199,7 @@ impl Run<'_> {
         }
         let was_full = faults.iter().any(|fault| fault.what == What::FillDisk);
         let primary = self.heal(if was_full { HEALED + ROOM } else { HEALED }).await;
-        // The clients get on again, all of them.
+        // Every client must make progress again.
         join_all(writers.iter().map(|writer| writer.wait_for_acknowledged(10))).await;
 
         for written in join_all(writers.into_iter().map(Writer::stop)).await {
@@ -223,10 +222,10 @@ impl Run<'_> {
         Strike { cluster: self.cluster, struck: self.struck, host, fault }.run().await;
     }
 
-    /// All faults are over: everything comes back by itself, but for what an operator has to decide. The primary.
+    /// Waits for recovery and returns the primary. Intervenes only where an operator would have to.
     ///
-    /// What is published may be older than the last fault, which may yet have its consequences: all has to be well, with the
-    /// same primary in the same epoch, for so many renewals of its lease.
+    /// The published state may predate the last fault. The cluster must therefore stay healthy, with the same primary
+    /// and epoch, for several lease renewals.
     async fn heal(&mut self, limit: Duration) -> String {
         const RENEWALS: u64 = 10;
         let mut over = Instant::now();
@@ -274,7 +273,7 @@ impl Run<'_> {
         }
     }
 
-    /// What no agent can mend and an operator would; whether it was that.
+    /// Repairs a stalled or inconsistent ensemble. Returns whether a repair was needed.
     async fn mend_ensemble(&mut self, seen: &str) -> bool {
         if let Some(leader) = ensemble::stands_still(self.cluster).await {
             self.tell(format!("  ZooKeeper stands still: its leader, on {}, is restarted ({seen})", leader.name));
@@ -294,9 +293,9 @@ impl Run<'_> {
         true
     }
 
-    /// The primary, if all is well; else what is not.
+    /// Returns the cluster's state if it is healthy, or else the first problem.
     async fn look(&mut self, faults_ended: Instant) -> Result<Rest, String> {
-        // First, since it may be what keeps the agents from all else.
+        // Do this first, because a wrong password can block all other recovery.
         let put_back = password::put_back(self.cluster, self.struck).await;
         let tree = &self.cluster.tree;
         let topology = tree.get("topology").await?.ok_or("there is no topology")?;
@@ -305,7 +304,7 @@ impl Run<'_> {
             let name = &host.name;
             let agent = tree.get(&format!("agents/{name}")).await?.ok_or_else(|| format!("{name}: no agent"))?;
             let (reason, detail) = (&agent["reason"], &agent["detail"]);
-            // Transactions of its own; or the host that it was being copied from was struck meanwhile, and it has nothing.
+            // The server has errant transactions, or is empty because a fault hit its clone donor.
             let words = detail.as_str().unwrap_or_default();
             if (*reason == "diverged" || words.contains("has purged binlogs")) && *name != primary {
                 self.struck.unwatched(host, self.cluster.rebuild(name, &primary)).await?;
@@ -324,7 +323,7 @@ impl Run<'_> {
                 return Err(format!("{name} is {state}: {reason}: {detail} (primary {primary})"));
             }
         }
-        // Protected again, too: undegraded, and all who should acknowledge do.
+        // Durability must be restored too: not degraded, and with a complete sync set.
         let durability = &topology["durability"];
         let expected = in_sync_set(self.cluster, &primary, &topology).await?;
         if durability["degraded"] != false || durability["sync"] != serde_json::json!(expected) {
@@ -344,19 +343,19 @@ impl Run<'_> {
         Ok(Rest { primary, epoch: number(&topology["epoch"]), renewals: number(&lease["sequence"]) })
     }
 
-    /// Whatever their agents say: each replica executes what the primary has executed by now, and has nothing that the primary lacks.
+    /// Checks directly in MySQL that each replica catches up with the primary and has no errant transactions.
     async fn alike(&self, primary: &str) -> Result<(), String> {
         let primary = self.cluster.host(primary);
         let of_primary = executed(primary).await?;
         for replica in self.cluster.hosts.iter().filter(|host| host.name != primary.name) {
             executes(replica, &of_primary).await?;
-            // It has a transaction a moment before the primary has committed it.
+            // A replica can apply a transaction just before the primary commits it.
             executes(primary, &executed(replica).await?).await?;
         }
         Ok(())
     }
 
-    /// Never two servers writable at once, but for what is forgiven.
+    /// Asserts that no two servers were writable at once, outside the exempt periods.
     fn one_writer(&mut self, probed: Probed) {
         let forgiven = self.struck.take_forgiven();
         let but_for = |probed: Probed, why: Why| {
@@ -377,8 +376,8 @@ impl Run<'_> {
         probed.assert_one_writer();
     }
 
-    /// The primary has every acknowledged write. It may be lost once more before it can be asked: on a machine whose disk stands
-    /// still for seconds a server is rightly given up that no fault has struck. Then its successor is asked.
+    /// Asserts that the primary has every acknowledged write. A disk stall on the test machine can cause another,
+    /// legitimate failover. In that case the next primary is checked.
     async fn nothing_lost(&mut self, mut primary: String) {
         let missing = loop {
             match missing(self.cluster.host(&primary), &self.acknowledged).await {
@@ -395,7 +394,7 @@ impl Run<'_> {
         }
     }
 
-    /// In the end every server has everything.
+    /// Waits until every server has every acknowledged write.
     async fn everywhere(&mut self) {
         for host in &self.cluster.hosts {
             support::wait_for(&format!("{} has every acknowledged write", host.name), HEALED, async || match missing(
@@ -412,7 +411,7 @@ impl Run<'_> {
         }
     }
 
-    /// A cluster that only ever waits for its old primary heals as well, and so does one that refuses each planned switch.
+    /// Asserts that failovers and switchovers do happen. A cluster that never changed primary would also recover.
     fn roles_passed_on(&self) {
         let Figures { outlasting, taken_over, switches, refused, .. } = self.figures;
         if (outlasting >= 3 && taken_over == 0) || (refused >= 10 && switches == 0) {
@@ -421,7 +420,8 @@ impl Run<'_> {
         }
     }
 
-    /// No epoch began by itself during a pause. The first is enough: whoever takes over by hand acknowledges the pause anew, a moment later.
+    /// Asserts that no automatic failover began during a pause. Checks only the first new epoch, because a manually
+    /// promoted primary needs a moment to acknowledge the pause again.
     async fn paused_means_no_role_change(&mut self) {
         const BY_HAND: [&str; 3] = ["switchover", "switchover_undone", "promoted_by_hand"];
         let pauses = std::mem::take(&mut *self.struck.pauses.lock().unwrap_or_else(PoisonError::into_inner));
@@ -429,7 +429,7 @@ impl Run<'_> {
             self.figures.pauses += 1;
             let Some(epoch) = began else { continue };
             let history = self.cluster.tree.get(&format!("history/{epoch}")).await.ok().flatten().unwrap_or_default();
-            // One that was begun and never opened has no history.
+            // An epoch that never enabled writes has no history.
             if history["cause"].as_str().is_some_and(|cause| !BY_HAND.contains(&cause)) {
                 self.tell(self.figures.to_string());
                 panic!("epoch {epoch} began by itself during a pause: {history}");
@@ -444,12 +444,12 @@ impl Run<'_> {
             let history = self.cluster.tree.get(&format!("history/{epoch}")).await.ok().flatten().unwrap_or_default();
             match history["cause"].as_str() {
                 Some("switchover") => self.figures.switches += 1,
-                // One that was begun and never opened has no history.
+                // An epoch that never enabled writes has no history.
                 Some(_) | None => {
                     let another = history["to"].is_string() && history["to"] != history["from"];
                     self.figures.failovers += 1;
                     self.figures.taken_over += u32::from(another);
-                    // Named and no failure: a machine or a disk that stands still for seconds looks the same from here.
+                    // Report but do not fail: a stalled test machine or disk looks the same.
                     if !may_change_a_role(faults) {
                         self.figures.unprovoked += 1;
                         self.tell(format!("  epoch {epoch} began unprovoked by this round's faults: {history}"));
@@ -463,13 +463,12 @@ impl Run<'_> {
     }
 }
 
-/// What the server has executed.
 async fn executed(host: &Host) -> Result<String, String> {
     let rows = host.try_query::<(String,)>("SELECT @@global.gtid_executed").await?;
     rows.into_iter().next().map(|row| row.0).ok_or_else(|| format!("{} says nothing of its transactions", host.name))
 }
 
-/// Waits a second for the server to have executed all of this.
+/// Waits up to a second for the server to execute `gtids`.
 async fn executes(host: &Host, gtids: &str) -> Result<(), String> {
     let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', 1)");
     match host.try_query::<(bool,)>(&wait).await?.as_slice() {

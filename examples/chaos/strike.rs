@@ -1,4 +1,4 @@
-//! Carries a fault out, and takes it back.
+//! Injects and reverts faults.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,43 +16,41 @@ use super::plan::{Fault, Place, What};
 
 /// How long a suspended host may stay writable after it resumes (`docs/protocol.md#guarantees`).
 const THAWED: Duration = Duration::from_secs(1);
-/// So long before the end of a pause it is looked at what has begun in it.
+/// How long before the end of a pause the epoch is checked.
 const BEFORE_END: Duration = Duration::from_millis(300);
-/// Between the end of a service and its next start.
+/// The restart delay of a service.
 const RESTART: Duration = Duration::from_millis(500);
 
-/// What the faults of a round share: what is held down, and what is forgiven.
+/// State shared by concurrent faults.
 #[derive(Default)]
 pub(crate) struct Struck {
-    /// Processes that nothing may start, and how many faults want it so.
+    /// Processes that must not be restarted.
     down: Wanted,
-    /// Processes that stand still, and how many faults want it so: what stands still within a frozen host does not go on before the
-    /// host does.
+    /// Suspended processes. Each resumes only when the last fault that suspended it ends.
     frozen: Wanted,
-    /// The cuts that are in force. One that ends takes all of its host's with it, so the rest is
-    /// made anew.
+    /// Active partitions. Healing a host removes all of its partitions, so the remaining ones are reapplied.
     cuts: Mutex<Vec<Cut>>,
-    /// Where and when a server may seem writable beside another, and why.
+    /// Periods in which a host is exempt from the single-writer check.
     forgiven: Mutex<Vec<(String, Span, Why)>>,
-    /// Which agents and guards were gone or stood still, and when.
+    /// Periods in which an agent or guard was down or suspended.
     gone: Mutex<Vec<(String, Kind, Span)>>,
-    /// How the planned switches ended, by exit code.
+    /// Exit codes of the switchovers.
     pub(crate) switches: Mutex<Vec<i32>>,
-    /// The pauses that were in force, each with the first epoch that began before its end.
+    /// For each pause that took effect, the first epoch that began during it.
     pub(crate) pauses: Mutex<Vec<Option<u64>>>,
-    /// Whether the agents' password was changed and is not yet as it was.
+    /// Whether the agents' password still has to be restored.
     pub(crate) rotated: AtomicBool,
 }
 
-/// A cut: host, what, and the other end.
+/// A partition: host, kind and peer.
 type Cut = (String, What, String);
 
-/// Why two writable servers are no broken promise.
+/// Why a second writable server violates no guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Why {
-    /// A host that stood still has a second to fence itself.
+    /// A resumed host has one second to fence itself.
     Thawed,
-    /// Its agent and its guard were gone at once: nobody on that host watches over its server.
+    /// The host's agent and guard were both down.
     Unwatched,
 }
 
@@ -60,14 +58,14 @@ fn open<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How many faults want something of a process.
+/// The number of active faults for each process.
 type Wanted = Mutex<BTreeMap<(String, usize), u32>>;
 
 fn count_up(wanted: &Wanted, host: &Host, kind: Kind) {
     *open(wanted).entry((host.name.clone(), kind as usize)).or_default() += 1;
 }
 
-/// How many are left.
+/// Returns the remaining count.
 fn count_down(wanted: &Wanted, host: &Host, kind: Kind) -> u32 {
     let mut all = open(wanted);
     let count = all.entry((host.name.clone(), kind as usize)).or_default();
@@ -105,7 +103,7 @@ impl Struck {
         open(&self.forgiven).push((host.name.clone(), Span { from, to }, why));
     }
 
-    /// Does something while nobody on the host watches over its server.
+    /// Runs `work` with the host's agent and guard down.
     pub(crate) async fn unwatched<T>(&self, host: &Host, work: impl Future<Output = T>) -> T {
         for kind in [Kind::Guard, Kind::Agent] {
             self.hold(host, kind);
@@ -117,20 +115,20 @@ impl Struck {
         done
     }
 
-    /// Agent and guard of a host go by what their file says now: the one by a restart, the other by a reload.
+    /// Applies a configuration change by restarting the agent and reloading the guard.
     pub(crate) fn reconfigured(&self, host: &Host) {
         host.signal_if_running(Kind::Guard, Signal::HUP);
         host.signal_if_running(Kind::Agent, Signal::TERM);
         self.was_gone(host, Kind::Agent, Instant::now());
     }
 
-    /// An agent or a guard was gone, until a second after it may have been back.
+    /// Records an agent or guard outage that lasts until one second after the expected restart.
     fn was_gone(&self, host: &Host, kind: Kind, from: Instant) {
         let to = Instant::now() + RESTART + THAWED;
         open(&self.gone).push((host.name.clone(), kind, Span { from, to }));
     }
 
-    /// What is forgiven in this round.
+    /// Takes this round's exemptions from the single-writer check.
     pub(crate) fn take_forgiven(&self) -> Vec<(String, Span, Why)> {
         let mut forgiven = std::mem::take(&mut *open(&self.forgiven));
         let gone = std::mem::take(&mut *open(&self.gone));
@@ -144,8 +142,8 @@ impl Struck {
     }
 }
 
-/// systemd on every host: starts again what has ended and is not held down. Ends only when an agent or a guard has panicked, which its
-/// restart would hide: which one.
+/// Restarts exited processes as systemd would, unless a fault holds them down. Returns only if an agent or guard
+/// panicked, because a restart would hide that.
 pub(crate) async fn supervise(cluster: &Cluster, struck: &Struck) -> String {
     let mut ended: BTreeMap<(String, usize), Instant> = BTreeMap::new();
     loop {
@@ -165,13 +163,13 @@ pub(crate) async fn supervise(cluster: &Cluster, struck: &Struck) -> String {
     }
 }
 
-/// Whether a panic has ended it: an agent that has fenced for that ends with 1, and with that for nothing else; all others with 101.
+/// Returns whether the process panicked. An agent exits with 1 only after fencing on a panic. Other panics give 101.
 fn panicked(host: &Host, kind: Kind) -> bool {
     let code = host.exit_status(kind).and_then(|status| status.code());
     matches!((kind, code), (Kind::Agent | Kind::Guard, Some(1 | 101)))
 }
 
-/// The room of a host: 2 + 2 + 1 of five, each its own of three.
+/// Returns the host's zone. Five hosts are split 2 + 2 + 1. With fewer, each has its own zone.
 pub(crate) fn room(host: &str, hosts: usize) -> &str {
     match host {
         own if hosts < 5 => own,
@@ -181,7 +179,7 @@ pub(crate) fn room(host: &str, hosts: usize) -> &str {
     }
 }
 
-/// A fault at its place.
+/// A fault and its target host.
 #[derive(Clone, Copy)]
 pub(crate) struct Strike<'a> {
     pub(crate) cluster: &'a Cluster,
@@ -190,7 +188,7 @@ pub(crate) struct Strike<'a> {
     pub(crate) fault: &'a Fault,
 }
 
-/// The host that a fault strikes now.
+/// Resolves a fault's target to a host.
 pub(crate) async fn host_of(cluster: &Cluster, place: Place) -> &Arc<Host> {
     let name = match place {
         Place::Host(number) => format!("db{number}"),
@@ -204,7 +202,7 @@ pub(crate) async fn host_of(cluster: &Cluster, place: Place) -> &Arc<Host> {
 }
 
 impl Strike<'_> {
-    /// Does it, waits for its length, and takes it back.
+    /// Injects the fault, waits for its duration and reverts it.
     pub(crate) async fn run(&self) {
         let length = self.fault.length;
         match self.fault.what {
@@ -262,7 +260,7 @@ impl Strike<'_> {
         self.end(&cut);
     }
 
-    /// Ends processes and keeps them down; whoever supervises starts them again afterwards.
+    /// Stops processes for the fault's duration. `supervise` restarts them afterwards.
     async fn down(&self, kinds: &[Kind], signal: Signal) {
         let from = Instant::now();
         for kind in kinds {
@@ -282,18 +280,18 @@ impl Strike<'_> {
         tokio::time::sleep(self.fault.length).await;
         let thawed = Instant::now();
         if let Some(cut) = cut {
-            // The cable first, as in `Cluster::thaw_host`.
+            // Restore the network first, as `Cluster::thaw_host` does.
             self.end(cut);
         }
         kinds.iter().for_each(|kind| self.struck.thaw(self.host, *kind));
         if cut.is_some() {
-            // Its second begins only here: to plug the cable in and make its other cuts anew takes a busy machine some tenths of one.
+            // Count the second from now. Restoring the network takes tenths of a second on a busy machine.
             self.struck.forgive(self.host, thawed, Instant::now() + THAWED, Why::Thawed);
         }
         self.was_gone(kinds, from);
     }
 
-    /// Of a whole host nothing is to be forgiven: its server was gone, too.
+    /// Records the outage. It gives no exemption if mysqld was down too.
     fn was_gone(&self, kinds: &[Kind], from: Instant) {
         if !kinds.contains(&Kind::Mysqld) {
             kinds.iter().for_each(|kind| self.struck.was_gone(self.host, *kind, from));
@@ -338,7 +336,7 @@ impl Strike<'_> {
         hosts[(own + usize::from(self.fault.peer)) % hosts.len()].name.clone()
     }
 
-    /// Holds a lock, where the server lets us.
+    /// Holds a lock for the fault's duration, best effort.
     async fn lock(&self, statement: &str) {
         let Ok(mut conn) = self.host.connect(false).await else { return };
         let lock = async {
@@ -365,7 +363,7 @@ impl Strike<'_> {
         }
     }
 
-    /// Applications that take every connection they get, and keep it.
+    /// Opens and holds as many application connections as possible.
     async fn take_connections(&self) {
         let until = Instant::now() + self.fault.length;
         let mut taken = Vec::new();
@@ -377,14 +375,14 @@ impl Strike<'_> {
         }
     }
 
-    /// On a primary nothing happens by that.
+    /// Has no effect on a primary.
     async fn stop_replica(&self, thread: &str) {
         let Ok(mut conn) = self.host.connect(false).await else { return };
         let stop = conn.query_drop(format!("STOP REPLICA {thread}"));
         let _ = tokio::time::timeout(self.fault.length, stop).await;
     }
 
-    /// An operator changes it on whoever is the primary, and comes to the files afterwards.
+    /// Changes the password on the primary, and updates the configuration files when the fault ends.
     async fn rotate_password(&self) {
         self.struck.rotated.store(true, Ordering::Relaxed);
         let change = async {
@@ -394,34 +392,34 @@ impl Strike<'_> {
         };
         let length = self.fault.length;
         let _ = tokio::join!(tokio::time::timeout(length, change), tokio::time::sleep(length));
-        // Who does not answer now gets it when all faults are over.
+        // Unreachable hosts are updated after all faults have ended.
         let _ = password::hand_out(self.cluster, self.struck).await;
     }
 
     async fn promote(&self) {
         let end = self.cluster.verb(&self.host.name, &["promote", "--timeout", "5s"]).await;
-        // 2 is a fault of ours: the command line is right, and so is the file.
+        // Exit code 2 would be a bug, because the arguments and configuration are valid.
         assert_ne!(end.code, 2, "promote: {end:?}");
         open(&self.struck.switches).push(end.code);
     }
 
-    /// An operator wants no role to change for a while.
+    /// Pauses the cluster and records whether an epoch began during the pause.
     async fn pause(&self) {
         let topology = self.cluster.tree.follow_topology();
-        // A moment before its end: the primary's agent counts from when it has seen the request.
+        // The pause ends slightly later, because the primary's agent counts from when it sees the request.
         let until = Instant::now() + self.fault.length;
         let length = format!("{}ms", self.fault.length.as_millis());
         let acknowledged = async {
             let end = self.cluster.verb(&self.host.name, &["pause", "--for", &length]).await;
             assert_ne!(end.code, 2, "pause: {end:?}");
-            // By the lease that carries it: what is read of `topology` may be older than the pause.
+            // Take the epoch from the lease. Our copy of `topology` may predate the pause.
             let lease = self.cluster.tree.get("lease").await.ok().flatten()?;
             lease["epoch"].as_u64().filter(|_| end.code == 0 && lease["paused"].is_string())
         };
         let Ok(Some(epoch)) = tokio::time::timeout_at(until.into(), acknowledged).await else { return };
         tokio::time::sleep_until((until - BEFORE_END).into()).await;
         let newest = topology.borrow().as_ref().and_then(|topology| topology["epoch"].as_u64());
-        // Woken late, by another fault's commands or a machine that stood still, it may have seen one that rightly began after the pause.
+        // After a late wakeup, the new epoch may legitimately have begun after the pause.
         let in_time = Instant::now() < until;
         open(&self.struck.pauses).push(newest.filter(|newest| in_time && *newest > epoch).map(|_| epoch + 1));
     }

@@ -1,9 +1,8 @@
-//! `--keep`: the cluster goes on after the command has returned.
+//! `--keep`: leaves the cluster running after the command returns.
 //!
-//! Two processes: the **front** is what the shell waits for; it shows what the **keeper**, its child in a process group of its
-//! own, prints. Everything that is started is bound to the keeper and ends with it, however that ends. When the story has
-//! held the keeper prints [`KEPT`], the front returns, and the keeper stays as the hosts' "systemd": it starts again what was
-//! killed. Should the front be gone before that, the keeper ends too.
+//! The shell waits for the **front** process, which relays the output of its child, the **keeper**. The keeper has its
+//! own process group, and all servers die with it. If the demo succeeds, the keeper prints [`KEPT`] and the front
+//! exits. The keeper then restarts killed processes, as systemd would. If the front exits earlier, so does the keeper.
 
 use std::io::{PipeReader, PipeWriter, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -17,21 +16,21 @@ use support::{Cluster, Kind, Stage, repository};
 
 use super::screen::Screen;
 
-/// In the environment of the keeper: "terminal" when the front's output is one.
+/// Environment variable that marks the keeper. Its value is "terminal" if the front writes to one.
 pub(crate) const KEEPER: &str = "MYSQL_HA_DEMO_KEEPER";
 
-/// Ends the front's part. No text has this byte.
+/// Tells the front to exit. No other output contains this byte.
 const KEPT: &str = "\0";
 
-/// How long something that was killed stays away: long enough for a failover to be seen, as with systemd's `RestartSec=5`.
+/// The restart delay, like `RestartSec=5`. Long enough to observe a failover.
 const RESTART: Duration = Duration::from_secs(5);
 
-/// The front: the exit code.
+/// Runs the front process and returns its exit code.
 #[expect(clippy::zombie_processes, reason = "a keeper that stays outlives the front; init reaps it")]
 pub(crate) fn front(interrupt: &Interrupt, terminal: bool) -> i32 {
     let (output, writer) = std::io::pipe().expect("a pipe can be made");
     let mut keeper = start_keeper(writer, terminal);
-    // What the keeper's end of this pipe says when it is closed: the front is gone, or gives up.
+    // EOF on stdin tells the keeper that the front has exited or was interrupted.
     let bond = keeper.stdin.take();
     let ours = interrupt.clone();
     std::thread::spawn(move || {
@@ -51,13 +50,13 @@ fn start_keeper(output: PipeWriter, terminal: bool) -> Child {
     let program = std::env::current_exe().expect("a program knows its own file");
     let errors = output.try_clone().expect("a pipe can be shared");
     let mut command = Command::new(program);
-    // Both outputs into the pipe: a keeper that held the caller's own would keep `tests/demo --keep | tee log` from ending.
+    // Redirect both streams. An inherited one would keep `tests/demo --keep | tee log` from ending.
     command.stdin(Stdio::piped()).stdout(output).stderr(errors).process_group(0);
     command.env(KEEPER, if terminal { "terminal" } else { "lines" });
     command.spawn().unwrap_or_else(|error| panic!("cannot start the background process: {error}"))
 }
 
-/// Shows what the keeper prints, until it says that it stays (true) or ends (false).
+/// Relays the keeper's output. Returns true if it stays running, and false if it exits.
 fn copy(mut output: PipeReader) -> bool {
     let mut bytes = [0; 4096];
     loop {
@@ -77,7 +76,7 @@ fn copy(mut output: PipeReader) -> bool {
     }
 }
 
-/// In the keeper: ends it when the front is gone before [`stay`].
+/// Interrupts the keeper if the front exits before [`stay`].
 pub(crate) fn end_with_front(interrupt: &Interrupt) -> std::sync::Arc<std::sync::atomic::AtomicBool> {
     let staying = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
     let (ours, stays) = (interrupt.clone(), staying.clone());
@@ -90,7 +89,7 @@ pub(crate) fn end_with_front(interrupt: &Interrupt) -> std::sync::Arc<std::sync:
     staying
 }
 
-/// In the keeper: prints the commands, lets the front return, and starts again what is killed, until it is interrupted.
+/// Prints example commands and releases the front. Then restarts killed processes until interrupted.
 pub(crate) async fn stay(screen: &Screen, cluster: &Cluster, stage: &Stage) {
     write_commands(cluster, stage.folder());
     screen.print(&commands(stage.folder()));
@@ -110,7 +109,7 @@ pub(crate) async fn stay(screen: &Screen, cluster: &Cluster, stage: &Stage) {
     futures_util::future::join_all(each).await;
 }
 
-/// For each host a script that runs the agent's binary there, and one with a MySQL client.
+/// Writes wrapper scripts for the agent binary and the MySQL client of each host.
 fn write_commands(cluster: &Cluster, folder: &Path) {
     for host in &cluster.hosts {
         let line: Vec<String> =

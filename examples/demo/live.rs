@@ -8,10 +8,10 @@ use support::{Cluster, Kind, Outcome, Writer, Written};
 
 use super::screen::Screen;
 
-/// Between two looks.
+/// The refresh interval.
 const ROUND: Duration = Duration::from_millis(150);
 
-/// Draws the table until dropped. Shows dashes for what is not there yet; never fails, since it decides nothing.
+/// Redraws the table until dropped. Shows missing data as dashes and never fails.
 pub(crate) async fn show(screen: &Screen, cluster: &Cluster, writer: &OnceLock<Writer>) {
     if !screen.is_terminal() {
         return std::future::pending().await;
@@ -61,7 +61,7 @@ fn server_line(name: &str, running: bool, topology: &Value, agent: &Value, writt
     )
 }
 
-/// Of the client: how much, how fast, and since when nothing.
+/// Formats the client's write count, rate and time since the last acknowledgement.
 fn client_line(written: &Written) -> String {
     let now = Instant::now();
     let times = written.writes.values().filter_map(|write| match write.outcome {

@@ -1,7 +1,7 @@
-//! The program behind `tests/demo`: three hosts, a failover and a planned switch under a client, and what they cost.
+//! Implements `tests/demo`: measures a failover and a switchover on three hosts while a client writes.
 //!
-//! Ends with 0 only if everything that the product promises held; with 1 if not, 2 for a wrong option, and like any
-//! program that was interrupted otherwise. `MYSQL_HA_AGENT` is the agent's binary (default: the one in the same Cargo profile).
+//! Exits with 0 if all guarantees held, 1 if not, 2 on a usage error, and the conventional code after a signal.
+//! `MYSQL_HA_AGENT` overrides the agent binary (default: the one in the same Cargo profile).
 
 mod kept;
 mod live;
@@ -43,7 +43,7 @@ fn main() {
     std::process::exit(code);
 }
 
-/// Runs everything on a stage of its own; the exit code. `staying`: to be set when the cluster is to be left running.
+/// Runs the demo and returns the exit code. With `staying`, a successful run sets it and keeps the cluster running.
 fn perform(interrupt: &Interrupt, screen: Screen, staying: Option<Arc<AtomicBool>>) -> i32 {
     report_panics(interrupt.clone(), screen.clone());
     let mut places = Vec::new();
@@ -90,10 +90,10 @@ the primary again.
 
 ";
 
-/// A panic of the harness is how the demo says what went wrong: in words, without the place in the source.
+/// The harness reports failures by panicking. Prints only the message, without the source location.
 fn report_panics(interrupt: Interrupt, screen: Screen) {
     std::panic::set_hook(Box::new(move |panic| {
-        // What is pulled away under a running step complains.
+        // The teardown after an interrupt makes running steps panic.
         if interrupt.is_raised() {
             return;
         }
@@ -104,7 +104,7 @@ fn report_panics(interrupt: Interrupt, screen: Screen) {
     }));
 }
 
-/// After an interruption, when all threads have ended: a copy that was under way may have gone on after the stage was cleared.
+/// Removes files that a running copy recreated after the cleanup. Call it once all threads have ended.
 fn remove(places: &[PathBuf]) {
     for place in places {
         let _ = std::fs::remove_dir_all(place);

@@ -1,4 +1,4 @@
-//! A role change in figures: its timeline from `history`, and what the client saw of it.
+//! Reports a role change: its timeline from `history`, and its effect on the client.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use serde_json::Value;
 use support::Gap;
 
-/// One instant on both clocks: the records of the agents carry the wall's, the client measures with the other.
-/// All hosts of the demo are one machine, so the wall clocks agree.
+/// One instant on both the client's monotonic clock and the agents' wall clock. All hosts run on one machine, so their
+/// wall clocks agree.
 #[derive(Clone, Copy)]
 pub(crate) struct Mark {
     instant: Instant,
@@ -16,17 +16,17 @@ pub(crate) struct Mark {
 }
 
 impl Mark {
-    /// This moment.
+    /// Reads both clocks.
     pub(crate) fn now() -> Self {
         Self { instant: Instant::now(), wall: Timestamp::now() }
     }
 }
 
-/// A role change, failover or planned.
+/// A failover or switchover.
 pub(crate) struct RoleChange<'a> {
-    /// What the times are counted from, in words: "the kill".
+    /// The event that times are relative to, such as "the kill".
     pub(crate) from_what: &'a str,
-    /// That instant.
+    /// The time of that event.
     pub(crate) begin: Mark,
     /// `history/<epoch>`.
     pub(crate) record: &'a Value,
@@ -39,7 +39,7 @@ pub(crate) struct RoleChange<'a> {
 }
 
 impl RoleChange<'_> {
-    /// The timeline and the figures, as text of whole lines.
+    /// Formats the timeline and the results.
     pub(crate) fn text(&self) -> String {
         let record = self.record;
         let word = |key: &str| record[key].as_str().unwrap_or("?");
@@ -85,12 +85,12 @@ impl RoleChange<'_> {
                 what: explain(name, planned, to),
             });
         }
-        // Of the longest gap, which is the role change's; not the first write that the new primary has acknowledged to anybody.
+        // Use the end of the client's longest gap, not the new primary's first commit.
         let gap_over = millis(self.gap.to.saturating_duration_since(self.begin.instant));
         let published = rows[rows.len() - 1].at;
         rows.push(Row {
             phase: "client",
-            // It watches `topology` as the winner does, and may be the first to see it.
+            // The client may see the new `topology` before the winner does.
             took: (gap_over - published).max(0.0),
             at: gap_over,
             what: "the client's writes succeed again".into(),

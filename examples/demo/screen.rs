@@ -1,4 +1,4 @@
-//! What the demo prints: lines that stay, and on a terminal a table below them that is drawn again and again.
+//! The demo's output: log lines and, on a terminal, a live table below them.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -19,12 +19,12 @@ struct Inner {
 #[derive(Default)]
 struct Table {
     lines: Vec<String>,
-    /// How many of them stand on the screen now.
+    /// The number of lines currently on screen.
     drawn: usize,
 }
 
 impl Table {
-    /// What removes it from the screen.
+    /// Returns the escape sequence that erases the table.
     fn erase(&mut self) -> String {
         match std::mem::take(&mut self.drawn) {
             0 => String::new(),
@@ -32,7 +32,7 @@ impl Table {
         }
     }
 
-    /// What puts it there. Without line wrapping: a line of two rows would throw the count off.
+    /// Renders the table with wrapping disabled, because a wrapped line would break the line count.
     fn put(&mut self) -> String {
         self.drawn = self.lines.len();
         match self.drawn {
@@ -53,12 +53,12 @@ impl Screen {
         self.0.terminal
     }
 
-    /// Something has happened: a line with the time since the start.
+    /// Prints an event with the elapsed time.
     pub(crate) fn say(&self, text: &str) {
         self.print(&format!("{:6.1} s  {text}\n", self.0.started.elapsed().as_secs_f64()));
     }
 
-    /// Text of whole lines that stays.
+    /// Prints complete lines above the table.
     pub(crate) fn print(&self, text: &str) {
         let mut table = self.table();
         let (erase, put) = (table.erase(), table.put());
@@ -87,8 +87,8 @@ impl Screen {
     }
 }
 
-/// Writes at one stroke, so that a terminal never shows half a table. That nobody reads any more is no reason to stop
-/// before everything has been ended in good order.
+/// Writes everything at once, so that no partial table is shown. Ignores errors, so that cleanup still runs if stdout
+/// is closed.
 fn emit(text: &str) {
     let mut out = std::io::stdout().lock();
     let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());

@@ -17,13 +17,13 @@ use super::screen::Screen;
 /// Writes between two steps: some two seconds at the client's pace.
 const A_WHILE: usize = 400;
 
-/// A promise and whether it held.
+/// A guarantee and whether it held.
 pub(crate) struct Verdict {
     what: String,
     held: bool,
 }
 
-/// Everything that the story found out.
+/// The results of all checks.
 #[derive(Default)]
 pub(crate) struct Verdicts(Vec<Verdict>);
 
@@ -37,7 +37,7 @@ impl Verdicts {
         !self.0.is_empty() && self.0.iter().all(|verdict| verdict.held)
     }
 
-    /// One line for each.
+    /// Formats one line per check.
     pub(crate) fn text(&self) -> String {
         let line =
             |verdict: &Verdict| format!("  {}  {}\n", if verdict.held { "ok    " } else { "FAILED" }, verdict.what);
@@ -45,7 +45,7 @@ impl Verdicts {
     }
 }
 
-/// Starts the three hosts; replication from db1 runs, and no agent yet.
+/// Starts three hosts with db1 as the primary. Does not start the agents.
 pub(crate) async fn set_up(screen: &Screen, stage: &Stage) -> Cluster {
     let kind = if stage.can_partition() { "network namespaces" } else { "loopback addresses" };
     screen.say(&format!("starting three hosts ({kind}), each with mysqld and a ZooKeeper server"));
@@ -67,7 +67,7 @@ async fn version(host: &Host) -> String {
     host.value("SELECT VERSION()").await
 }
 
-/// Plays the whole story; the verdicts.
+/// Runs the demo and returns the results.
 pub(crate) async fn play(screen: &Screen, cluster: &Cluster) -> Verdicts {
     let writer = OnceLock::new();
     let mut verdicts = Verdicts::default();
@@ -80,7 +80,7 @@ pub(crate) async fn play(screen: &Screen, cluster: &Cluster) -> Verdicts {
     verdicts
 }
 
-/// Adoption, failover, return, planned switch.
+/// Runs the adoption, failover, rejoin and switchover.
 async fn changes(
     screen: &Screen,
     cluster: &Cluster,
@@ -103,14 +103,13 @@ async fn changes(
     probe
 }
 
-/// Kills the primary's mysqld; the name of the server that took over.
+/// Kills the primary's mysqld and returns the new primary's name.
 async fn failover(screen: &Screen, cluster: &Cluster, writer: &Writer, verdicts: &mut Verdicts) -> String {
     let before = Instant::now();
-    // A few writes, so that the gap is seen to begin within the time looked at.
+    // Let a few writes through, so that the gap starts inside the measured period.
     writer.wait_for_acknowledged(20).await;
-    // Between two commits, of the client and of the agent. One that waits for its acknowledgement when its server dies was
-    // never answered, so nobody is promised anything; but the restarted server may hold it as a transaction of its own, and
-    // then it is kept out until somebody decides: no unit starts it here, whose `prestart` would take such commits back.
+    // Kill between the commits of both the client and the agent. A commit that waits for its ack could become an errant
+    // transaction. That violates no guarantee, but blocks the rejoin, because the demo has no `prestart` to rewind it.
     next_heartbeat(cluster.host("db1")).await;
     let paused = writer.pause_between_writes().await;
     let begin = Mark::now();
@@ -141,7 +140,7 @@ async fn come_back(screen: &Screen, cluster: &Cluster, primary: &str, verdicts: 
     verdicts.add(format!("the old primary db1 is read-only and replicates from {primary}"), read_only);
 }
 
-/// A planned switch back to db1.
+/// Switches over to db1.
 async fn switch_back(screen: &Screen, cluster: &Cluster, writer: &Writer, primary: &str, verdicts: &mut Verdicts) {
     let before = Instant::now();
     writer.wait_for_acknowledged(20).await;
@@ -161,7 +160,7 @@ async fn switch_back(screen: &Screen, cluster: &Cluster, writer: &Writer, primar
     figures.show(&topology, verdicts).await;
 }
 
-/// What is needed to tell of a role change.
+/// The inputs for a role change report.
 struct Figures<'a> {
     screen: &'a Screen,
     cluster: &'a Cluster,
@@ -169,7 +168,7 @@ struct Figures<'a> {
     title: &'a str,
     from_what: &'a str,
     begin: Mark,
-    /// Before the last writes before it.
+    /// A time shortly before the old primary's last writes.
     before: Instant,
 }
 
@@ -178,7 +177,7 @@ impl Figures<'_> {
     async fn show(&self, topology: &Value, verdicts: &mut Verdicts) {
         let primary = topology["primary"].as_str().unwrap_or_default();
         let record = self.record(topology["epoch"].as_u64().unwrap_or_default()).await;
-        // First what was acknowledged, then what is there: a write between the two cannot count as lost.
+        // Collect the acknowledged ids before querying, so that a concurrent write cannot count as lost.
         let written = self.writer.so_far();
         let acknowledged = written.acknowledged_ids();
         let lost = lost(self.cluster, primary, &acknowledged).await;
@@ -196,7 +195,7 @@ impl Figures<'_> {
             .add(format!("{}: no acknowledged write lost ({lost} of {})", self.title, acknowledged.len()), lost == 0);
     }
 
-    /// The record of an epoch, which is written a moment after clients are told.
+    /// Waits for an epoch's history record, which is written shortly after `topology`.
     async fn record(&self, epoch: u64) -> Value {
         wait_for(&format!("history/{epoch} is written"), LIMIT, async || {
             self.cluster.tree.get(&format!("history/{epoch}")).await?.ok_or_else(|| "no such znode".to_owned())
@@ -209,7 +208,7 @@ async fn lost(cluster: &Cluster, host: &str, acknowledged: &BTreeSet<u64>) -> us
     missing(cluster.host(host), acknowledged).await.unwrap_or_else(|failure| panic!("{failure}")).len()
 }
 
-/// Ends client and probe, and looks at everything once more at rest.
+/// Stops the client and the probe, and runs the final checks.
 async fn close(cluster: &Cluster, writer: OnceLock<Writer>, probe: ReadOnlyProbe, verdicts: &mut Verdicts) {
     let Some(writer) = writer.into_inner() else { panic!("the client was never started") };
     let acknowledged = writer.stop().await.acknowledged_ids();
@@ -227,7 +226,7 @@ async fn close(cluster: &Cluster, writer: OnceLock<Writer>, probe: ReadOnlyProbe
     }
 }
 
-/// How many are missing on a server that has had the time to apply what it receives.
+/// Waits for a server to catch up, and returns how many acknowledged writes it still lacks.
 async fn settled(cluster: &Cluster, host: &str, acknowledged: &BTreeSet<u64>) -> usize {
     let since = Instant::now();
     loop {

@@ -10,9 +10,9 @@ use tracing::{info, warn};
 use crate::core::view::Ensemble;
 use crate::zookeeper::writer::Writer;
 
-/// Between two audits of a correct tree.
+/// Interval between audits while the ACLs are correct.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(30);
-/// Between two attempts otherwise.
+/// Interval between attempts otherwise.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Repairs ACLs while the agent `name` runs the primary. Only one agent repairs, so hosts whose

@@ -1,9 +1,9 @@
-//! Makes this server's replication account known to every server that it may have to follow.
+//! Warms the authentication cache for this server's replication account on every possible source.
 //!
-//! The first login of an account on a server is a full `caching_sha2_password` exchange (60 to 180 ms on a busy machine,
-//! 9.7); all later ones are answered from the server's memory, until it restarts. The first write on a new primary waits
-//! for the acknowledgement of a replica, and so for that replica's login: without this the first switch to each server is
-//! the slow one. As a by-product a replication account that a server would refuse is reported before it is needed.
+//! An account's first login needs a full `caching_sha2_password` exchange (60 to 180 ms on a busy 9.7 server). Later
+//! logins use the cache until the server restarts. A new primary's first write waits for a replica's acknowledgement,
+//! and therefore for its login, so a cold cache slows the first switchover to each server. These logins also reveal a
+//! rejected account before it is needed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,25 +19,24 @@ use crate::core::view::Ensemble;
 use crate::mysql::connect::Place;
 use crate::mysql::fault::Fault;
 
-/// How often at the least: a server that restarted unseen has forgotten the account.
+/// Maximum wait between rounds. An unnoticed restart clears a server's cache.
 const AGAIN: Duration = Duration::from_secs(30);
-/// How long roles must have rested: a change of roles has better uses for the processors.
+/// Delay before a round, so that it does not compete with a role change for CPU.
 const REST: Duration = Duration::from_secs(1);
-/// One login's limit.
+/// Timeout for one login.
 const LOGIN: Duration = Duration::from_secs(2);
 
-/// Logs in to the other members with this server's replication account, now and then and after each change of
-/// `topology`. Runs until the program ends.
+/// Logs in to the other members with the replication account, periodically and after each `topology` change.
 pub async fn acquaint(config: Config, mut ensemble: watch::Receiver<Arc<Ensemble>>) {
     if config.mysql.replication.tls == Some(true) && config.mysql.tls.is_none() {
-        // The account may demand TLS, and there is no authority to speak it with.
+        // The account may require TLS, but no CA is configured.
         return;
     }
     let mut refused = BTreeSet::new();
     let mut seen = None;
     loop {
         let changed = ensemble.wait_for(|ensemble| ensemble.topology.here().map(|topology| topology.version) != seen);
-        // The time's end is as good a reason as a change.
+        // A timeout also starts a round.
         let _ = timeout(AGAIN, changed).await;
         sleep(REST).await;
         let view = ensemble.borrow().clone();

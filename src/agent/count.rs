@@ -1,21 +1,21 @@
-//! Role changes as the metrics count them: each once, by the agent where it ended.
+//! Counts role changes for the metrics. Exactly one agent counts each change.
 
 use crate::core::reason::Reason;
 use crate::core::records::Progress;
 use crate::core::view::View;
 use crate::http::tally::Tally;
 
-/// What was counted already. A process counts what it has seen begin, so nothing at its first sight.
+/// Tracks which role changes were counted. Changes that ended before the first observation are ignored.
 #[derive(Debug, Default)]
 pub struct RoleChanges {
-    /// The newest epoch seen opened.
+    /// The latest epoch seen with a primary.
     epoch: Option<u64>,
-    /// The last planned switch seen, and how far it had come.
+    /// The id and progress of the last switchover seen.
     switch: Option<(String, Progress)>,
 }
 
 impl RoleChanges {
-    /// Takes in what was seen now.
+    /// Counts any new role change in `view`.
     pub fn note(&mut self, view: &View, tally: &Tally) {
         if !view.ensemble.complete {
             return;
@@ -25,7 +25,7 @@ impl RoleChanges {
         self.note_switch(view, tally, first);
     }
 
-    /// An epoch counts once its primary is named, by that primary's agent.
+    /// The new primary's agent counts an epoch once `topology` names it.
     fn note_epoch(&mut self, view: &View, tally: &Tally) {
         let topology = view.ensemble.topology.record();
         let Some(topology) = topology.filter(|topology| topology.primary.is_some()) else {
@@ -38,13 +38,13 @@ impl RoleChanges {
         }
         match topology.reason {
             Reason::Switchover => tally.switchovers.add("done"),
-            // An undone switch is none either: the role is back where it was, and `note_switch` counts it.
+            // Not failovers. `note_switch` counts an undone switchover.
             Reason::Adopted | Reason::Bootstrap | Reason::SwitchoverUndone => {}
             reason => tally.failovers.add(reason.code()),
         }
     }
 
-    /// One that was refused or undone counts at the agent that it was to take the role from.
+    /// The original primary's agent counts a refused or undone switchover.
     fn note_switch(&mut self, view: &View, tally: &Tally, first: bool) {
         let request = view.ensemble.switchover.record();
         let now = request.map(|request| (request.operation.clone(), request.progress));

@@ -1,8 +1,8 @@
-//! What is found out, and kept, of transactions that our server alone holds: where they stand in its binary log, whether they can have been
-//! acknowledged ([`crate::core::divergence`]), and a copy of them ([`crate::host::diverged`]).
+//! Finds errant transactions in the binlog, determines whether they may have been acknowledged
+//! ([`crate::core::divergence`]), and saves a copy ([`crate::host::diverged`]).
 //!
-//! A task of its own, which reads and writes files on a thread beside: a disk that is full or hangs stops neither a decision nor a renewal.
-//! What it comes to stands in [`Server::examined`], for the row that keeps such a server out to tell.
+//! File I/O runs on a blocking thread, so a full or stalled disk delays neither decisions nor lease renewals. The
+//! result goes to [`Server::examined`], and the rule for diverged servers reports it.
 
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -26,24 +26,24 @@ use crate::host::decrypted::{self, Client, Decrypted};
 use crate::host::diverged::{self, About, MOST_BYTES, Part, TOOL};
 use crate::host::{clock, datadir, rewind};
 
-/// So many transactions one copy may have.
+/// Maximum number of transactions in one copy.
 const MOST: usize = 100_000;
-/// How often it is tried again where it has failed.
+/// Retry interval after a failure.
 const AGAIN: Duration = Duration::from_secs(60);
-/// So much is read at once.
+/// Read buffer size in bytes.
 const BUFFER: usize = 1 << 18;
 
-/// Finds out and keeps.
+/// The task that examines and saves errant transactions.
 pub struct Examining {
     /// `state_dir`.
     pub state_dir: PathBuf,
-    /// Our server.
+    /// State shared with the other tasks.
     pub shared: Shared,
-    /// ZooKeeper as last seen.
+    /// The latest ZooKeeper snapshot.
     pub ensemble: watch::Receiver<Arc<Ensemble>>,
     /// `heartbeat.schema`.
     pub schema: String,
-    /// How the client tool logs in on our server, as an option file.
+    /// Option file contents with which `mysqlbinlog` logs in to the local server.
     pub login: String,
 }
 
@@ -54,11 +54,11 @@ impl Examining {
         self.clear().await;
         let mut tried: Option<Instant> = None;
         while changes.changed().await.is_ok() {
-            // Looked at where it stands: a copy of all that is known of the server for each of its changes is too much at rest.
+            // Borrow the state: cloning it on every change is too costly for an idle agent.
             let (asked, stale) = {
                 let server = changes.borrow_and_update();
                 let known = server.examined.as_ref().filter(|examined| examined.extra == server.errant);
-                // The disk may have room by now, the binary log may be readable.
+                // Retry a failure: the disk may have space now, or the binlog may be readable.
                 let again = known.is_some_and(|known| known.copy.is_none() && !known.heartbeats)
                     && tried.is_none_or(|tried| tried.elapsed() >= AGAIN);
                 let asked = wanted(&server, &self.schema);
@@ -70,13 +70,13 @@ impl Examining {
             }
             if let Some(asked) = asked {
                 self.examine(asked).await;
-                // Behind it: one that takes longer than the pause would be begun again at once.
+                // Count from the end. Otherwise a slow attempt would be retried immediately.
                 tried = Some(Instant::now());
             }
         }
     }
 
-    /// Nothing may ever be examined again, and what a killed process has decrypted would stay.
+    /// Removes decrypted binlogs left by a killed process. There may be no later examination to remove them.
     async fn clear(&self) {
         let state_dir = self.state_dir.clone();
         if let Ok(Err(error)) = spawn_blocking(move || decrypted::clear(&state_dir)).await {
@@ -103,7 +103,7 @@ impl Examining {
     }
 }
 
-/// Whether it was not known yet: what cannot be copied is examined again and again, and the log is to tell it once.
+/// Stores the result and returns whether it changed, so that repeated failures are logged once.
 fn keep(server: &ServerCell, examined: &Examined) -> bool {
     let news = server.look(|server| server.examined.as_ref() != Some(examined));
     if news {
@@ -112,16 +112,16 @@ fn keep(server: &ServerCell, examined: &Examined) -> bool {
     news
 }
 
-/// What is to be looked for.
+/// The inputs of an examination.
 #[derive(Debug, Clone)]
 pub struct Asked {
-    /// What our server alone holds.
+    /// The errant GTIDs.
     pub extra: GtidSet,
     /// `@@server_uuid`.
     pub server_uuid: String,
-    /// Where it keeps its files.
+    /// The locations of the server's files.
     pub files: Option<ServerFiles>,
-    /// Where the agents' heartbeats are written.
+    /// The heartbeat table's schema.
     pub schema: String,
 }
 
@@ -131,7 +131,8 @@ fn wanted(server: &Server, schema: &str) -> Option<Asked> {
     Some(Asked { extra: server.errant.clone(), server_uuid, files, schema: schema.to_owned() })
 }
 
-/// Judges and copies; never twice for the same set. Waits for the disk. `client`: what decodes the copy, and reads what is encrypted.
+/// Classifies and saves the errant transactions, unless a copy of this set exists. Blocks on disk I/O. `client` decodes
+/// the copy and reads encrypted binlogs.
 #[must_use]
 pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, client: Client<'_>) -> Examined {
     let Asked { extra, server_uuid, files, schema } = asked;
@@ -139,7 +140,7 @@ pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, cli
         return kept(extra, &path, about);
     }
     let budget = datadir::copy_budget(state_dir).max(MOST_BYTES);
-    // Until the copy is made: it is taken from there.
+    // Must live until the copy is made, which reads the decrypted files.
     let decrypted = Decrypted::new(state_dir, client);
     let scene =
         match files.as_ref().ok_or_else(|| "cannot locate the data files from the server's variables".to_owned()) {
@@ -205,7 +206,7 @@ fn kept(extra: &GtidSet, path: &Path, about: About) -> Examined {
     }
 }
 
-/// Earlier lives as the note tells of them; it may be of the present life already, or not yet.
+/// Returns the earlier incarnations in the state file, which may not describe the current one yet.
 fn formers(state_dir: &Path) -> Vec<Former> {
     let Ok(Some(seen)) = rewind::last_seen(state_dir) else { return Vec::new() };
     seen.as_former().into_iter().chain(seen.former).collect()
@@ -215,7 +216,7 @@ fn formers(state_dir: &Path) -> Vec<Former> {
 struct Log {
     path: PathBuf,
     name: String,
-    /// mysqld alone can read what stands at `path`.
+    /// Only mysqld can read the file at `path`.
     encrypted: bool,
     beginning: Beginning,
     found: Option<Found>,
@@ -223,13 +224,13 @@ struct Log {
     source: Option<Arc<File>>,
 }
 
-/// What the binary log holds of them.
+/// What the binlogs contain of the errant transactions.
 struct Scene {
     parts: Vec<Part>,
     traces: Vec<Trace>,
     /// What is not copied, and why.
     cut: Option<String>,
-    /// All of them stand there, and are heartbeats of an agent.
+    /// All errant transactions were found and are agent heartbeats.
     heartbeats: bool,
 }
 
@@ -243,7 +244,7 @@ impl Scene {
         budget: u64,
     ) -> Result<Self, String> {
         let datadir = Path::new(&files.datadir);
-        // Another server's files may lie there: ours can be in a container, or be reached over the network.
+        // If our server is remote or in a container, this path may hold another server's files.
         if datadir::server_uuid(datadir).as_deref() != Some(server_uuid) {
             return Err(format!(
                 "cannot find this server's files in {0}; \
@@ -256,7 +257,7 @@ impl Scene {
             let behind = logs.get(at + 1).map(|next| next.beginning.previous.clone());
             let before = logs[at].beginning.previous.clone();
             let within = extra.subtract(&before);
-            // The next file lists what stands in this one.
+            // The next file's `Previous_gtids` covers this file.
             let within = behind.map_or_else(|| within.clone(), |behind| within.subtract(&within.subtract(&behind)));
             if within.is_empty() {
                 continue;
@@ -278,7 +279,7 @@ impl Scene {
     }
 }
 
-/// The files that may hold some of them, from the beginning of a life on, the oldest first.
+/// Returns the binlogs that may contain `extra`, oldest first, going back to a start of mysqld.
 fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Result<Vec<Log>, String> {
     let index = Path::new(&files.index);
     let paths = datadir::binary_logs(index, Path::new(&files.datadir)).map_err(|error| readable(index, &error))?;
@@ -303,13 +304,12 @@ fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Resu
     Ok(logs)
 }
 
-/// How a file begins.
 fn begin(path: &Path, opened: io::Result<File>) -> Result<Result<Beginning, Fault>, String> {
     let (file, length) = buffered(path, opened)?;
     Ok(extract::beginning(file, length))
 }
 
-/// A file, and how long it is now.
+/// Returns a buffered reader and the file's current length.
 fn buffered(path: &Path, opened: io::Result<File>) -> Result<(BufReader<File>, u64), String> {
     let file = opened.map_err(|error| readable(path, &error))?;
     let length = file.metadata().map_err(|error| readable(path, &error))?.len();
@@ -327,7 +327,7 @@ fn unreadable(path: &Path, fault: &dyn std::fmt::Display) -> String {
     format!("cannot parse {}: {fault}; hint: read the file with mysqlbinlog --include-gtids", path.display())
 }
 
-/// mysqld alone has the key. It is asked from the oldest file on in which they may stand.
+/// Explains how to read encrypted binlogs manually. Only mysqld has the key.
 fn by_hand(oldest: &Path, extra: &GtidSet, why: &str) -> String {
     let oldest = oldest.file_name().unwrap_or_default().to_string_lossy();
     format!(
@@ -337,7 +337,7 @@ fn by_hand(oldest: &Path, extra: &GtidSet, why: &str) -> String {
     )
 }
 
-/// What is copied of each file, and what is not. `budget`: the size limit in bytes.
+/// Returns the ranges to copy and a description of anything omitted. `budget` is the size limit in bytes.
 fn parts(logs: &[Log], extra: &GtidSet, budget: u64) -> (Vec<Part>, Option<String>) {
     let (mut parts, mut copied, mut bytes) = (Vec::new(), GtidSet::new(), 0);
     let (mut count, mut full) = (0, false);
@@ -375,14 +375,14 @@ fn parts(logs: &[Log], extra: &GtidSet, budget: u64) -> (Vec<Part>, Option<Strin
     (parts, cut)
 }
 
-/// Whether each of them is a heartbeat.
+/// Returns whether every transaction in `extra` is a heartbeat.
 fn heartbeats(logs: &[Log], extra: &GtidSet) -> bool {
     let found = logs.iter().filter_map(|log| log.found.as_ref()).flat_map(|found| &found.wanted);
     let beats = found.filter(|one| one.heartbeat).fold(GtidSet::new(), |all, one| all.union(&one.gtid));
     beats == *extra
 }
 
-/// The lives that are over, of those files.
+/// Returns a trace for each past incarnation whose binlog ends with errant transactions.
 fn traces(logs: &[Log]) -> Vec<Trace> {
     let mut traces = Vec::new();
     let mut files: Vec<String> = Vec::new();
@@ -409,7 +409,7 @@ mod tests {
     use crate::agent::shared::GuardsFile;
     use crate::core::holdings::Holdings;
 
-    /// Where the agent has no client tool.
+    /// Covers a host without `mysqlbinlog`.
     #[test]
     fn of_an_encrypted_binary_log_it_is_said_once_how_to_read_it() {
         let folder = tempfile::tempdir().unwrap();

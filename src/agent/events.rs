@@ -1,5 +1,5 @@
-//! On the primary: which scheduled events are off is noted for the next one, and those are enabled that could not be when it was opened
-//! ([`crate::mysql::events`]).
+//! Runs on the primary. Records the disabled scheduled events for the next primary, and enables those that the
+//! promotion could not ([`crate::mysql::events`]).
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use super::shared::Shared;
 use crate::mysql::connect::{Line, Target};
 use crate::mysql::events::{enable, note_disabled};
 
-/// How often it is looked at.
+/// Polling interval.
 const LOOK: Duration = Duration::from_secs(1);
-/// One look's limit.
+/// Timeout for one poll.
 const LIMIT: Duration = Duration::from_secs(2);
-/// How long it rests where it has failed: as a rule a commit of it waits for its acknowledgement.
+/// Retry delay. A failure usually means that the commit is waiting for an acknowledgement.
 const AGAIN: Duration = Duration::from_secs(10);
 
-/// Runs until the program ends. A task of its own, since what it writes may have to wait as long as any commit.
+/// Runs until the program ends. This is a separate task because its writes can block like any commit.
 pub async fn note_events(shared: Shared, target: Target, schema: String) {
     let mut line = Line::new(target.clone());
     let (mut left, mut refused) = (false, false);
@@ -29,14 +29,14 @@ pub async fn note_events(shared: Shared, target: Target, schema: String) {
             continue;
         };
         match note_disabled(&mut line, &schema, LIMIT).await {
-            // The opening itself may be about it still.
+            // The promotion may still be enabling them.
             Ok(true) if !left => {
                 left = true;
                 sleep(AGAIN).await;
             }
-            // On a set that was adopted as it stood they have been off for as long as nobody missed them.
+            // Skip an adopted cluster (epoch 1): its events were already disabled, and nobody missed them.
             Ok(true) if !refused && epoch > 1 => {
-                // Said once: what the server refuses a person has to do.
+                // Report a refusal once. An operator must resolve it.
                 refused = !enable(target.clone(), schema.clone()).await;
                 sleep(AGAIN).await;
             }

@@ -1,7 +1,7 @@
-//! Makes the server read-only: by order of the decision loop, or by itself when the lease's end is near.
+//! Fences the server when the control loop requests it or the lease is about to expire.
 //!
-//! This task waits for nobody: it reads the deadline from atomics that the renewals and, with the failsafe, acknowledged heartbeats
-//! write, and its connection is its own and stays open. It is also where every panic of the program ends ([`on_panic`]).
+//! This task depends on no other. It has dedicated, open connections and reads the deadline from atomics, which lease
+//! renewals and failsafe heartbeats update. It also fences after a panic ([`on_panic`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,12 +23,12 @@ use crate::host::killed::KilledNote;
 use crate::http::tally::NO_RUNG;
 use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, limit_of_use};
 
-/// The longest sleep between two looks at the deadline. A renewal only moves it away, without waking us; a lease just taken
-/// is seen this much later, long before its end (the sum of [`crate::core::timing`] leaves more than that).
+/// Maximum sleep between deadline checks. Renewals only postpone the deadline, so they need not wake this task. A new
+/// lease is noticed within this time, long before it expires (see [`crate::core::timing`]).
 const LOOK: Duration = Duration::from_millis(250);
-/// The same while the time for a fence has come and the server is closed, or the last fence has just ended.
+/// Polling interval while fencing is due, but the server is read-only or was just fenced.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// How long after a fence the deadline rests, so that a lease that stays lost is not fenced for again at once.
+/// How long the deadline is ignored after a fence, so that an expired lease does not cause a tight loop.
 const REST: Duration = Duration::from_millis(500);
 
 /// Set by the panic hook.
@@ -38,7 +38,7 @@ pub struct PanicFlag {
     wake: Arc<Notify>,
 }
 
-/// From now on a panic in any thread but the one for HTTP raises the flag, ahead of the usual message.
+/// Installs a panic hook that raises the flag before printing the message. The HTTP thread is exempt.
 #[must_use]
 pub fn on_panic() -> PanicFlag {
     let flag = PanicFlag::default();
@@ -48,12 +48,12 @@ pub fn on_panic() -> PanicFlag {
         if crate::driver::catches_panic() {
             return;
         }
-        // HTTP watches over nothing: a fault in an answer to a stranger must not make the server read-only.
+        // HTTP is not safety-critical. A bug triggered by an untrusted request must not fence the server.
         if std::thread::current().name() != Some(HTTP_THREAD) {
             raise.raised.store(true, Ordering::Release);
             raise.wake.notify_one();
         }
-        // After that: it writes to stderr, which may hang.
+        // Last, because writing to stderr can block.
         usual(info);
     }));
     flag
@@ -62,37 +62,35 @@ pub fn on_panic() -> PanicFlag {
 /// The fencing task.
 #[derive(Debug)]
 pub struct Fencer {
-    /// What the tasks share.
+    /// State shared with the other tasks.
     pub shared: Shared,
-    /// The connection and the ladder.
+    /// The fencing connections and escalation steps.
     pub fence: Fence,
-    /// Until when the server may take writes.
+    /// The time until which the server may be writable.
     pub deadline: Deadline,
-    /// Orders of the decision loop.
+    /// Fence requests from the control loop.
     pub orders: mpsc::Receiver<Reason>,
     /// Raised by a panic.
     pub panic: PanicFlag,
-    /// Where it is noted that a fence has ended mysqld.
+    /// Records that a fence killed mysqld.
     pub killed: KilledNote,
-    /// What hooks are to be told.
+    /// Events for the hooks.
     pub hooks: mpsc::Sender<Order>,
     /// When the last fence ended.
     pub last: Option<Moment>,
 }
 
 impl Fencer {
-    /// Runs until a panic has been answered with a fence.
+    /// Handles fence requests. Returns only after fencing in response to a panic.
     pub async fn run(mut self) {
         loop {
             let Self { shared, fence, deadline, last, orders, panic, .. } = &mut self;
             let reason = tokio::select! {
-                // A panic anywhere: whatever the lease says, nobody watches over this server any more.
+                // After a panic the server is unsupervised, even if the lease is valid.
                 () = panic.wake.notified() => Reason::Fenced,
-                // The decision loop saw a server that must not take writes.
                 Some(reason) = orders.recv() => reason,
-                // The lease's end is near and nobody renewed it.
                 () = lease_ends(shared, deadline, *last) => Reason::LeaseLost,
-                // At rest. Dropped half way by any of the others: on a server that hangs they would wait for it.
+                // Any other branch cancels this one, so a hung server cannot delay a fence here.
                 () = keep_open(shared, fence, deadline) => continue,
             };
             self.fence_now(reason).await;
@@ -114,9 +112,9 @@ impl Fencer {
         let until = self.deadline.get();
         let budget = time_for(self.shared.own.borrow().fencing_budget, until, started);
         warn!(event = "fencing", %reason, "fencing: making the server read-only");
-        // Its first rungs are ours, also where it turns out not to be needed.
+        // Record the start: the first steps take effect even if the fence is cancelled.
         self.shared.server.change(|server| server.fence_begins_for(reason, started));
-        // By itself, for the lease's end: needed until the lease is renewed. By order: whatever the lease says.
+        // A renewal cancels a fence for lease expiry, but no other fence.
         let deadline = self.deadline.clone();
         let needed = || reason != Reason::LeaseLost || deadline.get() <= until;
         self.fence.heed(self.shared.own.borrow().kill_connections);
@@ -152,15 +150,16 @@ impl Fencer {
             self.shared.server.change(|server| server.own_end = Some(OwnEnd { hand: Hand::Fence, life }));
         }
         if matches!(report.fenced, Fenced::ReadOnly | Fenced::Dead) {
-            // The verb `fence` may have closed it before us, and leaves the hook to us. Once: the order may come again after its fence.
+            // The `fence` subcommand may have disabled writes first, but leaves the hook to the agent. Run it once,
+            // even if the request repeats.
             let by_verb = reason == Reason::FencedByHand && !self.shared.server.is_fenced();
             self.shared.tally.fences.add(rung);
             self.shared.server.change(|server| server.fence_returned(reason, now()));
-            // The next process would take it for an operator's read-only.
+            // Without a record, a restarted agent would attribute read-only to an operator.
             if report.unmarked && !self.shared.server.fence_is_noted().await {
                 self.fence.mark().await;
             }
-            // Not where it was closed already, by others. A full queue says itself what it drops.
+            // Skip the hook if something else had disabled writes. The hook task logs the hooks that it drops.
             if report.rung.is_some() || by_verb {
                 let _ = self.hooks.try_send(Order::Fenced(reason));
             }
@@ -168,10 +167,10 @@ impl Fencer {
     }
 }
 
-/// Uses the fence's connections once, after a while: they stay open, since a new one takes longer than a fence.
+/// Sleeps, then pings the fencing connections. Reconnecting would take longer than the fence itself.
 async fn keep_open(shared: &Shared, fence: &mut Fence, deadline: &Deadline) {
     sleep(KEEP_OPEN).await;
-    // One for each connection.
+    // Split the time between the two connections.
     if let Some(limit) = limit_of_use(time_before_fence(shared, deadline), 2)
         && let Err(fault) = fence.keep_open(limit).await
     {
@@ -179,7 +178,7 @@ async fn keep_open(shared: &Shared, fence: &mut Fence, deadline: &Deadline) {
     }
 }
 
-/// How long until the lease's end makes us fence; without a lease for ever.
+/// Returns the time until fencing for lease expiry starts, or `Duration::MAX` without a lease.
 fn time_before_fence(shared: &Shared, deadline: &Deadline) -> Duration {
     match deadline.get() {
         None => Duration::MAX,
@@ -187,14 +186,14 @@ fn time_before_fence(shared: &Shared, deadline: &Deadline) -> Duration {
     }
 }
 
-/// Ends when the server takes writes and the lease is about to end.
+/// Completes when the server may be writable and the lease is about to expire.
 async fn lease_ends(shared: &Shared, deadline: &Deadline, last: Option<Moment>) {
     loop {
         let at = now();
         let start = deadline.get().map(|until| until - shared.own.borrow().fencing_budget);
         let rested = last.is_none_or(|last| at.since(last) > REST);
         let writable = shared.server.may_be_writable();
-        // A deadline that was taken away is the decision loop's business: it knows who has the role now.
+        // The control loop handles a removed deadline, because it knows who the primary is now.
         if start.is_some_and(|start| at >= start) && rested && writable {
             return;
         }
@@ -202,11 +201,11 @@ async fn lease_ends(shared: &Shared, deadline: &Deadline, last: Option<Moment>) 
     }
 }
 
-/// `start`: when a fence for the lease's end begins.
+/// `start` is when fencing for lease expiry begins.
 fn until_next_look(start: Option<Moment>, now: Moment) -> Duration {
     match start {
         Some(start) if now >= start => LOOK_AGAIN,
-        // No timer is finer.
+        // The timer resolution is 1 ms.
         Some(start) => start.until(now).clamp(Duration::from_millis(1), LOOK),
         None => LOOK,
     }
@@ -216,7 +215,7 @@ fn until_next_look(start: Option<Moment>, now: Moment) -> Duration {
 mod tests {
     use super::*;
 
-    /// ZooKeeper may be away for hours.
+    /// A ZooKeeper outage can last hours, so the task must not spin.
     #[test]
     fn a_closed_server_is_not_looked_at_without_a_pause() {
         let (start, ms) = (Moment(9_000_000_000), Duration::from_millis);

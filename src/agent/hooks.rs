@@ -1,7 +1,7 @@
-//! Hooks (`hooks.*`): run one at a time, in the order in which things have happened. Which and when stands in [`crate::core::hooks`].
+//! Runs hooks (`hooks.*`) one at a time, in event order. [`crate::core::hooks`] decides which to run.
 //!
-//! Two tasks of their own: one follows what the decision loop sees, one runs the programs. Nobody waits for either, but a promotion for what
-//! `pre_promote` says.
+//! One task watches the control loop, and another runs the programs. Nothing waits for them, except that a promotion
+//! waits for `pre_promote`.
 
 use std::sync::Arc;
 
@@ -22,22 +22,22 @@ use crate::core::serving::Sight;
 use crate::host::clock;
 use crate::host::hook::Hook;
 
-/// What others have to tell.
+/// A request from another task.
 #[derive(Debug)]
 pub enum Order {
-    /// `pre_promote` is to be asked.
+    /// Run `pre_promote`.
     Ask(Asked),
-    /// A fence has made our server read-only, or ended it.
+    /// A fence made the server read-only or killed it.
     Fenced(Reason),
 }
 
-/// So many wait for the one that runs.
+/// Queue capacity.
 const WAITING: usize = 32;
 
-/// A hook that waits for its turn, and the question that it answers.
+/// A queued hook and the `pre_promote` request that it answers, if any.
 type Job = (Call, Option<Asked>);
 
-/// The command of an event.
+/// Returns the command configured for `event`.
 #[must_use]
 pub fn command(hooks: &Hooks, event: Event) -> Option<&CommandLine> {
     let command = match event {
@@ -50,7 +50,7 @@ pub fn command(hooks: &Hooks, event: Event) -> Option<&CommandLine> {
     command.as_ref()
 }
 
-/// Starts both tasks, unless only observed; where orders go. `hooks`: those in force, which a reload may change.
+/// Starts both tasks, except in `observe` mode, and returns the request channel. A reload can change `hooks`.
 #[must_use]
 pub fn start(
     config: &Config,
@@ -75,11 +75,11 @@ pub fn start(
     orders
 }
 
-/// Asks `pre_promote`, once: the next step finds the question. Where there is no room that step asks again.
+/// Requests `pre_promote` and records the request for the next step. If the queue is full, that step asks again.
 pub fn ask(orders: &mpsc::Sender<Order>, server: &ServerCell, occasion: String) {
     let Ok(room) = orders.try_reserve() else { return };
     let asked = Asked { occasion, at: now(), answer: None };
-    // Noted before it is sent: a quick hook would answer a question that nobody knows of yet, and its word would be lost.
+    // Record before sending. Otherwise a fast hook's result would find no request and be lost.
     server.change(|server| server.asked = Some(asked.clone()));
     room.send(Order::Ask(asked));
 }
@@ -96,9 +96,7 @@ impl Follower {
     async fn run(mut self) {
         loop {
             let job = tokio::select! {
-                // A fence, or a promotion that waits.
                 Some(order) = self.orders.recv() => Some(self.ordered(order)),
-                // The decision loop has turned.
                 changed = self.sights.changed() => match changed {
                     Ok(()) => self.seen(),
                     Err(_) => return,
@@ -141,7 +139,7 @@ impl Follower {
 fn answer(shared: &Shared, asked: Option<Asked>, said: Result<(), String>) {
     let Some(question) = asked else { return };
     shared.server.change(|server| {
-        // Asked for something else since.
+        // Ignore the result of a superseded request.
         if let Some(asked) = server.asked.as_mut().filter(|asked| **asked == question) {
             asked.answer = Some((said, now()));
         }
@@ -166,7 +164,7 @@ impl Runner {
                 self.report(&call, why);
             }
             answer(&self.shared, asked, said);
-            // After its end: one that dies with this process is run again by the next.
+            // Record after completion, so that a restarted agent reruns an interrupted hook.
             match call.event {
                 Event::PostPromote => self.term.set(Some(&format!("{} {}", self.boot_id, call.epoch))),
                 Event::PostDemote => self.term.set(None),
@@ -182,7 +180,7 @@ impl Runner {
         Hook { name: call.event.name(), words, environment, hidden, limit: hooks.timeout }.run().await
     }
 
-    /// For those who do not read this host's log.
+    /// Records the failure as an incident, so that other hosts can see it.
     fn report(&self, call: &Call, why: &str) {
         let incident = Incident {
             at: clock::wall(),
@@ -206,7 +204,7 @@ mod tests {
     use super::*;
     use crate::core::holdings::Holdings;
 
-    /// Looks for the question at the moment in which it is sent, as the quickest of all hooks.
+    /// Simulates the fastest possible hook by checking for the request as it is sent.
     struct Quick {
         server: ServerCell,
         found: AtomicBool,
@@ -228,7 +226,7 @@ mod tests {
         ask(&orders, &server, "epoch 8".to_owned());
         assert!(quick.found.load(Ordering::Relaxed), "a quick hook finds no question");
 
-        // The first one has not been taken yet: there is no room, and the next step has to ask again.
+        // The queue is still full, so the next step must ask again.
         ask(&orders, &server, "epoch 9".to_owned());
         assert_eq!(server.get().asked.map(|asked| asked.occasion), Some("epoch 8".to_owned()));
     }

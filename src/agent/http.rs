@@ -1,4 +1,4 @@
-//! What is said over HTTP: the sources of an answer, and the thread that gives it.
+//! The HTTP server's thread and data sources.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,20 +19,20 @@ use crate::http::server::{Handler, Limits, serve};
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::Writer;
 
-/// The thread's name. A panic in it fences nothing ([`super::fencer::on_panic`]).
+/// The thread's name. A panic in this thread does not trigger fencing ([`super::fencer::on_panic`]).
 pub const HTTP_THREAD: &str = "http";
-/// How many connections may be open at once; fewer where the process may not open as many files.
+/// Maximum concurrent connections, if the open files limit allows.
 const CONNECTIONS: u64 = 1100;
-/// For a request to come, and for its answer to be taken.
+/// Timeout for receiving a request and for sending the response.
 const TIME: Duration = Duration::from_secs(5);
-/// As many role changes as `history` shows.
+/// Number of role changes served, as in `history`.
 const HISTORY: usize = 20;
-/// When they are read again although nothing seems to have changed.
+/// History refresh interval when nothing has changed.
 const READ_AGAIN: Duration = Duration::from_secs(60);
 
 type History = watch::Receiver<Option<Arc<Vec<HistoryRecord>>>>;
 
-/// Starts to answer; what comes back is where the address goes after a reload.
+/// Starts the HTTP server. Returns the channel through which a reload changes the listen address.
 pub fn start(
     config: &Config,
     shared: &Shared,
@@ -46,7 +46,7 @@ pub fn start(
     let handler = handler(shared.clone(), sight, guard, history);
     let (listen, address) = watch::channel(None);
     listen_at(&listen, config);
-    // Half for everything else, which must not find that none is left.
+    // Reserve half of the file descriptors for the rest of the agent.
     let most = (raise_open_files(2 * CONNECTIONS) / 2).min(CONNECTIONS);
     let limits = Limits { connections: usize::try_from(most).unwrap_or(1), time: TIME };
     let who = who(&config.cluster, &config.name);
@@ -62,19 +62,19 @@ pub fn start(
     listen
 }
 
-/// What stands in the header `Server`.
+/// Returns the value of the `Server` header.
 #[must_use]
 pub fn who(cluster: &str, name: &str) -> String {
     format!("mysql-ha-agent/{} ({cluster}/{name})", env!("CARGO_PKG_VERSION"))
 }
 
-/// The address in force from now on.
+/// Applies the configured listen address.
 pub fn listen_at(listen: &watch::Sender<Option<String>>, config: &Config) {
     let address = config.http.listen.as_ref().map(ToString::to_string);
     listen.send_if_modified(|before| std::mem::replace(before, address.clone()) != address);
 }
 
-/// Takes copies, so that nobody who writes waits for an answer that is being made.
+/// The handler clones the state, so that building a response never blocks a writer.
 fn handler(
     shared: Shared,
     sight: watch::Receiver<Option<Arc<Sight>>>,
@@ -97,14 +97,14 @@ fn handler(
             guard,
             tally: &shared.tally,
             ages: &ages,
-            // Last: what was copied before can only be older than this.
+            // Read the clock last, so that no cloned timestamp is in the future.
             now: now(),
         };
         answer(method, target, &known)
     })
 }
 
-/// Keeps the newest role changes at hand: read when an epoch has been opened, and now and then.
+/// Caches the latest role changes. Refreshes after each promotion and periodically.
 async fn keep_history(
     writer: Writer,
     mut ensemble: watch::Receiver<Arc<Ensemble>>,
@@ -120,7 +120,7 @@ async fn keep_history(
             Ok(records) => drop(keep.send_replace(Some(Arc::new(records)))),
             Err(why) => debug!(why, "cannot read the history"),
         }
-        // The record of a role change is written a moment after the change is seen.
+        // The history record is written shortly after the role change becomes visible.
         sleep(Duration::from_secs(1)).await;
         let newest = keep.borrow().as_ref().and_then(|records| records.last().map(|record| record.epoch));
         let behind = keep.borrow().is_none() || (epoch.is_some_and(|epoch| epoch > 1) && newest != epoch);

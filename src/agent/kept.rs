@@ -1,5 +1,5 @@
-//! What the operator's rules need to outlive a restart of the agent: the marker of `fence`, when the present epoch was
-//! first seen opened (`failover.cooldown`), and that this server is under our care.
+//! State that survives an agent restart: the manual fence marker, the time of the last promotion (`failover.cooldown`),
+//! and the managed-server marker.
 
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -17,12 +17,12 @@ use crate::core::memory::OpenedEpoch;
 use crate::core::time::Moment;
 use crate::host::state_dir::{Member, StateDir, fence_marker};
 
-/// How often the marker of `fence` is looked for. The verb has made the server read-only by then; this is how much
-/// later the agent knows that it must not open it again and gives the lease up.
+/// Polling interval for the manual fence marker. `fence` makes the server read-only itself. Within this time the agent
+/// learns that it must keep it so and release the lease.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// Follows the marker of `fence`. A task of its own: a state directory that hangs must not keep a decision waiting; what was
-/// known last counts meanwhile.
+/// Polls the manual fence marker. This is a separate task, so that a stalled `state_dir` cannot block decisions. They
+/// use the last known value meanwhile.
 pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
     let marker = fence_marker(&state_dir);
     let mut complained = false;
@@ -30,8 +30,8 @@ pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
         match tokio::fs::try_exists(&marker).await {
             Ok(there) => {
                 complained = false;
-                // Compared with the view itself, so that whatever stands there otherwise is put right at the next look; and
-                // changed only then, since a change costs two copies of the view.
+                // Compare with the view, so that each poll corrects a wrong value. Update only on a difference, because
+                // an update clones the view twice.
                 if server.is_fenced_by_hand() != there {
                     info!(event = "fence_marker", there, "the manual fence was set or cleared");
                     server.change(|server| server.fenced_by_hand = there);
@@ -50,12 +50,13 @@ pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
     }
 }
 
-/// Before the marker of our care is tried again where it could not be written.
+/// Retry interval for writing the managed-server marker.
 const MARK_AGAIN: Duration = Duration::from_secs(5);
 
-/// Starts the one writer of the marker that this server is under our care. What is handed to it last is tried until it stands: the guard
-/// goes by the marker, and a disk that is full for a moment must not cost the server its guard for as long as this process lives. Must run
-/// within tokio.
+/// Starts the only writer of the managed-server marker. Must run within tokio.
+///
+/// The latest value is retried until it is written. The guard relies on the marker, so a briefly full disk must not
+/// leave the server unguarded until the agent restarts.
 #[must_use]
 pub fn keep_marker(state_dir: StateDir) -> watch::Sender<Option<Member>> {
     keep_marker_by(move |marker| state_dir.set_member(marker), MARK_AGAIN)
@@ -91,10 +92,10 @@ fn keep_marker_by<E: Display + Send + 'static>(
     wanted
 }
 
-/// How often it is noted what the server holds: what a predecessor that was killed has not noted is not missed.
+/// Interval for persisting the GTID high-water mark. If the agent is killed, the loss of newer GTIDs goes unnoticed.
 const HOLDINGS: Duration = Duration::from_secs(10);
 
-/// Notes now and then what the server holds.
+/// Periodically persists the GTID high-water mark.
 pub async fn keep_holdings(server: ServerCell) {
     loop {
         sleep(HOLDINGS).await;
@@ -102,8 +103,7 @@ pub async fn keep_holdings(server: ServerCell) {
     }
 }
 
-/// The epoch as an earlier process noted it. In another boot its moment means nothing: then it counts as seen `now`, which
-/// is later.
+/// Reads the persisted epoch. A timestamp from another boot is meaningless and is replaced by the later `now`.
 #[must_use]
 pub fn opened_epoch(note: &Note, boot_id: &str, now: Moment) -> Option<OpenedEpoch> {
     let text = note.read()?;
@@ -116,7 +116,7 @@ pub fn opened_epoch(note: &Note, boot_id: &str, now: Moment) -> Option<OpenedEpo
     Some(OpenedEpoch { epoch, primary, at: if same_boot { Moment(at) } else { now }, failover })
 }
 
-/// Notes it for the next process.
+/// Persists the epoch for the next process.
 pub fn keep_opened_epoch(note: &Kept, boot_id: &str, opened: &OpenedEpoch) {
     let kind = if opened.failover { "failover" } else { "asked-for" };
     note.set(Some(&format!("{} {kind} {boot_id} {} {}", opened.epoch, opened.at.0, opened.primary)));
@@ -141,7 +141,7 @@ mod tests {
         };
         let marker = keep_marker_by(write, Duration::ZERO);
         marker.send_replace(Some(Member { cluster: "orders".into(), server_uuid: "uuid".into(), adopted: true }));
-        // What was handed over is still written, then the writer ends.
+        // The writer finishes the pending value before it exits.
         drop(marker);
         let mut all = Vec::new();
         while let Some(uuid) = tries.recv().await {
@@ -158,7 +158,7 @@ mod tests {
         let opened = OpenedEpoch { epoch: 7, primary: "db 1".into(), at: Moment(5), failover: true };
         let kept = keep(note.clone());
         keep_opened_epoch(&kept, "boot", &opened);
-        // One wait gives a busy disk up soon.
+        // A single `settle` can time out on a busy disk.
         for _ in 0..100 {
             if kept.settle().await {
                 break;

@@ -1,4 +1,4 @@
-//! The lanes: each does one thing at a time, and what it changed is read back before it is free again.
+//! Executors for ZooKeeper and MySQL. Each runs one action at a time and reads the result back before the next.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,17 +23,17 @@ use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Writer};
 
-/// How often a note is tried before it is given up.
+/// Maximum attempts to write an incident or history record.
 const NOTE_TRIES: u32 = 5;
 
-/// After so many refusals in a row, each after all was read anew, the member that we read from is not believed any more. A race
-/// brings a few; what is refused for good by another's doing only makes us change the member now and then.
+/// After this many consecutive rejections, each followed by a full refresh, the ZooKeeper server is presumed stale. An
+/// election causes a few. Permanent rejections with another cause only lead to an occasional change of server.
 const DOUBTED_AFTER: u32 = 6;
 
-/// What takes longer is told at `info`, since that is where the time of a role change went: a whole planned switch takes half as long
+/// Slower actions are logged at `info` to explain a slow role change. A whole switchover normally takes half this time
 /// (`docs/benchmarks.md`).
 const SLOW: Duration = Duration::from_millis(200);
-/// Actions whose success is told at `info`, however quick.
+/// Actions whose success is always logged at `info`.
 const TOLD: [MysqlKind; 6] = [
     MysqlKind::FenceRemote,
     MysqlKind::ForgetSource,
@@ -46,27 +46,27 @@ const TOLD: [MysqlKind; 6] = [
 /// Writes to ZooKeeper.
 #[derive(Debug, Clone)]
 pub struct ZookeeperLane {
-    /// One at a time.
+    /// Allows one write at a time.
     pub busy: Busy,
-    /// Through the lease's mutex, where a write touches the lease.
+    /// Commits writes, holding the lease mutex for those that affect the lease.
     pub keeper: Arc<LeaseKeeper>,
-    /// For reading back.
+    /// Reads the result back.
     pub viewer: Viewer,
-    /// What both go through.
+    /// Access to the underlying session.
     pub writer: Writer,
-    /// How many writes in a row were refused.
+    /// Number of consecutive rejected writes.
     pub refused: Arc<AtomicU32>,
 }
 
-/// The pause after so many refusals in a row: none for the few that a race brings, then doubling up to a second. What is
-/// refused for good (a node set by hand, an access list) must not become a flood.
+/// Returns the backoff after `refused` consecutive rejections: zero for the few that an election causes, then doubling
+/// up to 1 s. A permanent rejection (a manually edited node, an ACL) must not flood ZooKeeper.
 fn pause_after(refused: u32) -> Duration {
     Duration::from_millis(10).saturating_mul(1 << refused.saturating_sub(3).min(7)).min(Duration::from_secs(1))
         * u32::from(refused > 3)
 }
 
 impl ZookeeperLane {
-    /// Starts a write, unless one is under way; whether it has.
+    /// Starts a write unless one is in progress. Returns whether it started.
     pub fn start(&self, write: Write) -> bool {
         let Some(taken) = self.busy.take() else { return false };
         tokio::spawn(self.clone().run(write, taken));
@@ -78,10 +78,10 @@ impl ZookeeperLane {
         let outcome = self.keeper.commit(&write).await;
         let took = now().since(started);
         let (purpose, ms) = (write.purpose, in_ms(took));
-        // A refresh that fails leaves the view incomplete until everything was read again: nothing is decided by it.
+        // A failed refresh marks the view incomplete, so no decision uses it until it is fully reread.
         match &outcome {
             Outcome::Done { .. } => {
-                // What is written and why has been told with the decision.
+                // The decision's log line already gave the details.
                 if took >= SLOW {
                     info!(event = "written", ?purpose, ms, "ZooKeeper write completed slowly");
                 } else {
@@ -91,7 +91,7 @@ impl ZookeeperLane {
                 let _ = self.viewer.refresh(outcome.touched(&write)).await;
             }
             Outcome::Rejected { path, why, .. } => {
-                // Somebody was faster: the next step sees what stands there now.
+                // Another writer was first. The next step sees its change.
                 info!(
                     event = "rejected", ?purpose, ?path, %why,
                     "ZooKeeper rejected a write; refreshing the cluster state"
@@ -121,7 +121,7 @@ impl ZookeeperLane {
     }
 }
 
-/// Notes (incidents, history): nobody waits for them, none is dropped while there is room.
+/// Writes queued incident and history records in the background, with limited retries.
 pub async fn write_notes(writer: Writer, mut notes: mpsc::Receiver<Write>) {
     while let Some(note) = notes.recv().await {
         for attempt in 1..=NOTE_TRIES {
@@ -146,46 +146,46 @@ pub async fn write_notes(writer: Writer, mut notes: mpsc::Receiver<Write>) {
     }
 }
 
-/// How often the connections for actions are looked at.
+/// Keepalive interval for the executor's connections.
 const KEEP_OPEN: Duration = Duration::from_secs(5);
-/// How long that may take for each.
+/// Keepalive timeout per connection.
 const WARM: Duration = Duration::from_millis(300);
 
-/// How long a disk may take before it counts as hanging.
+/// Timeout for disk I/O.
 const DISK: Duration = Duration::from_secs(5);
 
 /// How long one attempt to enable writes waits for the `opened` state to be persisted.
 const PERSIST_OPENED: Duration = Duration::from_secs(1);
 
-/// Whether a write is a note.
+/// Returns whether `write` is an incident or history record.
 #[must_use]
 pub fn is_note(write: &Write) -> bool {
     matches!(write.purpose, Purpose::Incident | Purpose::History)
 }
 
-/// Statements on MySQL.
+/// Executes actions on MySQL.
 #[derive(Debug, Clone)]
 pub struct MysqlLane {
-    /// One at a time.
+    /// Allows one action at a time.
     pub busy: Busy,
-    /// The connection for it.
+    /// The executor and its connections.
     pub hands: Arc<tokio::sync::Mutex<Hands>>,
-    /// Where the result goes.
+    /// Receives the results.
     pub shared: Shared,
-    /// Where it is noted that our data is being replaced.
+    /// Holds the state file of a clone in progress.
     pub state_dir: Arc<PathBuf>,
-    /// Where `prestop` notes which life it is about to end.
+    /// The file in which `prestop` records the incarnation that is being stopped.
     pub stop_note: Arc<StopNote>,
     /// The mysqld incarnation on which writes were enabled. Must be persisted before they are.
     pub opened_note: Kept,
 }
 
 impl MysqlLane {
-    /// Keeps the connections open, since a new one takes longer than most actions: at the start, and whenever the
-    /// server has been away. The lane stays free: an action that comes meanwhile waits a moment instead of being dropped.
+    /// Keeps the connections open, because connecting takes longer than most actions. The executor is not marked busy,
+    /// so a concurrent action waits briefly instead of being dropped.
     pub async fn keep_open(self) {
         loop {
-            // A server that does not answer is the probes' business.
+            // The probes report an unresponsive server.
             let _ = self.hands.lock().await.control().warm(WARM).await;
             tokio::time::sleep(KEEP_OPEN).await;
         }
@@ -195,25 +195,26 @@ impl MysqlLane {
     pub fn start(&self, action: MysqlAction) {
         if let Some(taken) = self.busy.take() {
             let opening = self.shared.server.look(|server| server.opening);
-            // At once, so that no step in between takes what it is about to undo for done.
+            // Record immediately, so that no step relies on state that the action is about to undo.
             self.shared.server.change(|server| server.action_begins(&action));
             tokio::spawn(self.clone().run(action, taken, opening));
         }
     }
 
-    /// `opening`: what an earlier one may still open ([`crate::core::view::Server::opening`]).
+    /// `opening` is the previous value of [`crate::core::view::Server::opening`]: an earlier action may still enable
+    /// writes.
     async fn run(self, action: MysqlAction, taken: Taken, opening: Option<Moment>) {
         let kind = action.kind();
         let started = now();
         let mut hands = self.hands.lock().await;
         if kind == MysqlKind::Close {
-            // It is ours also if this process dies, or its time is over, while the statement waits.
+            // Record the fence first: the statement can take effect after a timeout or an agent crash.
             self.shared.server.change(|server| server.fence_begins(started));
         }
         hands.control().no_ops = self.shared.server.look(|server| server.no_ops.clone());
         let result = match self.noted(&mut hands, &action).await {
             Ok(true) => hands.control().execute(&action).await,
-            // Begun already: what comes of that is asked of the server.
+            // The clone has already started. Its result is polled from the server.
             Ok(false) => return drop(taken),
             Err(error) => Err(error),
         };
@@ -237,7 +238,8 @@ impl MysqlLane {
             }
             (_, result) => result,
         };
-        // Only the mysqld that has dropped it: one that was started since has read its UUID already, and would change it some day.
+        // Only for the incarnation that dropped the data. A restarted mysqld has already read its UUID, which would
+        // then change at some later restart.
         let same = |copy: &Copy| hands.lives() && copy.life == hands.life();
         if matches!(result, Ok(Done::Copies { dropped: true }))
             && self.shared.server.look(|server| server.copy.as_ref().is_some_and(same))
@@ -270,9 +272,9 @@ impl MysqlLane {
                 }
             }
             if let Some(facts) = facts {
-                // Together with the reading that shows whom it follows: a step in between would find a server that took writes, follows
-                // nobody and is not fenced, and would fence it. Not after `FollowTarget`: a switch that is undone or raced for finds
-                // what `Close` has noted.
+                // Lift the fence together with the reading that shows the new source. A step in between would see an
+                // unfenced former primary without a source, and fence it. Keep the fence after `FollowTarget`: an
+                // undone switchover or an election needs what `Close` recorded.
                 if kind == MysqlKind::Follow && matches!(result, Ok(Done::Done)) {
                     server.lift_fence(started);
                 }
@@ -284,15 +286,15 @@ impl MysqlLane {
 }
 
 impl MysqlLane {
-    /// Tells the log what became of an action. What is done and why has been told with the decision.
+    /// Logs an action's result. The decision's log line already gave the reason.
     fn tell(&self, action: &MysqlAction, took: Duration, result: &Result<Done, ControlError>) {
         let (kind, peer, ms) = (action.kind(), action.peer(), in_ms(took));
         match result {
-            // Who finds transactions of our own waits for the primary's commits first, each time anew.
+            // `Diverged` is always slow, because the check waits for the primary's commits.
             Ok(done) if took >= SLOW && !matches!(done, Done::Diverged { .. }) => {
                 info!(event = "done", action = ?kind, peer, ms, "MySQL action completed slowly")
             }
-            // No decision has named these, or one that waited for something else: their success is the last word on an old primary.
+            // No decision logs these, and their success is the last news of an old primary.
             Ok(_) if TOLD.contains(&kind) => info!(event = "done", action = ?kind, peer, ms, "MySQL action completed"),
             Ok(_) => debug!(event = "done", action = ?kind, peer, ms, "MySQL action completed"),
             Err(error) if self.shared.server.look(|server| fails_again(server, kind)) => {
@@ -302,8 +304,10 @@ impl MysqlLane {
         }
     }
 
-    /// The server's transactions have been dropped, and another that is away may still hold one of them. Were its number given again, that one
-    /// would pass the new transaction over when it is back, and differ for ever. So the restart that ends the copy gives this server another UUID.
+    /// Removes `auto.cnf`, so that the restart after the clone generates a new UUID.
+    ///
+    /// An offline member may still have one of the dropped transactions. If its GTID were reused, that member would
+    /// skip the new transaction and differ permanently.
     async fn forget_uuid(&self) {
         let known = self.shared.server.look(|server| {
             let (facts, _) = server.facts.as_ref()?;
@@ -322,12 +326,12 @@ impl MysqlLane {
         );
     }
 
-    /// Whether `prestop` has closed this life of mysqld, which is about to be told to end.
+    /// Returns whether `prestop` has fenced this incarnation for a shutdown.
     async fn is_being_stopped(&self, life: &str) -> bool {
         self.stop_note.read().await.is_some_and(|stopped| stopped.keeps_closed(life, now()))
     }
 
-    /// What has to be on the disk before an action's first statement, and what may stand there against it; whether it is to be executed.
+    /// Persists and checks the state files that `action` depends on. Returns whether to execute it.
     async fn noted(&self, hands: &mut Hands, action: &MysqlAction) -> Result<bool, ControlError> {
         match action.kind() {
             MysqlKind::Clone => {}
@@ -344,15 +348,17 @@ impl MysqlLane {
     }
 }
 
-/// Another host is still off. Tried every second or more often for as long as that lasts; `status` tells of it.
+/// Returns whether an action on another host failed again. It is retried at least every second, and `status` reports
+/// it.
 fn fails_again(server: &Server, kind: MysqlKind) -> bool {
     let of_another = matches!(kind, MysqlKind::FenceRemote | MysqlKind::Reach);
     of_another && server.failure_of(kind).is_some()
 }
 
-/// What an action itself has proven by reading it back (never that receiving has ended without what was received by then: a
-/// vote would lack it) goes into the view at once, ahead of the complete reading: clients
-/// wait for the next step (the claim, the publication), which goes through the other lane.
+/// Applies what an action has verified to the view, ahead of the full reading. Clients are waiting for the next step
+/// (claim or publication), which runs on the ZooKeeper executor.
+///
+/// Never report a stopped IO thread here without the final received set: the vote would be incomplete.
 fn anticipate(server: &mut Server, action: &MysqlAction, done: &Done) {
     let Some((facts, at)) = &mut server.facts else { return };
     match action {
@@ -369,7 +375,7 @@ fn anticipate(server: &mut Server, action: &MysqlAction, done: &Done) {
             facts.read_only = false;
             facts.super_read_only = false;
             facts.offline_mode = false;
-            // A probe that asked before must not overwrite it.
+            // Keep an earlier probe from overwriting this.
             *at = now();
         }
         _ => {}

@@ -1,7 +1,7 @@
-//! What `prestart` has to know of our server once it is dead, noted while it lives ([`crate::core::rewind::LastSeen`]).
+//! Records what `prestart` needs to know after mysqld has died ([`crate::core::rewind::LastSeen`]).
 //!
-//! A task of its own, which waits for the disk and holds nobody up. What it notes may be older than the truth by as much as the disk
-//! took; which is why the note alone permits nothing: that an epoch was undegraded and unforced is told by `topology`.
+//! This is a separate task, so its disk I/O blocks nothing else. The file can lag by the duration of a write and never
+//! permits a rewind alone: `topology` must confirm that the epoch was neither degraded nor forced.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -25,17 +25,17 @@ use crate::host::datadir::{self, DatadirError};
 use crate::host::process::{FindError, Mysqld};
 use crate::host::rewind;
 
-/// Keeps the note up to date.
+/// The task that maintains the state file.
 pub struct Noting {
     /// `state_dir`.
     pub state_dir: PathBuf,
-    /// Our server, who we are, the decision.
+    /// State shared with the other tasks.
     pub shared: Shared,
-    /// The process, whose life the note is of.
+    /// The mysqld process that the file describes.
     pub mysqld: Watched,
     /// Where the server listens.
     pub endpoint: Endpoint,
-    /// ZooKeeper as last seen.
+    /// The latest ZooKeeper snapshot.
     pub ensemble: watch::Receiver<Arc<Ensemble>>,
 }
 
@@ -45,7 +45,7 @@ impl Noting {
         let state_dir = self.state_dir.clone();
         let mut noted = spawn_blocking(move || rewind::last_seen(&state_dir).unwrap_or(None)).await.unwrap_or(None);
         let mut changes = self.shared.server.changes();
-        // A look at the disk for each reading would be a tenth of what the agent needs at rest.
+        // Cached: disk access on every reading would cost a tenth of an idle agent's work.
         let mut known: Option<(String, Life)> = None;
         let mut told = false;
         while changes.changed().await.is_ok() {
@@ -55,10 +55,10 @@ impl Noting {
             };
             let Some(mysqld) = self.mysqld.borrow().clone() else { continue };
             if !answers {
-                // A process that is killed closes its connections a moment before its end can be seen.
+                // A killed process closes its connections shortly before its exit is visible.
                 sleep(END).await;
             }
-            // What fails after its end says nothing of how it ended.
+            // Failures after the exit do not show how mysqld ended.
             if mysqld.has_exited() {
                 continue;
             }
@@ -97,7 +97,7 @@ fn not_noted(error: &dyn std::fmt::Display) {
     warn!(event = "not_noted", %error, "cannot record the server's state; 'prestart' will not rewind after a crash");
 }
 
-/// Closing it is the first step of an orderly end, ahead of any connection's. A frozen server keeps it.
+/// A clean shutdown closes the listener before any connection. A paused server keeps it open.
 async fn nobody_listens(endpoint: &Endpoint) -> bool {
     match endpoint {
         Endpoint::Socket(socket) => matches!(Mysqld::behind(socket), Err(FindError::NobodyListens { .. })),
@@ -108,22 +108,23 @@ async fn nobody_listens(endpoint: &Endpoint) -> bool {
     }
 }
 
-/// How long after its connections a process that was killed may be there.
+/// How long a killed process may outlive its connections.
 const END: Duration = Duration::from_millis(300);
 
-/// Whether nothing tells of an orderly end of mysqld: that one answers what waits for an acknowledgement, and ends its connections.
+/// Returns whether there is no sign of a clean shutdown, which releases commits that wait for an acknowledgement and
+/// closes connections.
 fn answers(server: &Server) -> bool {
     server.health.is_up() && !server.is_down() && !server.wavering
 }
 
-/// What tells this life from others.
+/// The identity and state of a mysqld incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Life {
     /// The engine's temporary tablespace.
     file: FileId,
     /// The uid of the mysqld process.
     owner: u32,
-    /// One of its binary log files; none where the agent cannot read the index.
+    /// One of its binlogs, or `None` if the index is unreadable.
     log: Option<String>,
     /// [`LastSeen::answers`].
     answers: bool,
@@ -131,7 +132,7 @@ struct Life {
     ending: bool,
 }
 
-/// Looked at first, then at whether the process still lives: what is there after its end may be of a later one.
+/// Reads the files, then checks that the process is alive. After its exit they could belong to a later incarnation.
 async fn life(facts: &ServerFacts, mysqld: Arc<Mysqld>) -> Result<Option<Life>, DatadirError> {
     let Some(files) = facts.files.clone() else { return Ok(None) };
     let Ok(owner) = mysqld.uid() else { return Ok(None) };
@@ -147,7 +148,8 @@ async fn life(facts: &ServerFacts, mysqld: Arc<Mysqld>) -> Result<Option<Life>, 
     }
 }
 
-/// The note of this moment. `primary`: the agent has that role. `noted`: what the note says now; of an earlier life it counts for nothing.
+/// Builds the current record. `primary` is whether the agent has that role. `noted` is the stored record; if it
+/// describes an earlier incarnation, it only supplies `former`.
 fn last_seen(
     me: &str,
     cluster: &str,
@@ -167,7 +169,7 @@ fn last_seen(
             let lossless = durability.mode == DurabilityMode::Lossless && !durability.degraded;
             Some(Wrote { epoch: topology.epoch, lossless, waited })
         }
-        // Semi-sync off: whoever waited has been answered.
+        // Disabling semi-sync releases the waiting commits.
         None => before.and_then(|before| before.wrote).map(|wrote| Wrote { waited: wrote.waited && waited, ..wrote }),
     };
     let member = |uuid: &String| {
@@ -230,7 +232,7 @@ mod tests {
         let before = noted(Some(WROTE));
         let after = |waits, life| last_seen("db1", "c", &facts(waits), life, None, false, Some(&before)).unwrap().wrote;
         assert_eq!(after(true, life(1)), Some(WROTE));
-        // Made a replica: who waited has been answered, and nothing makes that undone.
+        // Demotion released the waiting commits, which is irreversible.
         assert_eq!(after(false, life(1)), Some(Wrote { waited: false, ..WROTE }));
         assert_eq!(after(true, life(2)), None);
     }

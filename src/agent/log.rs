@@ -1,7 +1,7 @@
-//! Where log records go: the journal with their fields when systemd started us, stderr otherwise.
+//! Logs to the journal under systemd, and to stderr otherwise.
 //!
-//! The journal logger speaks `log`; flattening `tracing` into it would lose the fields, so a layer hands it records
-//! with key-values itself.
+//! The journal logger uses the `log` crate. Flattening `tracing` events would lose their fields, so a custom layer
+//! passes them as key-value pairs.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -22,14 +22,14 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::host::hint;
 use crate::host::queue::Queue;
 
-/// So many lines wait for a reader that is slow; what comes beyond them is dropped.
+/// Queue capacity in lines. Further lines are dropped.
 const WAITING: usize = 1000;
-/// The epoch as the decision loop last knew it; 0: not known yet.
+/// The latest epoch known to the control loop, or 0 if unknown.
 static EPOCH: AtomicU64 = AtomicU64::new(0);
-/// How long the last lines of a process are waited for.
+/// Timeout for flushing the log at exit.
 const LAST_LINES: Duration = Duration::from_secs(1);
 
-/// The log of this process. Whoever says something waits for no reader ([`queue`](crate::host::queue)).
+/// The process's log. Logging never blocks on the reader ([`queue`](crate::host::queue)).
 #[derive(Debug)]
 pub enum Log {
     /// The journal.
@@ -39,7 +39,7 @@ pub enum Log {
 }
 
 impl Log {
-    /// Waits a moment for the last lines, before the process ends.
+    /// Waits briefly for queued lines to be written. Call before exiting.
     pub fn settle(&self) {
         match self {
             Self::Journal(entries) => entries.settle(LAST_LINES),
@@ -48,13 +48,13 @@ impl Log {
     }
 }
 
-/// From now on each record in the journal has this epoch that names none itself.
+/// Sets the epoch added to journal records that have no `epoch` field.
 pub fn in_epoch(epoch: u64) {
     EPOCH.store(epoch, Ordering::Relaxed);
 }
 
-/// What is logged at this level. Other crates are heard less: ZooKeeper's client tells of each try to connect, ten times a
-/// second in an outage, and [`crate::zookeeper::session`] says once what came of them.
+/// Returns the filter for `level`. Other crates get a stricter one: during an outage the ZooKeeper client logs ten
+/// connection attempts per second, which [`crate::zookeeper::session`] summarizes once.
 fn heard(level: LevelFilter) -> Targets {
     let of_others = match level {
         LevelFilter::TRACE => LevelFilter::TRACE,
@@ -92,8 +92,8 @@ fn to_stderr(line: Vec<u8>, dropped: u64) {
     let _ = stderr.write_all(&line);
 }
 
-/// Finding the journal may take as long as writing to it. One that is gone must not take the agent with it: what is said meanwhile is
-/// lost, and the first line that arrives again says how much.
+/// Runs on the log thread, because connecting to the journal can block too. An unavailable journal must not stop the
+/// agent. Lines are dropped meanwhile, and their count is logged afterwards.
 fn to_journal(fields: [(&'static str, String); 2]) -> impl FnMut(Entry, u64) {
     let find = move || JournalLog::new().ok().map(|journal| journal.with_extra_fields(fields.clone()));
     let (mut journal, mut lost) = (find(), 0);
@@ -103,7 +103,7 @@ fn to_journal(fields: [(&'static str, String); 2]) -> impl FnMut(Entry, u64) {
             journal = find();
         }
         let Some(journal) = &journal else {
-            // A container may have the one way and not the other.
+            // A container may provide stderr but not the journal socket.
             return to_stderr(format!("{}\n", entry.fields.text()).into_bytes(), std::mem::take(&mut lost));
         };
         if lost > 0 {
@@ -174,7 +174,7 @@ impl std::io::Write for Lines {
     }
 }
 
-/// A record on its way to the journal.
+/// A queued journal record.
 #[derive(Debug)]
 pub struct Entry {
     level: log::Level,

@@ -1,7 +1,7 @@
-//! Whether our server would let us in anew.
+//! Checks that the local server still accepts new logins.
 //!
-//! All that the agent does goes through sessions that stay open, and those outlive a change of the account: a password changed on the
-//! server and not in the file would show at the next restart of mysqld, in the midst of a failover.
+//! The agent's long-lived sessions survive account changes. Without this check, a password changed only on the server
+//! would go unnoticed until mysqld restarts, in the middle of a failover.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use super::shared::ServerCell;
 use crate::mysql::connect::{Connection, Target};
 use crate::mysql::fault::Fault;
 
-/// How often it is tried.
+/// Interval between logins.
 const LOOK: Duration = Duration::from_secs(30);
-/// How long one try may take.
+/// Timeout for one login.
 const LIMIT: Duration = Duration::from_secs(5);
 
 /// Tries to log in periodically, as the agent (`target`) and with the `replication` account.
@@ -23,7 +23,7 @@ pub async fn watch_login(server: ServerCell, target: Target, replication: Option
         let refused = match Connection::open(&target, LIMIT).await {
             Ok(_) => expired_password(replication.as_ref()).await,
             Err(fault @ (Fault::RefusedPassword { .. } | Fault::Tls { .. })) => Some(fault.to_string()),
-            // Of the account that says nothing: the probes tell of a server that does not answer.
+            // Not an account problem. The probes report an unresponsive server.
             Err(_) => server.look(|server| server.login_refused.clone()),
         };
         if server.look(|server| server.login_refused != refused) {

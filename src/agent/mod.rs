@@ -1,33 +1,33 @@
 //! The agent: observe → step → execute → publish.
 //!
-//! | module | holds |
+//! | Module | Purpose |
 //! | --- | --- |
-//! | [`run`] | start-up, the tasks, the orderly stop |
-//! | [`turn`] | the decision loop: assembles a view, steps the core, hands actions to lanes |
-//! | [`lanes`] | one thing at a time on MySQL, one on ZooKeeper, and the notes that nobody waits for |
-//! | [`renewal`] | the lease's renewals, the observation riding in them |
-//! | [`watcher`] | our own server: probes, readings, the process |
-//! | [`fencer`] | makes the server read-only: a task, a connection and a deadline of its own |
-//! | [`acquaint`] | makes our replication account known where it will be needed |
-//! | [`events`] | which scheduled events are off, noted for the next primary |
-//! | [`kept`] | what the operator's rules need to outlive a restart |
-//! | [`count`] | role changes as the metrics count them |
-//! | [`hooks`] | programs that the operator has named for events |
-//! | [`http`] | what is said over HTTP, on a thread of its own |
-//! | [`rejoin`] | what `rejoin` has asked for, and a copy that was begun |
+//! | [`run`] | startup, task setup and shutdown |
+//! | [`turn`] | the control loop: builds a view, steps the core, dispatches actions |
+//! | [`lanes`] | executors for MySQL, ZooKeeper and background records |
+//! | [`renewal`] | renews the lease and publishes the observation |
+//! | [`watcher`] | probes the local server and watches its process |
+//! | [`fencer`] | fences the server, with dedicated connections and its own deadline |
+//! | [`acquaint`] | warms the other members' authentication caches |
+//! | [`events`] | records disabled scheduled events for the next primary |
+//! | [`kept`] | markers and the cooldown, persisted across restarts |
+//! | [`count`] | role change metrics |
+//! | [`hooks`] | runs the operator's hooks |
+//! | [`http`] | the HTTP server's thread |
+//! | [`rejoin`] | rejoin requests and clone progress |
 //! | [`reload`] | SIGHUP |
-//! | [`note`] | the lines kept in `state_dir`, and their one writer |
-//! | [`shared`] | what the tasks share, and who writes which part |
-//! | [`diverged`] | what is found out and kept of transactions that our server alone holds |
+//! | [`note`] | one-line state files in `state_dir` |
+//! | [`shared`] | state shared between tasks |
+//! | [`diverged`] | examines and saves errant transactions |
 //! | [`no_ops`] | finds errant transactions that change no data |
-//! | [`last_seen`] | what `prestart` has to know of our server once it is dead |
-//! | [`room`] | how much room the server's disks have |
-//! | [`mod@unit`] | mysqld's systemd unit, where our own hand has ended mysqld |
-//! | [`login`] | whether our server would let us in anew |
-//! | [`log`] | where the records of `tracing` go |
+//! | [`last_seen`] | records what `prestart` needs after a crash |
+//! | [`room`] | free disk space |
+//! | [`mod@unit`] | starts mysqld's systemd unit after a fence or clone |
+//! | [`login`] | checks that new logins succeed |
+//! | [`log`] | `tracing` output |
 //!
-//! Renewal, observation, execution and fencing are tasks of their own, so that a MySQL that hangs stops no renewal and
-//! a ZooKeeper that hangs stops no fence. What may not live here: a decision. Those are in [`crate::core`].
+//! Renewal, observation, execution and fencing are separate tasks. A hung MySQL therefore cannot block renewals, and a
+//! hung ZooKeeper cannot block fencing. Decisions belong in [`crate::core`].
 
 mod acl;
 pub mod acquaint;

@@ -1,8 +1,7 @@
-//! Lines kept in `state_dir` for the process that comes after this one.
+//! One-line state files in `state_dir`, which survive an agent restart.
 //!
-//! Read at the start, before any task runs. Written by [`keep`] alone, on a thread beside: whoever has something to note hands it
-//! over and goes on, so that a disk that hangs stops no decision, no fence and no renewal. The last text counts; those between
-//! may never be written.
+//! They are read at startup. Only [`keep`] writes them, on a blocking thread, so a stalled disk delays no decision,
+//! fence or renewal. The latest value wins, and intermediate values may never be written.
 //!
 //! Each update goes to a journal in `run_dir` first, and stays there until `state_dir` has accepted it. A restarted
 //! agent therefore reads current state even if `state_dir` is full, read-only or stalled. See `docs/state-files.md`.
@@ -23,54 +22,55 @@ use crate::host::state_dir::replace;
 /// The delay before a failed write is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// One line.
+/// A one-line state file.
 #[derive(Debug, Clone)]
 pub struct Note {
     path: PathBuf,
-    /// It says something of the data, and is to outlive a power cut. All else is about this boot, and an opening waits for it.
+    /// Whether to fsync. Facts about the data must survive a power loss. The other files concern only this boot, and
+    /// syncing them would delay a promotion.
     synced: bool,
     /// Holds an update that has not reached `path` yet. An empty journal stands for a deletion.
     journal: Option<PathBuf>,
 }
 
 impl Note {
-    /// The reason of a fence: a restarted agent must know that the server's read-only is ours.
+    /// The reason for a fence. Tells a restarted agent that it, not an operator, made the server read-only.
     #[must_use]
     pub fn of_fence(state_dir: &Path) -> Self {
         Self { path: state_dir.join("fenced"), synced: false, journal: None }
     }
 
-    /// The life of the server that was opened: a restarted agent must know whether mysqld was restarted meanwhile.
+    /// The incarnation on which writes were enabled. Lets a restarted agent detect a mysqld restart.
     #[must_use]
     pub fn of_opening(state_dir: &Path) -> Self {
         Self { path: state_dir.join("opened"), synced: false, journal: None }
     }
 
-    /// The present epoch and when it was first seen opened (see [`super::kept`]).
+    /// The current epoch and when it was first seen with a primary (see [`super::kept`]).
     #[must_use]
     pub fn of_epoch(state_dir: &Path) -> Self {
         Self { path: state_dir.join("epoch"), synced: false, journal: None }
     }
 
-    /// What the server has shown to hold ([`crate::core::holdings`]).
+    /// The GTID high-water mark ([`crate::core::holdings`]).
     #[must_use]
     pub fn of_holdings(state_dir: &Path) -> Self {
         Self { path: state_dir.join("holdings"), synced: true, journal: None }
     }
 
-    /// The life of mysqld that our own hand has ended ([`crate::core::unit`]).
+    /// The mysqld incarnation that a fence or clone terminated ([`crate::core::unit`]).
     #[must_use]
     pub fn of_own_end(state_dir: &Path) -> Self {
         Self { path: state_dir.join("ended"), synced: false, journal: None }
     }
 
-    /// That the server has applied less than it received ([`crate::core::left_out`]).
+    /// Records that replication filters skipped received changes ([`crate::core::left_out`]).
     #[must_use]
     pub fn of_left_out(state_dir: &Path) -> Self {
         Self { path: state_dir.join("left_out"), synced: true, journal: None }
     }
 
-    /// The epoch for which the hook `post_promote` was run, and `post_demote` not yet.
+    /// The epoch for which `post_promote` has run but `post_demote` has not.
     #[must_use]
     pub fn of_term(state_dir: &Path) -> Self {
         Self { path: state_dir.join("term"), synced: false, journal: None }
@@ -82,7 +82,7 @@ impl Note {
         Self { path: state_dir.join("unmanaged_replicas"), synced: false, journal: None }
     }
 
-    /// All of them.
+    /// Returns all of these state files.
     #[must_use]
     pub fn all(state_dir: &Path) -> [Self; 8] {
         let all = [
@@ -171,14 +171,14 @@ impl Journal {
     }
 }
 
-/// A note that is kept up to date.
+/// A handle to a state file's writer.
 #[derive(Debug, Clone)]
 pub struct Kept {
     wanted: watch::Sender<Update>,
     written: watch::Receiver<Progress>,
 }
 
-/// Starts the one writer of a note, and replays a journal that the previous process left. Must run within tokio.
+/// Starts the file's only writer, and replays a journal that the previous process left. Must run within tokio.
 #[must_use]
 pub fn keep(note: Note) -> Kept {
     let pending = note.read_journal().map(|_| note.read());
@@ -245,7 +245,7 @@ async fn store_updates(
 }
 
 impl Kept {
-    /// Notes or clears; waits for nothing. Of several the last is kept, in the order of the calls.
+    /// Sets or clears the value without blocking. The last call wins.
     pub fn set(&self, text: Option<&str>) {
         self.wanted.send_modify(|(count, wanted)| {
             *count += 1;
@@ -274,7 +274,7 @@ mod tests {
 
     use super::*;
 
-    /// One wait gives a busy disk up soon.
+    /// A single `settle` can time out on a busy disk.
     async fn settled(kept: &Kept, done: impl Fn() -> bool) {
         for _ in 0..100 {
             if kept.settle().await && done() {
@@ -312,7 +312,7 @@ mod tests {
         assert!(kept.recoverable_within(LONG).await);
     }
 
-    /// However late it is tried.
+    /// Holds even after the write attempt has returned.
     #[tokio::test]
     async fn what_cannot_be_written_is_not_said_to_stand() {
         let folder = tempfile::tempdir().unwrap();
@@ -333,7 +333,7 @@ mod tests {
         }
     }
 
-    /// The first write hangs until somebody takes its text.
+    /// The first write blocks until the test receives its text.
     #[tokio::test]
     async fn a_disk_that_hangs_holds_nobody_up_and_gets_the_last_text() {
         let (disk, written) = std::sync::mpsc::sync_channel(0);
@@ -346,7 +346,7 @@ mod tests {
         assert_eq!(all.await.unwrap(), ["one", "three"]);
     }
 
-    /// What stands there is replaced whole, whoever's link it was, and is nobody else's to read.
+    /// A symlink is replaced, not followed, and other users cannot read the file.
     #[tokio::test]
     async fn a_note_is_private_and_no_link_is_followed() {
         let folder = tempfile::tempdir().unwrap();

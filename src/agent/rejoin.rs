@@ -1,8 +1,8 @@
-//! What stands in `state_dir` of a rejoin: the wish, which the verb writes and we remove, and the note that a copy was begun, which is
-//! ours alone. And how far the copy is, by the server's own words.
+//! Tracks the rejoin request and the clone state in `state_dir`, and polls the server for clone progress.
 //!
-//! The verb writes a file, as `fence` does, since the agent owns the server: whoever copies beside it would be fenced, pointed elsewhere
-//! or voted with in the midst of it. How far it is, and how it ended, stands in `agents/<name>`.
+//! The `rejoin` subcommand only writes the request, and the agent executes and removes it. If the subcommand ran the
+//! clone itself, the agent could fence the server, change its source or vote for it midway. The agent publishes
+//! progress and the result in `agents/<name>`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,14 +21,14 @@ use crate::host::state_dir::{self, StateDirError};
 use crate::mysql::connect::{Line, Target};
 use crate::mysql::copy;
 
-/// How often the wish is looked for, and the copy looked at.
+/// Polling interval for the request and the clone's progress.
 const LOOK: Duration = Duration::from_millis(500);
-/// One question's limit.
+/// Timeout for one query.
 const ASK: Duration = Duration::from_secs(5);
-/// How long a disk may take before it counts as hanging: nothing is begun then.
+/// Timeout for disk I/O. A clone does not start after a timeout.
 const DISK: Duration = Duration::from_secs(5);
 
-/// What an earlier process left. A note that cannot be read says that a copy was begun all the same.
+/// Loads the clone state at startup. An unreadable file still means that a clone was started.
 pub fn found(state_dir: &Path, server: &ServerCell) {
     let copy = state_dir::copy(state_dir).unwrap_or_else(|error| {
         warn!(
@@ -40,17 +40,17 @@ pub fn found(state_dir: &Path, server: &ServerCell) {
     server.change(|server| server.copy = copy);
 }
 
-/// Follows both.
+/// The task that polls the rejoin request and the clone.
 pub struct Rejoins {
-    /// Where they stand.
+    /// The directory of the state files.
     pub state_dir: PathBuf,
-    /// Where they are told.
+    /// Receives the results.
     pub shared: Shared,
-    /// Our own server.
+    /// The local server.
     pub target: Target,
-    /// Its process.
+    /// The mysqld process.
     pub mysqld: Watched,
-    /// Wishes that have come to an end.
+    /// Finished rejoin requests.
     pub ended: mpsc::Receiver<Ended>,
 }
 
@@ -74,7 +74,7 @@ impl Rejoins {
         let folder = self.state_dir.clone();
         let wish = match on_disk(move || state_dir::wish(&folder)).await {
             Ok(wish) => wish,
-            // What was known counts.
+            // Keep the last known value.
             Err(why) => return tracing::debug!(%why, "cannot read the rejoin request"),
         };
         if self.shared.server.look(|server| server.rejoin != wish) {
@@ -104,7 +104,7 @@ impl Rejoins {
         });
     }
 
-    /// Nothing of it stands there any more, also for the next process; another wish that has come meanwhile stays.
+    /// Removes a finished rejoin from disk and memory. A newer request is kept.
     async fn end(&self, ended: Ended) {
         let (folder, operation) = (self.state_dir.clone(), ended.operation.clone());
         let cleared = on_disk(move || {
@@ -119,11 +119,11 @@ impl Rejoins {
         info!(event = "rejoined", done = ended.done, operation = ended.operation, "{}", ended.detail);
         self.shared.server.change(|server| {
             let wish = server.rejoin.take_if(|wish| wish.operation == ended.operation);
-            // The filter may have stood there when it was asked.
+            // The filter may still have been set when the request arrived.
             if ended.done && wish.is_some_and(|wish| wish.data_complete) {
                 server.left_out = None;
             }
-            // A backup has taken the place of the data that was compared.
+            // A restored backup has replaced the data that was compared.
             if server.copy.is_some() && server.rejoin.as_ref().is_some_and(|wish| wish.data_complete) {
                 server.errant = Default::default();
             }
@@ -133,10 +133,10 @@ impl Rejoins {
     }
 }
 
-/// Notes that a copy is about to begin, on the disk before anything else; whether it is to begin: a repeated order is not.
+/// Persists that a clone is about to start. Returns whether to start it, which is false for a duplicate request.
 ///
 /// # Errors
-/// Why it cannot be noted, or the server not be asked: then nothing may begin.
+/// The state file cannot be written. The clone must not start then.
 pub async fn note_begin(
     state_dir: &Path,
     server: &ServerCell,
@@ -151,7 +151,7 @@ pub async fn note_begin(
     if begun {
         return Ok(false);
     }
-    // An attempt that has dropped it has taken the UUID with it.
+    // An attempt that dropped the data also removed the UUID, so keep the recorded one.
     let server_uuid = server.look(|server| match &server.copy {
         Some(copy) if *dropped => copy.server_uuid.clone(),
         _ => server.facts.as_ref().map(|(facts, _)| facts.server_uuid.clone()),
@@ -172,10 +172,10 @@ pub async fn note_begin(
     Ok(true)
 }
 
-/// A copy is complete: from here on the server only has to follow, for whichever process.
+/// Persists that the clone is complete and that the server only needs to start replicating.
 ///
 /// # Errors
-/// Why it cannot be noted.
+/// The state files cannot be written.
 pub async fn note_copied(state_dir: &Path, server: &ServerCell, operation: &str) -> Result<(), String> {
     let wish = Wish { operation: operation.to_owned(), clone: false, data_complete: false, from: None, epoch: None };
     let (folder, noted) = (state_dir.to_owned(), wish.clone());
@@ -194,15 +194,15 @@ pub async fn note_copied(state_dir: &Path, server: &ServerCell, operation: &str)
     server.change(|server| {
         server.rejoin = Some(wish);
         (server.copy, server.copying) = (None, None);
-        // What was compared is not there any more.
+        // The clone has replaced the data that was compared.
         server.errant = Default::default();
         server.left_out = None;
     });
     Ok(())
 }
 
-/// Whether it goes on numbering where it had stopped, whatever was the reason: `auto.cnf` could not be removed, mysqld had been started again by
-/// then, or no agent was there.
+/// Returns whether the server kept its UUID through the clone and can therefore reuse GTIDs. This happens if `auto.cnf`
+/// could not be removed, mysqld restarted first, or no agent was running.
 fn keeps_uuid(server: &Server) -> bool {
     let before = server.copy.as_ref().and_then(|copy| copy.server_uuid.as_ref());
     before.is_some() && before == server.facts.as_ref().map(|(facts, _)| &facts.server_uuid)

@@ -1,4 +1,4 @@
-//! SIGHUP: the configuration file is read again.
+//! Reloads the configuration on SIGHUP.
 
 use std::path::PathBuf;
 
@@ -8,14 +8,14 @@ use tracing::error;
 
 use crate::config::{self, Config};
 
-/// Each configuration that was read again and can work. Read beside, so that neither a disk that hangs nor a future that is
-/// dropped half way loses a signal or holds anybody up. A file that cannot work is reported and changes nothing. Must run
-/// within tokio.
+/// Returns a channel of reloaded configurations. An invalid file is logged and ignored. Must run within tokio.
+///
+/// A separate task reads the file, so a stalled disk blocks nothing and a cancelled future loses no signal.
 #[must_use]
 pub fn reloads(path: PathBuf) -> mpsc::Receiver<Config> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
-        // Without the signal's handler the channel closes: nothing is ever read again.
+        // Without a signal handler, the channel closes and reloads are disabled.
         let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
         while hangup.recv().await.is_some() {
             let path = path.clone();

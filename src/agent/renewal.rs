@@ -1,7 +1,7 @@
-//! The lease's renewals: a task of its own, that waits for nothing but ZooKeeper.
+//! Renews the lease, in a task that waits only for ZooKeeper.
 //!
-//! The observation of our server rides in the renewal's transaction, so that an agent at rest writes once each
-//! `zookeeper.renew_interval` and not more. An agent without a lease publishes its observation in the same rhythm.
+//! Each renewal transaction includes the server's observation, so an idle agent writes once per
+//! `zookeeper.renew_interval`. An agent without a lease publishes its observation at the same rate.
 
 use std::sync::Arc;
 
@@ -24,33 +24,33 @@ use crate::zookeeper::lease_keeper::{LeaseKeeper, Renewal, Wanted};
 use crate::zookeeper::name::{Name, NameError};
 use crate::zookeeper::writer::Writer;
 
-/// Between two looks at whether a guard runs.
+/// Interval between checks for a running guard.
 const GUARD: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The renewal task.
 #[derive(Debug)]
 pub struct Renewals {
-    /// What the tasks share.
+    /// State shared with the other tasks.
     pub shared: Shared,
     /// Our lease.
     pub keeper: Arc<LeaseKeeper>,
     /// Our node below `agents`.
     pub name: Arc<Name>,
-    /// ZooKeeper as last seen: a new session needs our node anew.
+    /// The latest ZooKeeper snapshot. The agent must register again in each new session.
     pub ensemble: watch::Receiver<Arc<Ensemble>>,
     /// Creates the directories.
     pub writer: Writer,
-    /// Ends the agent: its name is another's.
+    /// Stops the agent if another agent has its name.
     pub fatal: mpsc::Sender<End>,
-    /// The session in which the name was taken last.
+    /// The session in which the agent last registered.
     pub session: i64,
-    /// Why it cannot be taken, as the log was told last.
+    /// The last registration error that was logged.
     pub nameless: Option<String>,
-    /// Our node stands, and has not been seen since then.
+    /// Since when the agent's node has existed but been missing from the snapshot.
     pub unseen: Option<Moment>,
-    /// Whether a guard runs on this host; none while not looked for yet.
+    /// Whether a guard runs on this host. `None` before the first check.
     pub guard: watch::Receiver<Option<bool>>,
-    /// Asked for by the decision loop: something changed that the others should see now.
+    /// Requests from the control loop to publish a change immediately.
     pub hurry: mpsc::Receiver<()>,
 }
 
@@ -62,21 +62,20 @@ impl Renewals {
         let mut woken = self.session;
         loop {
             tokio::select! {
-                // Nothing is decided before our name stands in a new session: after a restart a lease may run out in the rest of an interval.
+                // Register immediately. Decisions wait for it, and after a restart the lease could expire before the
+                // next tick.
                 id = new_session(self.ensemble.clone(), woken) => woken = id,
-                // The regular renewal.
                 _ = rhythm.tick() => {}
-                // Something that others wait for: `opened`, a changed role, a server that came or went.
+                // Others are waiting for a change: `opened`, the role or the server's availability.
                 Some(()) = self.hurry.recv() => {
-                    // What was asked for while the last one was under way is answered by this one.
+                    // One renewal serves all queued requests.
                     while self.hurry.try_recv().is_ok() {}
                 }
             }
             let retry = self.once().await;
             self.look_for_name();
             if retry {
-                // A renewal that failed is repeated within the interval, not a whole interval later: the time that
-                // is left shrinks, and the next connection may stand already.
+                // Retry early: the lease is running out, and the client may already have reconnected.
                 let pause = self.shared.own.borrow().renew_interval / 4;
                 sleep(pause).await;
                 let _ = self.once().await;
@@ -96,7 +95,7 @@ impl Renewals {
         AgentRecord { guard: *self.guard.borrow(), ..record }
     }
 
-    /// A new session starts without our node below `agents`: the old one goes with its session.
+    /// Registers below `agents` in each new session, because the node is ephemeral.
     async fn keep_name(&mut self, record: &AgentRecord) {
         let Session::Connected { id, .. } = self.ensemble.borrow().session else { return };
         if id == self.session {
@@ -110,12 +109,12 @@ impl Renewals {
             Err(error @ NameError::Taken { .. }) => {
                 let _ = self.fatal.send((Exit::Refused, error.to_string())).await;
             }
-            // Tried again: whoever ends would leave a server that takes writes to its guard.
+            // Retry. Exiting would leave a writable server to be fenced by the guard.
             Err(error) => self.tell_nameless(error.to_string()),
         }
     }
 
-    /// Without its name an agent decides nothing, and nothing else says why.
+    /// Logs why registration fails. An unregistered agent makes no decisions, and nothing else explains that.
     fn tell_nameless(&mut self, why: String) {
         if self.nameless.as_ref() != Some(&why) {
             warn!(event = "nameless", why, "cannot register this agent in ZooKeeper, retrying");
@@ -123,8 +122,8 @@ impl Renewals {
         }
     }
 
-    /// Our node stands, for ZooKeeper's leader takes what we write there, and the member that we read from does not show it: nothing
-    /// would be decided here until it does, which may be never ([`crate::zookeeper::session::Link::doubt`]).
+    /// Detects a stale ZooKeeper server: the leader accepts writes to our node, but reads do not show it. Decisions
+    /// could otherwise stall forever ([`crate::zookeeper::session::Link::doubt`]).
     fn look_for_name(&mut self) {
         let (patience, own) = {
             let own = self.shared.own.borrow();
@@ -144,7 +143,7 @@ impl Renewals {
         }
     }
 
-    /// One renewal, or one publication where no lease is held; whether it should be tried again at once.
+    /// Renews the lease, or only publishes the observation if none is held. Returns whether to retry early.
     async fn once(&mut self) -> bool {
         let record = self.record();
         self.keep_name(&record).await;
@@ -189,24 +188,24 @@ impl Renewals {
     }
 }
 
-/// Waits for another session than the one that is known; once for each.
+/// Waits for a session other than `known` and returns its id.
 async fn new_session(mut ensemble: watch::Receiver<Arc<Ensemble>>, known: i64) -> i64 {
     let found = ensemble.wait_for(|seen| matches!(seen.session, Session::Connected { id, .. } if id != known)).await;
     match found.map(|seen| seen.session) {
         Ok(Session::Connected { id, .. }) => id,
-        // Nobody follows ZooKeeper any more: the program ends.
+        // The sender is gone, so the program is exiting.
         _ => std::future::pending().await,
     }
 }
 
-/// Mirrors the lease's end into the file that the guard and a restarted agent read, and passes the lease on.
+/// Writes the lease deadline to the file that the guard and a restarted agent read, and forwards the lease.
 ///
-/// The guard fences a server that takes writes without a lease in the file. So the decisions learn of a lease that allows more
-/// than before (taken, opened, another epoch) only after it is there, whatever becomes of the file. A renewal of one that
-/// is known goes to them first: a `run_dir` that hangs must not make a renewed lease look as if it ended. A lease that
-/// has not opened allows no writes and stands in the file as none.
+/// The guard fences a writable server that has no lease in the file. A lease that permits more than before (acquired,
+/// `opened`, new epoch) therefore reaches the control loop only after the write attempt. A plain renewal is forwarded
+/// first, so that a stalled `run_dir` cannot make it look expired. A lease without `opened` permits no writes and is
+/// written as no lease.
 ///
-/// With the failsafe the file holds the later of the lease's end and that of the last acknowledged heartbeat.
+/// With the failsafe, the file holds the later of the lease deadline and the failsafe deadline.
 pub async fn mirror(
     mut held: watch::Receiver<Option<Held>>,
     mut acknowledged: watch::Receiver<Option<Moment>>,
@@ -217,9 +216,8 @@ pub async fn mirror(
     let mut written = None;
     loop {
         tokio::select! {
-            // Taken, renewed, given up, lost.
             changed = held.changed() => if changed.is_err() { return },
-            // A heartbeat was acknowledged, which changes the later end only while the lease is not renewed.
+            // An acknowledged heartbeat moves the deadline only while the lease is not being renewed.
             Ok(()) = acknowledged.changed() => {
                 let lease = held.borrow().clone();
                 if later_end(lease.as_ref(), *acknowledged.borrow_and_update()) == written {
@@ -250,7 +248,7 @@ pub async fn mirror(
     }
 }
 
-/// Until when the server may take writes; none without a lease that has opened.
+/// Returns the time until which the server may be writable, or `None` without an `opened` lease.
 fn later_end(lease: Option<&Held>, acknowledged: Option<Moment>) -> Option<Moment> {
     let until = lease.filter(|held| held.opened)?.until;
     Some(acknowledged.map_or(until, |acknowledged| until.max(acknowledged)))
@@ -260,8 +258,7 @@ fn allows_no_more(new: &Held, old: &Held) -> bool {
     new.epoch == old.epoch && new.opened == old.opened && new.inherited == old.inherited
 }
 
-/// Looks every now and then whether a guard runs beside this agent, on a thread of its own: for the record that is
-/// published, and for the log.
+/// Periodically checks whether the guard is running, for the agent's record and the log.
 pub async fn look_for_guard(path: std::path::PathBuf, guard: watch::Sender<Option<bool>>) {
     let (mut told, mut before) = (None, true);
     loop {
@@ -269,7 +266,7 @@ pub async fn look_for_guard(path: std::path::PathBuf, guard: watch::Sender<Optio
         let holder = tokio::task::spawn_blocking(move || presence::holder(&looked)).await;
         let runs = holder.is_ok_and(|holder| holder.is_some());
         guard.send_replace(Some(runs));
-        // Both services start at the same time, and an upgrade restarts both: one that is missed may be there at the next look.
+        // Warn only after two misses, because agent and guard start together at boot and after an upgrade.
         let certain = runs || !before;
         before = runs;
         if certain && told.replace(runs) != Some(runs) {
@@ -320,7 +317,7 @@ mod tests {
         }
     }
 
-    /// The guard must see what the fencing task sees: the later end, and nothing without a lease.
+    /// The guard must see the same deadline as the fencing task.
     #[tokio::test]
     async fn the_file_holds_the_later_end_of_lease_and_acknowledgements() {
         let folder = tempfile::tempdir().unwrap();

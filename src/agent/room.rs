@@ -1,6 +1,6 @@
-//! How much room the disks have that our server writes to.
+//! Monitors free space on the server's disks.
 //!
-//! A task of its own, on a thread beside: asking a file system that hangs hangs too.
+//! The check runs on a blocking thread, because it hangs if the file system does.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use crate::core::rewind::ServerFiles;
 use crate::core::view::{Health, Room};
 use crate::host::datadir;
 
-/// How often it is looked at.
+/// Polling interval.
 const LOOK: Duration = Duration::from_secs(10);
 /// The interval while the server is slow. The failure detector then needs to know whether the disk is full.
 const WHILE_SLOW: Duration = Duration::from_millis(500);
 
-/// Looks again and again.
+/// Polls the free space until the program ends.
 pub async fn watch_room(server: ServerCell) {
     loop {
         let asked = server.look(|server| {
@@ -38,11 +38,11 @@ pub async fn watch_room(server: ServerCell) {
     }
 }
 
-/// The disk with the least room. None: its files are not on this host, or the file system does not say.
+/// Returns the disk with the least free space, or `None` if the files are not local or the query fails.
 fn least(files: &ServerFiles, uuid: &str) -> Option<Room> {
     let datadir = Path::new(&files.datadir);
     datadir::server_uuid(datadir).filter(|found| found == uuid)?;
-    // A replica without room for its relay log receives nothing, and acknowledges nothing.
+    // A replica with a full relay log disk can neither receive nor acknowledge.
     let logs = [&files.index, &files.relay].into_iter().filter_map(|file| Path::new(file).parent());
     std::iter::once(datadir).chain(logs).filter_map(|path| datadir::room(path).ok()).min_by_key(|room| room.free)
 }
@@ -51,7 +51,7 @@ fn least(files: &ServerFiles, uuid: &str) -> Option<Room> {
 mod tests {
     use super::*;
 
-    /// No disk has less room than `/proc`, which has none.
+    /// `/proc` reports no free space, so it is always the fullest.
     #[test]
     fn the_disks_of_both_logs_count() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Start-up, the tasks, the orderly stop.
+//! Startup, task setup and shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,10 +59,10 @@ use crate::zookeeper::tree::Tree;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::Writer;
 
-/// Why the agent ends: an exit code and a text for stderr.
+/// An exit code and a message for stderr.
 pub type End = (Exit, String);
 
-/// A look at the tree: `leave_behind` for the agent, whose session must outlive a restart.
+/// Connects to the cluster's ZooKeeper tree. Set `leave_behind` if the session must outlive the process.
 #[must_use]
 pub fn open_tree(config: &Config, leave_behind: bool) -> (Viewer, Writer) {
     let (_, viewer, writer) = open_link(config, leave_behind);
@@ -97,7 +97,7 @@ fn open_link(config: &Config, leave_behind: bool) -> (Link, Viewer, Writer) {
     (link, viewer, writer)
 }
 
-/// The files of TLS that `section` of the configuration names.
+/// Returns the TLS files configured in `section`.
 #[must_use]
 pub fn files(section: &'static str, tls: &Tls) -> Files {
     Files::new(section, tls.ca_file.clone(), tls.identity.clone())
@@ -113,7 +113,7 @@ pub fn own_target(config: &Config) -> Target {
     account(config, place, &config.mysql.user, &config.mysql.password)
 }
 
-/// An account on the server at `place`, over TCP with TLS where the file names an authority.
+/// Returns the target for an account at `place`. TCP connections use TLS if `mysql.tls` is set.
 #[must_use]
 pub fn account(config: &Config, place: Place, user: &str, password: &Secret) -> Target {
     let target = Target::new(place, user, password.reveal());
@@ -129,7 +129,6 @@ fn replication_target(config: &Config) -> Option<Target> {
     Some(account(config, place, &config.mysql.replication.user, &config.mysql.replication.password))
 }
 
-/// Where a configured address leads.
 pub(super) fn tcp(address: &HostPort) -> Place {
     Place::Tcp { host: address.host.clone(), port: address.port }
 }
@@ -144,7 +143,7 @@ pub fn own(config: &Config, instance: &str, managed: bool) -> std::io::Result<Ow
     Ok(configured(config, life))
 }
 
-/// What of [`Own`] stands in no file and stays as it is while the program runs.
+/// The parts of [`Own`] that are not configured and are fixed for the process lifetime.
 struct Life {
     boot_id: String,
     home: Option<String>,
@@ -152,7 +151,7 @@ struct Life {
     managed: bool,
 }
 
-/// The one place where keys become [`Own`], at the start and at a reload alike: a key that a reload applies cannot be forgotten.
+/// Builds [`Own`] from the configuration. Startup and reload both use this, so a reload cannot miss a key.
 fn configured(config: &Config, life: Life) -> Own {
     Own {
         cluster: config.cluster.clone(),
@@ -181,7 +180,7 @@ fn configured(config: &Config, life: Life) -> Own {
         failsafe: config.failover.failsafe,
         degrade: Policy {
             period: config.degrade.check_period.unwrap_or(config.heartbeat.interval * 2),
-            // Read once an interval there, told once an interval, and half as much again for the way.
+            // One interval to read the replica, one to publish, and a 50% margin for delivery.
             news: (config.heartbeat.interval + config.zookeeper.renew_interval) * 3 / 2,
             times: config.degrade.allow_times,
         },
@@ -192,20 +191,20 @@ fn configured(config: &Config, life: Life) -> Own {
     }
 }
 
-/// The same after a reload. `config`: what is in force then ([`Config::reloaded`]).
+/// Rebuilds `own` from the configuration in effect after a reload ([`Config::reloaded`]).
 fn reconfigured(own: &Own, config: &Config) -> Own {
     let Own { boot_id, home, instance, managed, .. } = own.clone();
     configured(config, Life { boot_id, home, instance, managed })
 }
 
-/// The directory itself and not its path, which two agents may write differently.
+/// Identifies the directory by device and inode, because two agents may spell its path differently.
 fn home(state_dir: &std::path::Path) -> Option<String> {
     use std::os::unix::fs::MetadataExt;
     let found = std::fs::metadata(state_dir).ok()?;
     Some(format!("{:x}:{:x}", found.dev(), found.ino()))
 }
 
-/// Runs the agent until it is told to stop, refuses, or a part of it fails.
+/// Runs the agent until it is stopped, refuses to continue, or a task fails.
 pub async fn run(config: Config, path: &std::path::Path) -> End {
     let panic = on_panic();
     let start = match Start::new(config) {
@@ -215,15 +214,15 @@ pub async fn run(config: Config, path: &std::path::Path) -> End {
     start.go(panic, path).await
 }
 
-/// An observer of a primary would let its lease run out and not fence its server.
+/// The error for `observe` mode on the primary, where the agent would let the lease expire without fencing.
 pub const OBSERVED_PRIMARY: &str = "failover.mode is observe, but this server is the primary and holds a valid lease; \
      hint: switch over first with 'mysql-ha-agent promote'";
 
-/// Whether nobody else can have written what this host's agent and guard go by: `state_dir`, and of `run_dir` what is ours (agents
-/// of several clusters may share it). And whether it tells of this cluster.
+/// Checks that `state_dir` belongs to this cluster, and that no other user can have written to it or to our files in
+/// `run_dir`. Agents of several clusters may share `run_dir`.
 ///
 /// # Errors
-/// Exit code 5, what another user has made or could change, or whose server it is, and what to do.
+/// Exit code 5 and a message with a hint, if either check fails.
 pub fn trusted_directories(config: &Config) -> Result<(), End> {
     if let Some(why) = belongs_elsewhere(&config.state_dir, &config.cluster) {
         return Err((Exit::Refused, why));
@@ -233,7 +232,7 @@ pub fn trusted_directories(config: &Config) -> Result<(), End> {
     private::look(&config.run_dir, &format!("{}-{}.", config.cluster, config.name)).map_err(refused)
 }
 
-/// What a start needs before any task runs.
+/// State prepared before any task runs.
 struct Start {
     config: Config,
     own: Own,
@@ -248,12 +247,12 @@ impl Start {
     fn new(config: Config) -> Result<Self, End> {
         trusted_directories(&config)?;
         let state_dir = StateDir::take(&config.state_dir).map_err(|error| match error {
-            // Our predecessor, killed: a disk that hangs keeps it alive, and the lock with it. systemd is to try again.
+            // A killed predecessor stuck in disk I/O still holds the lock. Let systemd retry.
             StateDirError::InUse { pid: Some(pid), .. } if is_dying(pid) => {
                 (Exit::No, format!("the previous agent is still exiting: {error}"))
             }
             StateDirError::InUse { .. } => (Exit::Refused, error.to_string()),
-            // systemd tries again and again, and the agent is back as soon as the disk is.
+            // systemd keeps retrying, so the agent starts as soon as the disk recovers.
             _ if error.may_pass() => (Exit::No, error.to_string()),
             _ => (Exit::Usage, error.to_string()),
         })?;
@@ -268,7 +267,7 @@ impl Start {
         let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
         let inherited = inherited_lease(&path, &own.boot_id);
         let predecessor = predecessor(&path, &own.boot_id);
-        // The marker is missing in a new `state_dir`; a server that was opened under our lease is ours all the same.
+        // A new `state_dir` has no marker, but a server made writable under our lease is still managed.
         own.managed |= inherited.is_some() && predecessor.is_some();
         if own.mode == Mode::Observe && inherited.is_some() {
             return Err((Exit::Refused, OBSERVED_PRIMARY.to_owned()));
@@ -294,7 +293,7 @@ impl Start {
         let (watermarks, watermark) = watch::channel(GtidSet::new());
         let fence_note = Note::of_fence(&config.state_dir).journaled(&config);
         let noted = fence_note.read();
-        // An observer leaves nothing behind that a later life in another mode would go by.
+        // `observe` mode must persist nothing that a later run in another mode would rely on.
         let notes_it = own_receiver.borrow().mode != Mode::Observe;
         let holdings_note = Note::of_holdings(&config.state_dir).journaled(&config);
         let holdings = holdings_note.read().map(|text| Holdings::of(&text)).unwrap_or_default();
@@ -311,7 +310,7 @@ impl Start {
         let server = ServerCell::new(noted.as_deref(), holdings, notes_it.then(notes));
         server.change(|server| server.left_out = left_out);
         let marker = fence_marker(&config.state_dir);
-        // Before any task runs: a restarted agent must not open what was fenced by hand.
+        // Check before any task runs: a restarted agent must not lift a manual fence.
         let fenced_by_hand = marker.try_exists().unwrap_or_else(|error| {
             warn!(
                 event = "marker_unreadable", %error, marker = %marker.display(),
@@ -434,7 +433,6 @@ impl Start {
         tokio::spawn(mysql.clone().keep_open());
         let epoch_note = Note::of_epoch(&config.state_dir).journaled(&config);
         let unmanaged_note = Note::of_unmanaged(&config.state_dir).journaled(&config);
-        // What an earlier process noted for this one.
         let remembered = Memory {
             opened_incarnation,
             opened_epoch: opened_epoch(&epoch_note, &boot_id, now()),
@@ -473,22 +471,21 @@ impl Start {
         });
         let reload = reload_on_hangup(config, path.to_owned(), InForce { own: own_sender, hooks: in_force, listen });
         tokio::select! {
-            // A part refused to go on.
             Some(end) = ended.recv() => end,
             outcome = fenced => failed(outcome),
-            // systemd or an operator stops us: the lease stays behind, a restart takes it over.
+            // Leave the lease in place for the next process.
             () = notify::told_to_stop() => {
                 shared.server.settle().await;
                 stopped(&shared)
             }
-            // Never ends.
+            // Never completes.
             () = reload => (Exit::No, "internal error: the reload task ended".to_owned()),
         }
     }
 }
 
-/// The fencing task has ended: it has answered a panic with a fence, or panicked itself. Nobody answers that, as when an agent is killed: the next
-/// process takes the lease over, or the guard closes the server at its end.
+/// Returns the exit status after the fencing task has handled a panic or panicked itself. The latter is like a killed
+/// agent: the next process takes over the lease, or the guard fences when it expires.
 fn failed(fencing: Result<(), JoinError>) -> End {
     let text = match fencing {
         Ok(()) => "an agent task panicked and triggered fencing; hint: see the log above",
@@ -497,7 +494,7 @@ fn failed(fencing: Result<(), JoinError>) -> End {
     (Exit::No, text.to_owned())
 }
 
-/// Follows mysqld's unit, where one is named.
+/// Watches mysqld's unit, if one is configured.
 async fn watch_unit(config: &Config, mysql: &MysqlLane, mysqld: Watched, orders: mpsc::Receiver<()>) {
     let Some(name) = config.mysql.service_unit.clone() else { return };
     let stop_note = Arc::clone(&mysql.stop_note);
@@ -507,7 +504,7 @@ async fn watch_unit(config: &Config, mysql: &MysqlLane, mysqld: Watched, orders:
     tokio::spawn(Units { name, systemctl, shared, orders, mysqld, copied, stop_note }.run());
 }
 
-/// The lease that our predecessor on this boot left: until its end the server may go on taking writes.
+/// Returns an unexpired lease left by the previous process in this boot. The server may stay writable under it.
 fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<Held> {
     let state = match lease_file::read(path) {
         Ok(Some(Ok(state))) => state,
@@ -522,31 +519,31 @@ fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<Held> {
         }
     };
     let until = state.until.filter(|until| state.boot_id == boot_id && *until > now())?;
-    // The epoch is not in the file; the core compares it only where `topology` is known, and by then asks `master`.
+    // The file has no epoch. The core compares epochs only once `topology` is known, and then uses `master`.
     Some(Held { epoch: 0, until, opened: true, inherited: true, proof: Duration::ZERO })
 }
 
-/// Ends a process that looks for mysqld where it is not: systemd starts the next, which takes over all that this one holds.
+/// Exits if mysqld appears at a different socket. systemd starts a new process, which takes over.
 async fn watch_socket(config: Config, fatal: mpsc::Sender<End>) {
     let why = watcher::socket_elsewhere(&config).await;
     let _ = fatal.send((Exit::No, why)).await;
 }
 
-/// The process that held this agent's last lease on this boot, where it is certainly dead: nobody has the lock on its file any more. The one on
-/// `state_dir` proves nothing where an operator has named another directory since. To be asked before this process opens the file.
+/// Returns the instance that last held this agent's lease in this boot, if the unlocked lease file proves it dead. The
+/// `state_dir` lock is no proof, since the directory may have been reconfigured. Call before opening the file.
 fn predecessor(path: &std::path::Path, boot_id: &str) -> Option<String> {
     let state = lease_file::read(path).ok()??.ok().filter(|state| state.boot_id == boot_id)?;
-    // The lock is taken, and not only asked for: where a file system knows no locks it looks as if nobody had it.
+    // Take the lock instead of querying it: a file system without locks always looks unlocked.
     let file = std::fs::OpenOptions::new().read(true).write(true).open(path).ok()?;
     presence::lock(&file).unwrap_or(false).then_some(state.instance)
 }
 
-/// Between two looks at the lists in ZooKeeper that only grow.
+/// Interval for pruning `history` and `incidents`.
 const PRUNING: Duration = Duration::from_secs(3600);
-/// The same where there may be more to remove: each removes so many at the most.
+/// The interval while more may remain. Each pass removes a limited batch.
 const PRUNED_AGAIN: Duration = Duration::from_secs(10);
 
-/// Keeps `history` and `incidents` bounded. Every agent does: one that finds nothing to remove has asked for two lists.
+/// Keeps `history` and `incidents` bounded. Every agent runs this, since an idle pass costs only two listings.
 async fn prune(link: Link, writer: Writer) {
     loop {
         let pruned = match link.connected(PRUNING).await {
@@ -558,7 +555,7 @@ async fn prune(link: Link, writer: Writer) {
     }
 }
 
-/// Checks the inequality of the timing with what the ensemble granted, at the start and after every reconnection.
+/// Checks the lease timing against the granted session timeout, at startup and after each reconnection.
 async fn watch_timing(link: Link, config: Config, fatal: mpsc::Sender<End>) {
     let mut changes = link.changes();
     let mut first = true;
@@ -568,7 +565,7 @@ async fn watch_timing(link: Link, config: Config, fatal: mpsc::Sender<End>) {
             let granted = live.granted;
             let timing = config.timing(granted);
             match timing.check() {
-                // What was granted has been told with the connection.
+                // The connection's log line already showed the timeout.
                 Ok(()) => {
                     debug!(
                         event = "timing",
@@ -609,16 +606,15 @@ fn stopped(shared: &Shared) -> End {
     (Exit::Done, String::new())
 }
 
-/// What a reload may change, by those who go by it.
+/// Channels that distribute reloadable settings.
 struct InForce {
-    /// The decisions.
     own: watch::Sender<Arc<Own>>,
     hooks: watch::Sender<Hooks>,
-    /// HTTP.
+    /// The HTTP listen address.
     listen: watch::Sender<Option<String>>,
 }
 
-/// Puts into force what SIGHUP has read again.
+/// Applies each configuration reloaded on SIGHUP.
 async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force: InForce) {
     let mut reloads = reloads(path);
     while let Some(next) = reloads.recv().await {
@@ -628,7 +624,7 @@ async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force
             warn!(event = "needs_restart", keys = ?changes.needs_restart, "some changed keys require a restart");
         }
         config = config.reloaded(&next);
-        // The commands first: a promotion that is to ask `pre_promote` must find it.
+        // Hooks first: a promotion that requests `pre_promote` must find its command.
         in_force.hooks.send_replace(config.hooks.clone());
         in_force.own.send_modify(|own| *own = Arc::new(reconfigured(own, &config)));
         http::listen_at(&in_force.listen, &config);
@@ -644,7 +640,7 @@ const NEVER: crate::core::time::Moment = crate::core::time::Moment(1);
 mod tests {
     use super::*;
 
-    /// Each with a value that is not its default.
+    /// Sets each key to a non-default value.
     #[test]
     fn every_key_that_a_reload_applies_reaches_the_decisions() {
         let least = "cluster: orders\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nmysql: {user: agent, password: a, \
@@ -674,13 +670,13 @@ mod tests {
             assert_ne!(applied, running, "{more} is not applied");
             assert_eq!(applied, own(&next, "instance", true).unwrap(), "{more}");
         }
-        // What needs a restart stays, also beside something that does not.
+        // A key that needs a restart keeps its value, even if a reloadable key changes with it.
         let next = read("failover: {durability: lossless, mode: manual, priority: 7}");
         let applied = reconfigured(&running, &before.reloaded(&next));
         assert_eq!((applied.mode, applied.priority), (running.mode, 7));
     }
 
-    /// Aborted instead of a panic, which would be seen by the test of all panics.
+    /// Aborts the task, because a panic would disturb the test of the global panic hook.
     #[tokio::test]
     async fn a_fencing_task_that_fails_is_not_said_to_have_closed_the_server() {
         let task = tokio::spawn(std::future::pending::<()>());
@@ -701,7 +697,7 @@ mod tests {
         file.write(Some(until)).unwrap();
         assert_eq!(inherited_lease(&path, "boot").map(|held| held.until), Some(until));
         assert_eq!(inherited_lease(&path, "another boot"), None);
-        // That a living one is none, only another process can see (`host::presence`).
+        // Only another process can see our lock, so a live holder is not tested here (`host::presence`).
         assert_eq!(predecessor(&path, "boot").as_deref(), Some("one"));
         assert_eq!(predecessor(&path, "another boot"), None);
         file.write(Some(NEVER)).unwrap();

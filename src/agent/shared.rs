@@ -1,4 +1,4 @@
-//! What the tasks share. Each part has one writer.
+//! State shared between the agent's tasks. Each part has one writer.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,19 +25,20 @@ use crate::http::tally::Tally;
 /// complete, and must not mistake either for an operator's change (case 9 in [`crate::core::fenced`]).
 const BEGUN: &str = "begun";
 
-/// What the next process is to know.
+/// Returns the fence state to persist.
 fn noted(server: &Server) -> Option<&'static str> {
     server.fenced.map(Reason::code).or(server.fence_begun.map(|_| BEGUN))
 }
 
-/// Our own server as last seen. The watcher writes health and process; whoever has read the server writes the facts.
+/// The local server's latest state. The watcher updates health and process. Any task that reads the server updates the
+/// facts.
 #[derive(Debug, Clone)]
 pub struct ServerCell {
     sender: Arc<watch::Sender<Server>>,
     notes: Option<Notes>,
 }
 
-/// What of it outlives a restart.
+/// The parts of the server state that survive an agent restart.
 #[derive(Debug, Clone)]
 pub struct Notes {
     /// [`Server::fenced`], or that a fence has begun.
@@ -51,8 +52,8 @@ pub struct Notes {
 }
 
 impl ServerCell {
-    /// Nothing seen yet, but what a predecessor noted: that it had fenced the server, or was about to, and what that held. `notes`:
-    /// where this is kept.
+    /// Creates the cell from the persisted fence state (`noted`) and GTID high-water mark. `notes` persists later
+    /// changes.
     #[must_use]
     pub fn new(noted: Option<&str>, holdings: Holdings, notes: Option<Notes>) -> Self {
         let mut server = Server { holdings, ..Server::default() };
@@ -63,27 +64,27 @@ impl ServerCell {
         Self { sender: Arc::new(watch::Sender::new(server)), notes }
     }
 
-    /// A copy of what is known now.
+    /// Returns a copy of the current state.
     #[must_use]
     pub fn get(&self) -> Server {
         self.sender.borrow().clone()
     }
 
-    /// Whether clients could write when it was read last. One that was never read counts as writable until it has been fenced: an agent that
-    /// was restarted and is not let in has taken the lease over with it.
+    /// Returns whether the server was writable at the last reading. Without a reading it counts as writable until
+    /// fenced, because a restarted agent that cannot log in still inherits the lease.
     #[must_use]
     pub fn may_be_writable(&self) -> bool {
         let server = self.sender.borrow();
         server.facts.as_ref().map_or(server.fenced.is_none(), |(facts, _)| facts.writable())
     }
 
-    /// Whether we have made it read-only.
+    /// Returns whether we fenced the server.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
         self.sender.borrow().fenced.is_some()
     }
 
-    /// Whether the next process finds noted that we have made it read-only.
+    /// Returns whether a restarted agent would read the current fence state.
     pub async fn fence_is_noted(&self) -> bool {
         match &self.notes {
             Some(notes) => notes.fence.settle().await,
@@ -91,25 +92,25 @@ impl ServerCell {
         }
     }
 
-    /// Whether the marker of the verb `fence` was there when it was looked for last.
+    /// Returns whether the manual fence marker existed at the last check.
     #[must_use]
     pub fn is_fenced_by_hand(&self) -> bool {
         self.sender.borrow().fenced_by_hand
     }
 
-    /// Part of what is known now, without a copy of all: for who looks again and again.
+    /// Reads part of the state without cloning it.
     #[must_use]
     pub fn look<T>(&self, at: impl FnOnce(&Server) -> T) -> T {
         at(&self.sender.borrow())
     }
 
-    /// Every change.
+    /// Subscribes to changes.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<Server> {
         self.sender.subscribe()
     }
 
-    /// Notes what the server has shown to hold.
+    /// Persists the GTID high-water mark.
     pub fn note_holdings(&self) {
         if let Some(notes) = &self.notes {
             let text = self.sender.borrow().holdings.text();
@@ -117,7 +118,7 @@ impl ServerCell {
         }
     }
 
-    /// Waits until the notes are on the disk, or the disk hangs: for whoever is about to end the process.
+    /// Waits briefly for the state files to be written. Call before exiting.
     pub async fn settle(&self) {
         self.note_holdings();
         if let Some(notes) = &self.notes {
@@ -128,7 +129,7 @@ impl ServerCell {
         }
     }
 
-    /// Changes a part; those who wait are woken only where something differs.
+    /// Applies `edit`, and wakes subscribers only if the state changed.
     pub fn change(&self, edit: impl FnOnce(&mut Server)) {
         self.sender.send_if_modified(|server| {
             let before = server.clone();
@@ -140,7 +141,7 @@ impl ServerCell {
             if let Some(notes) = self.notes.as_ref().filter(|_| server.own_end != before.own_end) {
                 notes.own_end.set(server.own_end.as_ref().map(OwnEnd::text).as_deref());
             }
-            // At once: the next process must not count this life as the one before.
+            // Persist immediately, so that a restarted agent does not mistake this incarnation for the previous one.
             if server.holdings.losses() != before.holdings.losses() {
                 warn!(
                     event = "data_replaced",
@@ -159,7 +160,7 @@ impl ServerCell {
     }
 }
 
-/// At once, since the filter may be gone before the next process looks.
+/// Persists immediately, because the filter may be gone by the time the agent restarts.
 fn note_left_out(left_out: Option<&LeftOut>, notes: Option<&Notes>) {
     match left_out {
         Some(LeftOut { filters, .. }) => warn!(
@@ -176,52 +177,52 @@ fn note_left_out(left_out: Option<&LeftOut>, notes: Option<&Notes>) {
 /// Everything the tasks have in common.
 #[derive(Debug, Clone)]
 pub struct Shared {
-    /// Who we are; replaced whole by a reload.
+    /// The node configuration. A reload replaces it.
     pub own: watch::Receiver<Arc<Own>>,
-    /// Our server.
+    /// The local server.
     pub server: ServerCell,
-    /// The present decision; none before the first step.
+    /// The current decision. `None` before the first step.
     pub decision: watch::Receiver<Option<Arc<Decision>>>,
     /// The executed set, read before the last acknowledged heartbeat was sent
     /// (`docs/hazards.md#17-inflated-watermark`).
     pub watermark: watch::Receiver<GtidSet>,
-    /// Where the guard says what it has fenced.
+    /// The guard's fence report.
     pub guard: GuardsFile,
-    /// What `/metrics` counts.
+    /// The counters for `/metrics`.
     pub tally: Arc<Tally>,
 }
 
-/// Until when our server may take writes, for those who must wait for nobody: the lease's end or, with the failsafe, that of the
-/// last acknowledged heartbeat, whichever is later. Without a lease acknowledgements prolong nothing.
+/// The time until which the server may be writable, readable without locks. It is the later of the lease deadline and
+/// the failsafe deadline. The failsafe has no effect without a lease.
 #[derive(Debug, Clone)]
 pub struct Deadline {
-    /// The lease's end in nanoseconds, 0 for none; written by the renewals.
+    /// The lease deadline in nanoseconds, or 0 for none. Written by the renewal task.
     lease: Arc<AtomicU64>,
-    /// The same of acknowledgements; written by the decision loop.
+    /// The failsafe deadline, encoded likewise. Written by the control loop.
     acknowledged: Arc<AtomicU64>,
 }
 
 impl Deadline {
-    /// With the lease as the renewals write it.
+    /// Wraps the lease deadline that the renewal task updates.
     #[must_use]
     pub fn new(lease: Arc<AtomicU64>) -> Self {
         Self { lease, acknowledged: Arc::default() }
     }
 
-    /// The later end; none without a lease.
+    /// Returns the later deadline, or `None` without a lease.
     #[must_use]
     pub fn get(&self) -> Option<Moment> {
         let lease = self.lease.load(Ordering::Acquire);
         (lease != 0).then(|| Moment(lease.max(self.acknowledged.load(Ordering::Acquire))))
     }
 
-    /// What acknowledgements allow from now on.
+    /// Sets the failsafe deadline.
     pub fn acknowledged(&self, until: Option<Moment>) {
         self.acknowledged.store(until.map_or(0, |until| until.0), Ordering::Release);
     }
 }
 
-/// The guard's own file, as the agent reads it.
+/// Reads the guard's report file.
 #[derive(Debug, Clone)]
 pub struct GuardsFile {
     path: PathBuf,
@@ -230,18 +231,18 @@ pub struct GuardsFile {
 }
 
 impl GuardsFile {
-    /// At `path`; what it says counts in this boot alone.
+    /// Creates a reader that ignores reports from other boots.
     #[must_use]
     pub fn new(path: PathBuf, boot_id: &str) -> Self {
         Self { path, boot_id: boot_id.to_owned(), reading: Arc::default() }
     }
 
-    /// What the guard says of its last fence.
+    /// Returns the guard's last fence report.
     async fn word(&self) -> Option<Word> {
         self.told().await?.word
     }
 
-    /// The mysqld that it has ended.
+    /// Returns the mysqld that the guard killed, if any.
     pub async fn killed(&self) -> Option<Killed> {
         self.told().await?.killed
     }
@@ -254,14 +255,15 @@ impl GuardsFile {
 }
 
 impl Shared {
-    /// The guard's word on a reading, where it matters: read-only, and not by us. Before the view is locked, since it reads a file.
+    /// Returns the guard's fence report if the server is read-only but the agent did not fence it. This reads a file,
+    /// so call it before locking the view.
     pub async fn guards_word(&self, facts: Option<&ServerFacts>) -> Option<Word> {
         let matters = facts.is_some_and(|facts| facts.super_read_only) && !self.server.is_fenced();
         if matters { self.guard.word().await } else { None }
     }
 }
 
-/// A lane: one thing at a time; a second one is turned away and comes again with the next step.
+/// An executor's busy flag. An action that arrives while it is set is dropped, and the next step repeats it.
 #[derive(Debug, Clone, Default)]
 pub struct Busy {
     flag: Arc<AtomicBool>,
@@ -269,19 +271,19 @@ pub struct Busy {
 }
 
 impl Busy {
-    /// Takes the lane; `None` where it is taken.
+    /// Claims the executor, or returns `None` if it is busy.
     #[must_use]
     pub fn take(&self) -> Option<Taken> {
         (!self.flag.swap(true, Ordering::AcqRel)).then(|| Taken(self.clone()))
     }
 
-    /// Waits until the lane has been freed.
+    /// Waits until the executor is released.
     pub async fn freed(&self) {
         self.freed.notified().await;
     }
 }
 
-/// A lane that is taken; free again when this is dropped, also by a panic or a cancelled task.
+/// A claim on an executor. Released on drop, including after a panic or cancellation.
 #[derive(Debug)]
 pub struct Taken(Busy);
 
@@ -292,7 +294,7 @@ impl Drop for Taken {
     }
 }
 
-/// Now, on the clock that decisions use.
+/// Returns the current time on the clock that decisions use.
 #[must_use]
 pub fn now() -> Moment {
     clock::now()

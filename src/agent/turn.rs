@@ -1,4 +1,4 @@
-//! The decision loop: assembles a view, asks the core, hands its actions to the lanes.
+//! The control loop: builds a view, steps the core and dispatches its actions to the executors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,68 +31,68 @@ use crate::host::clock;
 use crate::host::notify::Notifier;
 use crate::host::state_dir::Member;
 
-/// Between two looks while something is under way whose next step may come by itself.
+/// Loop interval while an operation is in progress and can advance without an event.
 const URGENT: Duration = Duration::from_millis(5);
-/// Between two looks at rest.
+/// Loop interval when idle.
 const REST: Duration = Duration::from_millis(200);
 
-/// The decision loop.
+/// The control loop.
 #[derive(Debug)]
 pub struct Turn {
-    /// What the tasks share.
+    /// State shared with the other tasks.
     pub shared: Shared,
-    /// ZooKeeper as last seen.
+    /// The latest ZooKeeper snapshot.
     pub ensemble: watch::Receiver<Arc<Ensemble>>,
     /// Our lease, once it is in the file that the guard reads ([`super::renewal::mirror`]).
     pub held: watch::Receiver<Option<Held>>,
-    /// The lease that a predecessor's file told of, until a transaction confirms or replaces it.
+    /// The lease from the previous process's file, until a transaction confirms or replaces it.
     pub inherited: Option<Held>,
-    /// What acknowledgements allow, for the fencing task.
+    /// Passes the failsafe deadline to the fencing task.
     pub deadline: Deadline,
-    /// The same for the file that the guard reads.
+    /// Passes the failsafe deadline to the guard's lease file.
     pub acknowledged: watch::Sender<Option<Moment>>,
-    /// Where decisions go.
+    /// Publishes decisions.
     pub decisions: watch::Sender<Option<Arc<Decision>>>,
     /// Writes to ZooKeeper.
     pub zookeeper: ZookeeperLane,
-    /// What was seen and decided, whole, for those who only tell of it.
+    /// Publishes each view with its decision, for reporting.
     pub sights: watch::Sender<Option<Arc<Sight>>>,
-    /// Statements on MySQL.
+    /// Executes actions on MySQL.
     pub mysql: MysqlLane,
-    /// Notes for ZooKeeper.
+    /// Incident and history records for ZooKeeper.
     pub notes: mpsc::Sender<Write>,
-    /// Orders to start mysqld's unit.
+    /// Requests to start mysqld's unit.
     pub starts: mpsc::Sender<()>,
-    /// Orders to the fencing task.
+    /// Requests to the fencing task.
     pub fence: mpsc::Sender<Reason>,
-    /// What hooks are to be told.
+    /// Requests to run hooks.
     pub hooks: mpsc::Sender<hooks::Order>,
-    /// Wishes to rejoin that have come to an end.
+    /// Finished rejoin requests.
     pub rejoined: mpsc::Sender<Ended>,
     /// Asks for a renewal or publication now.
     pub hurry: mpsc::Sender<()>,
-    /// The marker that this server is under our care ([`super::kept::keep_marker`]).
+    /// The managed-server marker ([`super::kept::keep_marker`]).
     pub marker: watch::Sender<Option<Member>>,
-    /// systemd.
+    /// Notifies systemd.
     pub notifier: Notifier,
-    /// What an earlier process noted for this one.
+    /// Controller state restored from the state files.
     pub remembered: Memory,
-    /// When the present epoch was first seen opened.
+    /// Persists when the current epoch was first seen with a primary.
     pub epoch_note: Kept,
     /// The replicas for which the ack count is raised.
     pub unmanaged_note: Kept,
-    /// What the log has been told lately.
+    /// Recently logged decisions.
     pub said: Vec<Said>,
-    /// Whether the log is still to be told of the present decision.
+    /// Whether the current decision has yet to be logged.
     pub untold: bool,
     /// The last state that was reported.
     pub reported: Reported,
 }
 
-/// How long a decision that comes and goes (a look at a silent primary, every half a second) is not told again.
+/// How long a recurring decision is not logged again, such as probing a silent primary twice a second.
 const SAID_AGAIN: Duration = Duration::from_secs(10);
 
-/// A decision as the log has it, and since when.
+/// A logged decision and when it was logged.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Said {
     row: &'static str,
@@ -102,7 +102,7 @@ pub struct Said {
 }
 
 impl Turn {
-    /// Runs until the core refuses to go on; returns why.
+    /// Runs until the core refuses to continue, and returns the reason.
     pub async fn run(mut self) -> String {
         let mut memory = std::mem::take(&mut self.remembered);
         let mut server = self.shared.server.changes();
@@ -113,7 +113,7 @@ impl Turn {
             let (opened, epoch) = (memory.opened_incarnation.clone(), memory.opened_epoch.clone());
             let unmanaged = memory.unmanaged.persisted();
             let decision = step(&mut memory, &view, at);
-            // An observer leaves nothing behind that a later life in another mode would go by.
+            // `observe` mode must persist nothing that a later run in another mode would rely on.
             let keeps = view.own.mode != Mode::Observe;
             if keeps && memory.opened_incarnation != opened {
                 self.mysql.opened_note.set(memory.opened_incarnation.as_deref());
@@ -142,16 +142,12 @@ impl Turn {
                 cooldown: left.map(|left| at + left),
             })));
             tokio::select! {
-                // ZooKeeper changed, or its session did.
                 _ = self.ensemble.changed() => {}
-                // Our lease was taken, renewed or lost.
                 _ = self.held.changed() => {}
-                // Our server was read, failed, or its process exited.
                 _ = server.changed() => {}
-                // A lane can take the next action.
                 () = self.zookeeper.busy.freed() => {}
                 () = self.mysql.busy.freed() => {}
-                // Time alone: waits that end, ages that grow.
+                // Timeouts expire without an event.
                 () = sleep(pause) => {}
             }
         }
@@ -171,7 +167,7 @@ impl Turn {
         }
     }
 
-    /// What a predecessor has published and we do not know counts from the next look on.
+    /// Adopts the filter state that the previous process published, if we have none. The next step sees it.
     fn take_over(&self, view: &View) {
         let taken_over = left_out::taken_over(&Case { view, now: now() }).filter(|_| view.server.left_out.is_none());
         if let Some(left_out) = taken_over {
@@ -181,25 +177,25 @@ impl Turn {
         }
     }
 
-    /// A heartbeat was acknowledged, or counts no more.
+    /// Updates or clears the failsafe deadline.
     fn extend(&self, until: Option<Moment>) {
         self.deadline.acknowledged(until);
         self.acknowledged.send_if_modified(|before| std::mem::replace(before, until) != until);
     }
 
-    /// Hands the actions to their lanes; whether what is to be written to ZooKeeper has begun. A refusal ends the loop.
+    /// Dispatches the actions and returns whether their ZooKeeper writes have started. An error ends the loop.
     fn dispatch(&self, decision: &Decision) -> Result<bool, String> {
         let mut begun = true;
         for action in &decision.outcome.actions {
             match action.clone() {
                 Action::Refuse(why) => return Err(why),
-                // A full queue means that one is being brought to its end already.
+                // A full queue means that the cleanup is already pending.
                 Action::Rejoined(ended) => drop(self.rejoined.try_send(ended)),
-                // A full queue means that a fence is being ordered already.
+                // A full queue means that a fence is already pending.
                 Action::Fence(reason) => drop(self.fence.try_send(reason)),
                 Action::Mysql(action) => self.mysql.start(action),
                 Action::AskHook(occasion) => hooks::ask(&self.hooks, &self.shared.server, occasion),
-                // A full queue means that one is under way, or that nobody starts any (`mysql.service_unit` is not set).
+                // Fails if a start is already pending or `mysql.service_unit` is not set.
                 Action::StartUnit => drop(self.starts.try_send(())),
                 Action::Write(write) if is_note(&write) => {
                     if self.notes.try_send(write).is_err() {
@@ -215,7 +211,7 @@ impl Turn {
         Ok(begun)
     }
 
-    /// Whether the log is to be told of a changed decision: once in a while where it comes and goes.
+    /// Returns whether to log a changed decision. Recurring ones are rate-limited.
     fn is_news(&mut self, decision: &Decision, epoch: u64) -> bool {
         let at = now();
         self.said.retain(|said| said.epoch == epoch && at.since(said.at) < SAID_AGAIN);
@@ -227,7 +223,7 @@ impl Turn {
         !known
     }
 
-    /// Tells the log of a decision, unless it came and went lately.
+    /// Logs a decision unless it was logged recently.
     fn tell(&mut self, decision: &Decision, view: &View) {
         let epoch = view.ensemble.topology.record().map_or(0, |topology| topology.epoch);
         if self.is_news(decision, epoch) {
@@ -248,20 +244,20 @@ impl Turn {
             self.untold = true;
             self.notifier.status(&format!("{}: {}", decision.outcome.role, decision.outcome.detail));
         }
-        // What is to be written beside another write is told once it begins, and never where that other write makes it needless: while
-        // the lease is being given up `master` still stands, and looks like a stray one (row S7, which waits with that).
+        // Log a decision only once its write starts, since the write in progress may make it unnecessary. During a
+        // lease release, `master` still exists and looks stray (rule S7 waits in that case).
         let waits = decision.outcome.reason == Reason::StrayMaster && decision.outcome.actions.is_empty();
         if begun && !waits && !decision.outcome.routine && self.untold {
             self.untold = false;
             self.tell(decision, view);
         }
         let opened = view.held.as_ref().is_some_and(|held| !held.inherited && decision.want_opened != held.opened);
-        // The old primary's `prestart` waits for what was read in the new epoch.
+        // The old primary's `prestart` waits for a reading from the new epoch.
         let read_in = last.as_ref().is_some_and(|last| last.read_in != decision.read_in);
-        // `opened` must be recorded before the server is: the promotion waits for it.
-        // The primary waits for what our hook says of a planned switch.
+        // A promotion waits for `opened` to be recorded before it enables writes. In a switchover, the primary waits
+        // for our `pre_promote` result.
         let permitted = last.as_ref().is_some_and(|last| last.permission != decision.permission);
-        // It acknowledges once its record says that it does.
+        // A replica starts acknowledging only after its record announces it.
         let acknowledges = last.as_ref().is_some_and(|last| last.may_acknowledge != decision.may_acknowledge);
         let unmanaged = last.as_ref().is_some_and(|last| last.unmanaged != decision.unmanaged);
         if let Some(report) = decision.unmanaged.as_ref().filter(|_| unmanaged) {
@@ -275,19 +271,19 @@ impl Turn {
         }
     }
 
-    /// Marks the server as ours once it stands in `topology`: from then on it may not take writes without a lease,
-    /// also when the next start finds no ZooKeeper.
+    /// Marks the server as managed once `topology` lists it. From then on it must not be writable without a lease, even
+    /// if the agent restarts without ZooKeeper.
     fn mark_managed(&self, view: &View) {
         let Some(topology) = view.ensemble.topology.record() else { return };
         let Some((facts, _)) = &view.server.facts else { return };
-        // Rebuilt under a running agent it is another server, which the guard would leave alone.
+        // A rebuilt server has a new UUID and needs a new marker, or the guard would ignore it.
         let marked = self.marker.borrow().as_ref().is_some_and(|marker| marker.server_uuid == facts.server_uuid);
         if marked || view.own.mode == Mode::Observe {
             return;
         }
         let ours = topology.members.get(&view.own.name).is_some_and(|member| member.server_uuid == facts.server_uuid);
-        // Adoption: the guard fences a marked server that takes writes without a lease in its file, and ZooKeeper tells of
-        // `topology` before it has answered the transaction that gave us the lease.
+        // The guard fences a marked, writable server that has no lease in the file. During adoption, the `topology`
+        // watch fires before the reply that grants the lease.
         let guarded = facts.super_read_only || view.held.as_ref().is_some_and(|held| held.opened);
         if ours && guarded {
             let marker =

@@ -1,6 +1,7 @@
-//! mysqld's systemd unit (`mysql.service_unit`): looked at while a mysqld that our own hand has ended is down, and started by order of the
-//! decision loop. A task of its own, which nothing waits for: systemd may hang, and a start may take minutes. The rules stand in
-//! [`crate::core::rows::restart`].
+//! Polls mysqld's systemd unit (`mysql.service_unit`) after a fence or clone has terminated mysqld, and starts it on
+//! request. The rules are in [`crate::core::rows::restart`].
+//!
+//! Nothing waits for this task, because systemd can hang and a start can take minutes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,25 +17,25 @@ use crate::core::view::Server;
 use crate::host::presence::StopNote;
 use crate::host::systemctl::Systemctl;
 
-/// Between two looks.
+/// Polling interval.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The unit of this host's mysqld.
+/// The task that watches and starts mysqld's unit.
 #[derive(Debug)]
 pub struct Units {
-    /// Its name.
+    /// The unit's name.
     pub name: String,
-    /// Who asks systemd.
+    /// Runs `systemctl`.
     pub systemctl: Systemctl,
-    /// Where it is told.
+    /// Receives the results.
     pub shared: Shared,
-    /// Orders to start it.
+    /// Requests to start the unit.
     pub orders: mpsc::Receiver<()>,
-    /// The process as the watch on it knows it.
+    /// The mysqld process.
     pub mysqld: Watched,
-    /// Changes when a copy is complete and mysqld ends by itself.
+    /// Changes when a clone completes and mysqld shuts itself down.
     pub copied: watch::Receiver<u32>,
-    /// Where `prestop` notes which life it is about to end.
+    /// The file in which `prestop` records the incarnation that is being stopped.
     pub stop_note: Arc<StopNote>,
 }
 
@@ -43,11 +44,10 @@ impl Units {
     pub async fn run(mut self) {
         loop {
             tokio::select! {
-                // The decision loop wants it started.
                 Some(()) = self.orders.recv() => self.start().await,
-                // CLONE has said that nobody restarts mysqld.
+                // CLONE reported that no supervisor will restart mysqld.
                 Ok(()) = self.copied.changed() => self.copied(),
-                // The unit, the guard's word and the note of `prestop` change without a sign.
+                // The unit, the guard's report and the `prestop` file send no notifications.
                 () = sleep(LOOK) => self.look().await,
             }
         }
@@ -100,7 +100,7 @@ impl Units {
     }
 
     async fn start(&mut self) {
-        // Once more: it may have been started, or its stop noted, since the order.
+        // Check again: mysqld may have started, or `prestop` may have run, since the request.
         let Some(end) = self.end().await.filter(|_| self.shared.server.look(Server::is_down)) else { return };
         warn!(event = "starting_unit", unit = self.name, "starting mysqld, which is still down after a fence or clone");
         self.shared.server.change(|server| server.start = Start::UnderWay);
@@ -111,7 +111,7 @@ impl Units {
         }
         let at = now();
         self.shared.server.change(|server| {
-            // One that is there by now has ended the matter.
+            // The result is irrelevant if mysqld is already back.
             let open = server.own_end.is_some();
             server.start = if open { Start::Answered { at, answer } } else { Start::None };
         });

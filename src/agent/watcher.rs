@@ -1,4 +1,4 @@
-//! Our own server: the probes and their judge, and the process behind the socket.
+//! Probes the local server, feeds the failure detector and watches the mysqld process.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,28 +22,28 @@ use crate::mysql::facts::{Reading, UNKNOWN};
 use crate::mysql::fence::Fence;
 use crate::mysql::probe::{Beat, Prober};
 
-/// How often a process is looked for that is not known.
+/// Polling interval while the process is unknown.
 const LOOK: Duration = Duration::from_millis(100);
-/// How much longer it is left where the socket does not tell.
+/// Extra delay if the socket does not identify the process.
 const NOT_TOLD: Duration = Duration::from_secs(2);
-/// A primary's heartbeats do not come closer together for `degrade.check_period`.
+/// The shortest heartbeat interval that `degrade.check_period` can cause.
 const SHORTEST: Duration = Duration::from_millis(100);
 /// A disk with fewer free bytes is full: InnoDB grows its files by extents of this size.
 const DISK_FULL: u64 = 1 << 20;
-/// One reading's limit after an action.
+/// Timeout for reading the server's state after an action.
 const READ: Duration = Duration::from_secs(2);
 
 /// The mysqld process as last found.
 pub type Watched = watch::Receiver<Option<Arc<Mysqld>>>;
 
-/// The fence on our own server.
+/// Creates the fence for the local server.
 #[must_use]
 pub fn fence(config: &Config, mysqld: Watched) -> Fence {
     let command = config.fencing.command.as_ref().map(|command| command.0.clone());
     Fence::new(&own_target(config), config.fencing.spare_users.clone(), mysqld).with_command(command)
 }
 
-/// The executor of actions on our own server, and its readings afterwards.
+/// Executes actions on the local server and reads its state afterwards.
 #[derive(Debug)]
 pub struct Hands {
     control: Control,
@@ -52,7 +52,7 @@ pub struct Hands {
 }
 
 impl Hands {
-    /// The executor.
+    /// Creates the executor.
     #[must_use]
     pub fn new(
         config: &Config,
@@ -73,7 +73,7 @@ impl Hands {
         Arc::new(Mutex::new(Self { control, boot_id: boot_id.to_owned(), mysqld }))
     }
 
-    /// The life of mysqld as the host knows it.
+    /// Returns mysqld's incarnation.
     #[must_use]
     pub fn life(&self) -> String {
         incarnation(&self.mysqld, &self.boot_id)
@@ -85,12 +85,12 @@ impl Hands {
         self.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited())
     }
 
-    /// The executor itself.
+    /// Returns the underlying `Control`.
     pub fn control(&mut self) -> &mut Control {
         &mut self.control
     }
 
-    /// The server as it is now; none where it does not answer (the probes will say so).
+    /// Reads the server's state. Returns `None` if it is unresponsive or unsupported, which the probes report.
     pub async fn facts(&mut self) -> Option<ServerFacts> {
         let incarnation = incarnation(&self.mysqld, &self.boot_id);
         let reading = self.control.read(&incarnation, READ).await;
@@ -105,12 +105,11 @@ impl Hands {
     }
 }
 
-/// The life of mysqld as the host knows it.
 pub(super) fn incarnation(mysqld: &Watched, boot_id: &str) -> String {
     mysqld.borrow().as_ref().map_or_else(|| format!("{boot_id}{UNKNOWN}"), |mysqld| mysqld.incarnation(boot_id))
 }
 
-/// The socket behind which the process is looked for; none where the server is reached over TCP.
+/// Returns the socket used to find the process, or `None` for TCP.
 fn socket(config: &Config) -> Option<&Path> {
     match &config.mysql.endpoint {
         Endpoint::Socket(socket) => Some(socket),
@@ -118,8 +117,9 @@ fn socket(config: &Config) -> Option<&Path> {
     }
 }
 
-/// Waits until mysqld turns up behind another of its usual sockets than this process goes by, and says so: mysqld was down at the start, and the
-/// file leaves the socket open. The next process finds it at once. Never returns where that cannot be.
+/// Returns a message once mysqld appears at a default socket other than the one in use. Otherwise never returns.
+///
+/// This happens if no socket is configured and mysqld was down at startup. A restart picks the right socket.
 pub async fn socket_elsewhere(config: &Config) -> String {
     let usual: Vec<&Path> = config.usual_sockets().iter().map(Path::new).collect();
     let found = match socket(config) {
@@ -130,7 +130,7 @@ pub async fn socket_elsewhere(config: &Config) -> String {
     format!("mysqld's socket appeared at {}; this process must restart to use it", found.display())
 }
 
-/// The first of `usual` that is there while `own` is not; none once `own` is.
+/// Waits for a socket to appear. Returns the first of `usual` that exists, or `None` once `own` exists.
 async fn turns_up<'a>(own: &Path, usual: &[&'a Path]) -> Option<&'a Path> {
     loop {
         if is_there(own).await {
@@ -145,18 +145,19 @@ async fn turns_up<'a>(own: &Path, usual: &[&'a Path]) -> Option<&'a Path> {
     }
 }
 
-/// On a thread beside: neither agent nor guard waits for the disk that the data is on.
+/// Uses a blocking thread, so that a stalled data disk blocks neither agent nor guard.
 async fn is_there(path: &Path) -> bool {
     tokio::fs::try_exists(path).await.unwrap_or(false)
 }
 
-/// The process as agent and guard find it, looked for once; none where nothing leads to it. Must run within tokio.
+/// Looks for mysqld once, as the agent and guard do. Returns `None` without a socket or pid file. Must run within
+/// tokio.
 #[must_use]
 pub fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>> {
     Mysqld::find(socket(config), config.fencing.mysqld_pid_file.as_deref())
 }
 
-/// Starts the watch on the process.
+/// Starts watching the mysqld process.
 #[must_use]
 pub fn watch_process(config: &Config) -> Watched {
     let (found, watched) = watch::channel(None);
@@ -186,7 +187,7 @@ async fn find_again_and_again(
                 info!(event = "mysqld_found", pid = mysqld.pid(), "watching the mysqld process");
                 let mysqld = Arc::new(mysqld);
                 found.send_replace(Some(mysqld.clone()));
-                // The old one stays published: its exit is what the others look at, until there is another.
+                // Keep the old process published until it is replaced, so that other tasks see its exit.
                 mysqld.exited().await;
                 warn!(event = "mysqld_exited", pid = mysqld.pid(), "mysqld has exited");
             }
@@ -194,7 +195,8 @@ async fn find_again_and_again(
                 if !std::mem::replace(&mut complained, true) {
                     info!(event = "mysqld_unknown", %error, "waiting for the mysqld process");
                 }
-                // Another process has its socket, perhaps for good, and each look is a connection that mysqld counts as broken off.
+                // Another process owns the socket, perhaps permanently. mysqld counts each attempt as an aborted
+                // connection.
                 if matches!(error, FindError::NotTold { .. }) {
                     sleep(NOT_TOLD).await;
                 }
@@ -215,7 +217,7 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// Probes with these settings; `watermarks` takes what is certainly acknowledged.
+    /// Creates the probe loop. `watermarks` receives the GTIDs known to be acknowledged.
     #[must_use]
     pub fn new(config: &Config, shared: &Shared, mysqld: Watched, watermarks: watch::Sender<GtidSet>) -> Self {
         let target = own_target(config);
@@ -246,23 +248,22 @@ impl Watcher {
                 let exit = self.mysqld.borrow().clone();
                 let wake = self.judge.wake_at().map(|at| at.until(now()));
                 tokio::select! {
-                    // The next probe is due.
                     () = sleep_until(due) => break,
-                    // The process exits: known at once, not at the next probe.
+                    // Detect an exit without waiting for the next probe.
                     () = exits(exit), if !self.known_exited() => self.judged(Outcome::Exited),
                     // `exit_grace` has passed.
                     () = sleep(wake.unwrap_or(Duration::MAX)), if wake.is_some() => {
                         self.judge.tick(now());
                         self.publish();
                     }
-                    // Another process is there: look at it at once.
+                    // Probe a new process immediately.
                     Ok(()) = self.mysqld.changed() => {
                         let life = incarnation(&self.mysqld, &self.shared.own.borrow().boot_id);
                         self.shared.server.change(|server| server.found_life(&life));
                         self.judged(Outcome::NewProcess);
                         break;
                     }
-                    // The role changed between writing and reading the heartbeat.
+                    // A new primary writes its first heartbeat immediately.
                     Ok(()) = decisions.changed() => {
                         let write = decisions.borrow_and_update().as_ref().is_some_and(|decision| decision.heartbeat_write);
                         if write != std::mem::replace(&mut writes, write) && write {
@@ -291,7 +292,7 @@ impl Watcher {
         matches!(self.judge.process(), crate::core::view::Process::Exited { .. })
     }
 
-    /// One try; the exit of the process ends the waiting for it.
+    /// Runs one probe, and cancels it if mysqld exits.
     async fn once(&mut self) {
         let own = self.shared.own.borrow().clone();
         let decision = self.shared.decision.borrow().clone();
@@ -304,7 +305,6 @@ impl Watcher {
         let began = now();
         let tried = tokio::select! {
             tried = self.prober.probe(beat.as_ref(), &incarnation, self.config.heartbeat.timeout) => tried,
-            // A process that has exited answers nothing more.
             () = exits(exit), if !known_exited => {
                 self.judged(Outcome::Exited);
                 return;
@@ -314,8 +314,8 @@ impl Watcher {
         if let Some(heartbeat) = &tried.heartbeat {
             self.watermarks.send_replace(heartbeat.executed.clone());
         }
-        // The guard may have fenced it while we were frozen or cut off: without this a read-only of ours would count as set by
-        // hand, and nobody would open the server again.
+        // The guard may have fenced while the agent was paused or cut off. Without its report, read-only would be
+        // attributed to an operator and never lifted.
         let word = self.shared.guards_word(tried.facts.as_ref().map(|(facts, _)| facts)).await;
         self.shared.server.change(|server| {
             server.unacknowledged = tried.unacknowledged;
@@ -390,13 +390,13 @@ impl Watcher {
     }
 }
 
-/// The pause after a heartbeat that a primary writes: the check of the way that acknowledgements take, too. `own`: as a reload has left it.
+/// Returns the primary's heartbeat interval under the current configuration. Heartbeats also test semi-sync.
 fn between_heartbeats(own: &Own) -> Duration {
-    // Where the check is off (`0`) two intervals stand in its place, so that one interval decides.
+    // If the check is off (`0`), `period` is two heartbeat intervals and has no effect here.
     own.heartbeat_interval.min(own.degrade.period.max(SHORTEST))
 }
 
-/// When a known process has exited; never for an unknown one.
+/// Completes when the process exits. Never completes for an unknown process.
 async fn exits(mysqld: Option<Arc<Mysqld>>) {
     match mysqld {
         Some(mysqld) => mysqld.exited().await,

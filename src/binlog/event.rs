@@ -1,4 +1,4 @@
-//! Events one by one. Layout: MySQL's source, `libs/mysql/binlog/event`; all numbers little-endian.
+//! Reads binlog events sequentially. Layout: MySQL's `libs/mysql/binlog/event`. Integers are little-endian.
 
 use std::io::{self, Read};
 
@@ -6,15 +6,15 @@ use crc32fast::Hasher;
 
 use super::payload;
 
-/// How a file begins.
+/// The magic number of a binlog file.
 pub const MAGIC: [u8; 4] = [0xfe, b'b', b'i', b'n'];
-/// How an encrypted one begins.
+/// The magic number of an encrypted binlog file.
 const ENCRYPTED: [u8; 4] = [0xfd, b'b', b'i', b'n'];
-/// The common header: when, type, server, length, end, flags.
+/// Size in bytes of the common header: timestamp, type, server id, length, end position, flags.
 pub const HEADER: usize = 19;
-/// The checksum behind each event.
+/// Size in bytes of the checksum after each event.
 pub const CHECKSUM: usize = 4;
-/// Of an event's body so much is kept; what is longer is read for its checksum alone.
+/// Maximum body bytes kept in memory. The rest is only checksummed.
 pub const KEPT: usize = 1 << 20;
 /// Size limit of a previous-GTIDs event, which is only useful in full. One million intervals fit. Unit: bytes.
 const MAX_PREVIOUS_GTIDS: usize = 16 << 20;
@@ -24,27 +24,27 @@ pub(super) type Visitor<'a> = &'a mut dyn FnMut(&Event) -> Result<(), Fault>;
 
 /// Event types that matter here.
 pub mod kind {
-    /// A statement, `BEGIN`, `COMMIT` or a definition.
+    /// A statement, including `BEGIN`, `COMMIT` and DDL.
     pub const QUERY: u8 = 2;
-    /// The file was closed in an orderly way.
+    /// The server shut down cleanly.
     pub const STOP: u8 = 3;
-    /// The file was closed for the next one.
+    /// The log continues in the next file.
     pub const ROTATE: u8 = 4;
     /// The first event.
     pub const FORMAT_DESCRIPTION: u8 = 15;
-    /// Which table the rows behind it belong to.
+    /// Identifies the table of the following row events.
     pub const TABLE_MAP: u8 = 19;
-    /// The statement as text, ahead of its rows.
+    /// The statement text, before its row events.
     pub const ROWS_QUERY: u8 = 29;
     /// The commit of a transactional engine.
     pub const XID: u8 = 16;
-    /// Rows of tables named before: written, changed, deleted.
+    /// Row events: write, update and delete.
     pub const ROWS: [u8; 3] = [30, 31, 32];
     /// The GTID that a transaction begins with.
     pub const GTID: u8 = 33;
-    /// The same without a number (`gtid_mode` was not ON).
+    /// Starts a transaction without a GTID (`gtid_mode` was not ON).
     pub const ANONYMOUS_GTID: u8 = 34;
-    /// What stands in earlier files.
+    /// The GTIDs in earlier files.
     pub const PREVIOUS_GTIDS: u8 = 35;
     /// `XA PREPARE`.
     pub const XA_PREPARE: u8 = 38;
@@ -52,18 +52,18 @@ pub mod kind {
     pub const TRANSACTION_PAYLOAD: u8 = 40;
     /// A GTID with a tag, since 8.3.
     pub const GTID_TAGGED: u8 = 42;
-    /// What stands between a transaction's beginning and its end: values for the next statement, the statement as text, tables, rows
-    /// (two generations, whole and in part), and the file blocks of a statement-based `LOAD DATA`.
+    /// Events inside a transaction: statement context, statement text, table maps, rows (v1, v2 and partial updates),
+    /// and the file blocks of a statement-based `LOAD DATA`.
     pub const WITHIN: [u8; 16] = [5, 9, 11, 13, 14, 17, 18, 19, 23, 24, 25, 29, 30, 31, 32, 39];
 }
 
-/// A file that is not understood.
+/// An error reading or parsing a binlog.
 #[derive(Debug, thiserror::Error)]
 pub enum Fault {
-    /// The file system says no.
+    /// An I/O error.
     #[error("cannot read the binlog: {0}")]
     Io(#[from] io::Error),
-    /// Another kind of file.
+    /// The file is not a binlog.
     #[error("not a binlog file")]
     NoBinaryLog,
     /// `binlog_encryption`.
@@ -72,13 +72,13 @@ pub enum Fault {
     /// `binlog_checksum=NONE`.
     #[error("the binlog has no checksums (binlog_checksum)")]
     NoChecksums,
-    /// A checksum that is wrong.
+    /// A checksum mismatch.
     #[error("checksum mismatch in the event at offset {at}")]
     Checksum {
         /// Where the event begins.
         at: u64,
     },
-    /// A length or an order that cannot be.
+    /// An invalid or out-of-order event.
     #[error("unexpected event at offset {at}: {why}")]
     Malformed {
         /// Where the event begins.
@@ -86,7 +86,7 @@ pub enum Fault {
         /// What is wrong.
         why: &'static str,
     },
-    /// A type that this program does not know.
+    /// An unsupported event type.
     #[error("unsupported event type {kind} at offset {at}")]
     Unknown {
         /// Where the event begins.
@@ -94,7 +94,7 @@ pub enum Fault {
         /// Its type.
         kind: u8,
     },
-    /// More than is kept in memory.
+    /// The transaction limit was exceeded.
     #[error("more than {0} transactions would be rewound")]
     TooMany(usize),
     /// The caller cancelled the scan.
@@ -102,56 +102,56 @@ pub enum Fault {
     Late,
 }
 
-/// An event that stands whole in the file, with a right checksum where the file has them.
+/// A complete event. Its checksum, if any, has been verified.
 #[derive(Debug)]
 pub struct Event {
-    /// Where it begins.
+    /// The start offset.
     pub at: u64,
-    /// Its type.
+    /// The event type.
     pub kind: u8,
-    /// Its whole length.
+    /// The total length in bytes.
     pub length: u64,
     /// The flags of its header.
     pub flags: u16,
-    /// Its body without the checksum; of a long one the first [`KEPT`] bytes.
+    /// The body without the checksum, normally truncated to [`KEPT`] bytes.
     pub body: Vec<u8>,
-    /// The body is longer.
+    /// Whether `body` is truncated.
     pub long: bool,
 }
 
 impl Event {
-    /// Where the next one begins.
+    /// Returns the offset of the next event.
     #[must_use]
     pub fn end(&self) -> u64 {
         self.at + self.length
     }
 }
 
-/// What stands at a place.
+/// The result of reading the next event.
 #[derive(Debug)]
 pub enum Next {
-    /// A whole event.
+    /// A complete event.
     Event(Event),
-    /// An event that the file's end cuts short.
+    /// An event truncated by the end of the file.
     Torn,
-    /// The file's end.
+    /// The end of the file.
     End,
 }
 
-/// Reads a file from its beginning; `length` is what counts as its end.
+/// Reads the events in the first `length` bytes of a file.
 pub struct Events<R> {
     file: R,
     at: u64,
     length: u64,
-    /// Each event has one; the first has in any case.
+    /// Whether events have checksums. The first event always has one.
     checksums: bool,
 }
 
 impl<R: Read> Events<R> {
-    /// Begins with the magic.
+    /// Reads and checks the magic number.
     ///
     /// # Errors
-    /// Another kind of file.
+    /// The file is unreadable, encrypted or not a binlog.
     pub fn open(mut file: R, length: u64) -> Result<Self, Fault> {
         let mut magic = [0; MAGIC.len()];
         if length < MAGIC.len() as u64 {
@@ -170,10 +170,10 @@ impl<R: Read> Events<R> {
         self.checksums = false;
     }
 
-    /// The next event.
+    /// Reads the next event. One that extends past the end of the file is [`Next::Torn`].
     ///
     /// # Errors
-    /// A header that cannot be, or a wrong checksum. An event that ends behind the file's end is [`Next::Torn`].
+    /// An I/O error, an invalid header or a checksum mismatch.
     pub fn read_next(&mut self) -> Result<Next, Fault> {
         self.read_unpacking(None)
     }
@@ -196,7 +196,7 @@ impl<R: Read> Events<R> {
         if length < frame {
             return Err(malformed("the event is shorter than its header"));
         }
-        // The low half of it: a file can be longer than 4 GiB. A torn event has it too, so that garbage is not taken for one.
+        // Compare the low 32 bits, since a file can exceed 4 GiB. Check torn events too, to tell them from garbage.
         if number32(&header, 13) != u32::try_from((at + length) & u64::from(u32::MAX)).unwrap_or(0) {
             return Err(malformed("end_log_pos does not match the event's position"));
         }
@@ -205,7 +205,7 @@ impl<R: Read> Events<R> {
         }
         let (kind, flags) = (header[4], u16::from_le_bytes([header[17], header[18]]));
         let mut hasher = Hasher::new();
-        // The flag is cleared in place when the file is closed, so the checksum counts it as cleared.
+        // MySQL clears the in-use flag in place on close, so the checksum treats it as cleared.
         if kind == kind::FORMAT_DESCRIPTION {
             header[17] &= !1;
         }

@@ -1,7 +1,7 @@
-//! Where wanted transactions stand in a file, and how that file began and ended: for a copy of what a server holds of its own.
+//! Locates transactions in a binlog and reports how the file began and ended. Used to save errant transactions.
 //!
-//! Unlike [`super::tail`] it asks for no understanding of what a transaction does: it is copied as it stands. Heartbeats of an agent are told
-//! apart, as far as they are understood.
+//! Unlike [`super::tail`], this does not need to understand a transaction, which is copied verbatim. It only identifies
+//! agent heartbeats.
 
 use std::io::Read;
 
@@ -10,29 +10,29 @@ use super::heartbeat::Touched;
 use super::{head, origin};
 use crate::core::gtid::GtidSet;
 
-/// How a file begins.
+/// Information from a file's first two events.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Beginning {
-    /// mysqld began it at its own start, not for want of room in the one before.
+    /// mysqld created the file at startup, not by rotation.
     pub at_start: bool,
-    /// All that stands in earlier files.
+    /// The GTIDs in earlier files.
     pub previous: GtidSet,
-    /// Where the first transaction stands, or would.
+    /// The offset at which transactions start.
     pub head: u64,
 }
 
-/// A whole transaction.
+/// A transaction's location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Extent {
-    /// Where it begins.
+    /// The start offset.
     pub at: u64,
-    /// Where it ends.
+    /// The end offset.
     pub end: u64,
-    /// Which.
+    /// The transaction's GTID.
     pub gtid: GtidSet,
-    /// It is one of those asked for.
+    /// Whether the caller requested it.
     pub wanted: bool,
-    /// It is a heartbeat of an agent, and nothing else.
+    /// Whether it contains only an agent heartbeat.
     pub heartbeat: bool,
 }
 
@@ -41,18 +41,18 @@ pub struct Extent {
 pub struct Found {
     /// The wanted transactions in the order of the file.
     pub wanted: Vec<Extent>,
-    /// Those behind which the file has no other transaction: its end, as far as it is wanted.
+    /// The unbroken run of wanted transactions at the end of the file.
     pub suffix: GtidSet,
-    /// It was closed: by an orderly end of mysqld, or for the next one.
+    /// The file was closed by a clean shutdown or a rotation.
     pub closed: bool,
-    /// More were wanted than may be found, so that some are left out.
+    /// `wanted` was truncated at the limit.
     pub cut: bool,
 }
 
-/// How the file begins.
+/// Reads the file's first two events.
 ///
 /// # Errors
-/// Anything that is not understood.
+/// The file cannot be read or parsed.
 pub fn beginning(file: impl Read, length: u64) -> Result<Beginning, Fault> {
     begin(&mut Events::open(file, length)?)
 }
@@ -69,10 +69,10 @@ fn begin(events: &mut Events<impl Read>) -> Result<Beginning, Fault> {
     }
 }
 
-/// Finds `wanted`, at the most so many. `schema`: where the agents' heartbeats are written. `late`: whether the time is over.
+/// Finds up to `most` of the `wanted` transactions. `schema` is the heartbeat schema.
 ///
 /// # Errors
-/// Anything that is not understood.
+/// The file cannot be read or parsed, or `late` returned true.
 pub fn read(
     file: impl Read,
     length: u64,
@@ -104,7 +104,7 @@ pub fn read(
                 touched = Touched::Nothing.and(&event, schema);
                 open = Some(Extent { at: event.at, end: event.end(), gtid, wanted, heartbeat: false });
             }
-            // It belongs to nobody who could be asked for, and stands between those that are.
+            // An anonymous transaction cannot be wanted, so it breaks the suffix.
             kind::ANONYMOUS_GTID => found.suffix = GtidSet::new(),
             _ => {
                 if let Some(open) = &mut open {

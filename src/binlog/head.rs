@@ -4,45 +4,45 @@ use std::io::Read;
 
 use super::event::{Event, Events, Fault, HEADER, Next, kind};
 
-/// `LOG_EVENT_BINLOG_IN_USE_F`: set while the file is written, cleared when it is closed, and by a start that recovers from it.
+/// `LOG_EVENT_BINLOG_IN_USE_F`: set while the file is open, cleared on close or by crash recovery.
 pub const IN_USE: u16 = 1;
-/// Version of the format, version of the server, when, length of a header.
+/// Size of the fixed fields: binlog version, server version, creation time, header length.
 const FIXED: usize = 2 + 50 + 4 + 1;
 /// `binlog_checksum=NONE`.
 const NONE: u8 = 0;
 /// `binlog_checksum=CRC32`.
 const CRC32: u8 = 1;
 
-/// What a file says of itself.
+/// The contents of the format description event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Head {
     /// The version of the server that wrote it.
     pub version: (u16, u16, u16),
-    /// Nobody has closed it.
+    /// The file has not been closed.
     pub in_use: bool,
-    /// mysqld began it at its own start: only then the event says when it was created.
+    /// mysqld created the file at startup. Only then is the creation time set.
     pub at_start: bool,
-    /// The events behind the first one have checksums.
+    /// Whether the following events have checksums.
     pub checksums: bool,
     /// Where the first event ends.
     pub end: u64,
 }
 
-/// Reads it.
+/// Reads the format description event.
 ///
 /// # Errors
-/// Not a binary log of MySQL with checksums, or none that is whole.
+/// The file is not a MySQL binlog with checksums, or the event is incomplete.
 pub fn read(file: impl Read, length: u64) -> Result<Head, Fault> {
     of(&mut Events::open(file, length)?)
 }
 
-/// The same, and the events behind it are left to be read.
+/// Like `read`, but leaves `events` at the second event.
 pub(super) fn of(events: &mut Events<impl Read>) -> Result<Head, Fault> {
     let head = any(events)?;
     if head.checksums { Ok(head) } else { Err(Fault::NoChecksums) }
 }
 
-/// The same also of a file without checksums: for whoever copies and cuts nothing.
+/// Like `of`, but accepts a file without checksums. For callers that only copy and never truncate.
 pub(super) fn any(events: &mut Events<impl Read>) -> Result<Head, Fault> {
     match events.read_next() {
         Ok(Next::Event(event)) if event.kind == kind::FORMAT_DESCRIPTION => {
@@ -52,7 +52,7 @@ pub(super) fn any(events: &mut Events<impl Read>) -> Result<Head, Fault> {
             }
             Ok(head)
         }
-        // It has a checksum also where the other events have none (`binlog_checksum=NONE`).
+        // This event has a checksum even with `binlog_checksum=NONE`.
         Err(Fault::Checksum { .. }) => Err(Fault::Malformed { at: 4, why: "the format description event is corrupt" }),
         Err(fault) => Err(fault),
         Ok(_) => Err(Fault::Malformed { at: 4, why: "the format description event is missing" }),
@@ -74,7 +74,7 @@ fn described(event: &Event) -> Result<Head, Fault> {
     let mut next = || numbers.next().and_then(Result::ok);
     let version = (next(), next(), next());
     let (Some(major), Some(minor), Some(patch)) = version else { return Err(malformed("invalid server version")) };
-    // The last byte: which checksums the events have. The event itself has one in any case.
+    // The last byte is the checksum algorithm of the following events.
     let checksums = match body.last() {
         Some(&CRC32) => true,
         Some(&NONE) => false,

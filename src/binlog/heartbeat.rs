@@ -1,25 +1,25 @@
-//! Whether a transaction is a heartbeat of an agent: it changes rows of the heartbeat's table, and nothing else.
+//! Recognizes agent heartbeats: transactions that change only the heartbeat table.
 //!
-//! Rows are known by the table that the log names, a statement as text (`binlog_format`) by being the very one that agents write. A compressed
-//! transaction or a GTID with a tag is none of an agent's, and counts as somebody else's. So does an empty transaction: a replication filter leaves
-//! one in the place of a client's.
+//! Row events are matched by table, and statements (`binlog_format`) by their exact text. Compressed transactions and
+//! tagged GTIDs never count as heartbeats. Neither do empty transactions, which a replication filter leaves in place of
+//! a client's.
 
 use super::event::{Event, kind};
 use super::statement::Query;
 
-/// What a transaction has shown to be up to here, the weightiest last.
+/// What a transaction has changed so far. Later variants override earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Touched {
     /// Nothing.
     Nothing,
-    /// The heartbeat's table alone.
+    /// Only the heartbeat table.
     Heartbeat,
     /// Anything else.
     Other,
 }
 
 impl Touched {
-    /// With its next event. `schema`: where the heartbeat's table stands.
+    /// Returns the state after `event`. `schema` is the heartbeat schema.
     pub(super) fn and(self, event: &Event, schema: &str) -> Self {
         let now = match event.kind {
             kind::GTID | kind::XID | kind::ROWS_QUERY => Self::Nothing,
@@ -36,7 +36,7 @@ impl Touched {
     }
 }
 
-/// Whether it is the statement of `mysql::probe`. Without a further parenthesis among its values it calls nothing and selects nothing.
+/// Matches the statement of `mysql::probe`. Rejecting further parentheses rules out function calls and subqueries.
 fn is_agents(statement: &[u8], schema: &str) -> bool {
     let beginning =
         format!("REPLACE INTO `{schema}`.heartbeat (server_uuid, name, epoch, sequence, written_at) VALUES (");
@@ -45,7 +45,7 @@ fn is_agents(statement: &[u8], schema: &str) -> bool {
     values.is_some_and(|values| !values.contains(&b'('))
 }
 
-/// Schema and table: behind the table's number and the flags, each with its length ahead and a zero behind.
+/// Returns schema and table name. They follow the table id and flags, each length-prefixed and NUL-terminated.
 fn table(body: &[u8]) -> Option<(&[u8], &[u8])> {
     const FIXED: usize = 6 + 2;
     let name = |at: usize| {

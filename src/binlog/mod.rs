@@ -1,23 +1,22 @@
-//! MySQL's binary log files, read from their bytes: what `prestart` has to know of the newest one, and where transactions stand that
-//! only this server has.
+//! A read-only binlog parser, used by `prestart` and to locate errant transactions.
 //!
-//! | module | does |
+//! | Module | Purpose |
 //! | --- | --- |
-//! | [`event`] | events one by one: header, checksum, the bodies that are asked for |
-//! | [`head`] | a file's first event: who wrote it, how, and whether it was closed |
+//! | [`event`] | reads events and verifies their checksums |
+//! | [`head`] | the format description: server version, checksums, in-use flag |
 //! | [`tail`] | the transactions from the first one that another server lacks |
-//! | [`extract`] | where wanted transactions stand, and how a file began and ended |
-//! | `heartbeat` | whether a transaction is a heartbeat of an agent |
-//! | `origin` | the GTIDs that events carry |
+//! | [`extract`] | locates transactions, and reports how a file began and ended |
+//! | `heartbeat` | recognizes agent heartbeats |
+//! | `origin` | decodes GTIDs |
 //! | `payload` | the events inside a compressed transaction |
-//! | `statement` | the query events: what a statement is and whether the engine carries it |
+//! | `statement` | classifies query events and recognizes atomic DDL |
 //!
-//! What may not live here: writing, decisions ([`crate::core::rewind`]), MySQL's protocol. Everything works on a reader and is tried
-//! on files that were cut anywhere and had any bit turned (`tests` here, and on real servers). Whatever is not understood is a
-//! [`event::Fault`]: nothing is passed over but an event that the file's end cuts short.
+//! Writing, decisions ([`crate::core::rewind`]) and the MySQL protocol belong elsewhere. The parser works on any
+//! reader. It is tested with truncation at every offset, with bit flips, and on real servers. Anything unrecognized is
+//! an [`event::Fault`]. Only a torn final event is skipped.
 //!
-//! Own code, since the client crate's parser (`mysql_common`, feature `binlog`) needs zstd, which is C, takes each event whole into
-//! memory however long it is, and does not tell a torn end from a broken file.
+//! The parser in `mysql_common` (feature `binlog`) is unsuitable: it needs the C zstd library, loads events of any size
+//! into memory, and cannot tell a torn end from corruption.
 
 pub mod event;
 pub mod extract;

@@ -1,5 +1,5 @@
-//! The GTIDs that events carry, with a tag or without: the two forms of a transaction's first event, and of the list of what stands in
-//! earlier files. Layout with tags: MySQL's source, `libs/mysql/serialization` (since 8.3).
+//! Decodes GTID and `Previous_gtids` events, with or without tags. Layout with tags (since 8.3): MySQL's
+//! `libs/mysql/serialization`.
 
 use super::event::{Event, kind};
 use crate::core::gtid::GtidSet;
@@ -7,7 +7,7 @@ use crate::core::gtid::GtidSet;
 /// The longest tag that MySQL accepts. Unit: bytes.
 const MAX_TAG: usize = 32;
 
-/// The GTID of a transaction's first event; none where it is no such event, or is not understood.
+/// Returns the event's GTID, or `None` if it is not a valid GTID event.
 pub(super) fn of(event: &Event) -> Option<GtidSet> {
     match event.kind {
         kind::GTID => {
@@ -20,8 +20,8 @@ pub(super) fn of(event: &Event) -> Option<GtidSet> {
     }
 }
 
-/// The list of what stands in earlier files: how many UUIDs, then for each its bytes, how many intervals, and these with their ends
-/// excluded. With tags the first number has a 1 in its lowest and its highest byte, and each UUID is followed by its tag.
+/// Decodes `Previous_gtids`: a UUID count, then each UUID with an interval count and its half-open intervals. In the
+/// tagged format, the first count's lowest and highest bytes are 1, and a tag follows each UUID.
 pub(super) fn previous(body: &[u8]) -> Option<GtidSet> {
     let first = u64::from_le_bytes(array(body, 0)?);
     let with_tags = first >> 56 == 1;
@@ -41,7 +41,7 @@ pub(super) fn previous(body: &[u8]) -> Option<GtidSet> {
     entries.join(",").parse().ok().filter(|_| reader.at == body.len())
 }
 
-/// A message of fields: its version, its size, the last field that must be understood; then each field with its number ahead.
+/// Decodes a tagged GTID: version, size and last mandatory field id, then each field prefixed with its id.
 fn tagged(body: &[u8]) -> Option<GtidSet> {
     let mut reader = Reader { body, at: 0 };
     for _ in 0..3 {
@@ -86,7 +86,8 @@ impl Reader<'_> {
         Some(found)
     }
 
-    /// As many bytes follow the first as that one ends with 1 bits; the number stands above these and one more bit.
+    /// Reads a variable-length integer. The first byte's trailing 1 bits count the bytes that follow. The value starts
+    /// above those bits and a separator bit.
     fn number(&mut self) -> Option<u64> {
         let more = self.body.get(self.at)?.trailing_ones();
         let mut bytes = [0; 16];

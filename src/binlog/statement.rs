@@ -1,25 +1,25 @@
-//! Query events: what the statement is, and whether the engine's own transaction carries it.
+//! Classifies query events and recognizes atomic DDL.
 
-/// Thread, time, length of the schema's name, error, length of the variables.
+/// Size of the fixed fields: thread id, execution time, schema length, error code, status variables length.
 const FIXED: usize = 4 + 4 + 1 + 2 + 2;
 /// The status variable `Q_DDL_LOGGED_WITH_XID`.
 const DDL_XID: u8 = 17;
 
-/// A query event's body, as far as it matters.
+/// The relevant parts of a query event.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Query<'a> {
-    /// The engine commits it as one transaction, which recovery finds by this number: `Q_DDL_LOGGED_WITH_XID`.
+    /// Atomic DDL: the engine commits it as one transaction, which recovery finds by `Q_DDL_LOGGED_WITH_XID`.
     pub(super) carried: bool,
-    /// It ended with an error on the server that wrote it, and may have been done in part.
+    /// The statement failed on the original server and may be partly applied.
     pub(super) failed: bool,
     /// The statement.
     pub(super) text: &'a [u8],
 }
 
-/// Statements that the engine carries whole, by their first two words; what else carries an Xid is refused.
+/// DDL that the engine can roll back completely, by its first two words. Other DDL is refused even with an Xid.
 ///
-/// `DROP DATABASE` ends tables of other engines, which no engine takes back; `CREATE DATABASE` leaves its directory behind before MySQL 9.1,
-/// and cannot be repeated then.
+/// `DROP DATABASE` irreversibly drops tables of other engines. Before MySQL 9.1, `CREATE DATABASE` leaves its directory
+/// behind and then cannot be repeated.
 const CARRIED: &[(&str, &[&str])] = &[
     (
         "CREATE",
@@ -67,18 +67,18 @@ const CARRIED: &[(&str, &[&str])] = &[
 ];
 
 impl<'a> Query<'a> {
-    /// Reads the body; none where it is not understood.
+    /// Parses the body, or returns `None` if it is not recognized.
     pub(super) fn read(body: &'a [u8]) -> Option<Self> {
         let schema = usize::from(*body.get(8)?);
         let failed = body.get(9..11)? != [0, 0];
         let variables = usize::from(u16::from_le_bytes(body.get(11..13)?.try_into().ok()?));
         let carried = carried(body.get(FIXED..FIXED + variables)?)?;
-        // The schema's name ends with a zero.
+        // The schema name is NUL-terminated.
         let text = body.get(FIXED + variables + schema + 1..)?;
         Some(Self { carried, failed, text })
     }
 
-    /// The first statement of a transaction that others follow. A table that is made from a query is one.
+    /// Returns whether this starts a multi-event transaction, as `CREATE TABLE … SELECT` also does.
     pub(super) fn begins(&self) -> bool {
         // A full binlog has millions of these.
         if self.only_begins() {
@@ -92,18 +92,17 @@ impl<'a> Query<'a> {
         }
     }
 
-    /// Nothing but the beginning of a transaction.
     pub(super) fn only_begins(&self) -> bool {
         self.text == b"BEGIN"
     }
 
-    /// `COMMIT` or `ROLLBACK`: what a transaction without a transactional engine ends with.
+    /// Returns whether this is `COMMIT` or `ROLLBACK`, which end changes to non-transactional tables.
     pub(super) fn ends(&self) -> bool {
-        // Whole: `ROLLBACK TO` a savepoint ends nothing.
+        // Match exactly: `ROLLBACK TO` a savepoint does not end the transaction.
         [&b"COMMIT"[..], b"ROLLBACK"].iter().any(|word| self.text.eq_ignore_ascii_case(word))
     }
 
-    /// Why the engine would not take this definition back; none where it would.
+    /// Returns why the engine cannot roll back this DDL, or `None` if it can.
     pub(super) fn refused(&self) -> Option<String> {
         let Some(words) = words(self.text) else { return Some("an unrecognized statement".into()) };
         let name = words.join(" ");
@@ -117,7 +116,7 @@ impl<'a> Query<'a> {
             words.first().is_some_and(|word| word == first)
                 && (seconds.is_empty() || words.get(1).is_some_and(|word| seconds.contains(&word.as_str())))
         });
-        // It removes or adds a file outside of the engine's transaction. A false alarm costs no more than a refusal.
+        // These add or remove files non-transactionally. A false match only causes a refusal.
         let files = ["TABLESPACE", "MYISAM"].into_iter().any(|word| contains(self.text, word));
         (!known || files).then(|| format!("a statement that may have non-transactional effects ('{name} …')"))
     }
@@ -127,7 +126,7 @@ fn contains(text: &[u8], word: &str) -> bool {
     text.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// The first two words in capitals. None: a comment that is executed, or one without an end.
+/// Returns the first two words in upper case, or `None` for an executable or unterminated comment.
 fn words(text: &[u8]) -> Option<Vec<String>> {
     let mut rest = text;
     let mut found = Vec::new();
@@ -143,7 +142,7 @@ fn words(text: &[u8]) -> Option<Vec<String>> {
     (!found.is_empty()).then_some(found)
 }
 
-/// Blanks and comments are passed over.
+/// Skips leading whitespace and comments.
 fn without_blanks(mut text: &[u8]) -> Option<&[u8]> {
     loop {
         text = text.trim_ascii_start();
@@ -163,7 +162,7 @@ fn without_blanks(mut text: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Whether `Q_DDL_LOGGED_WITH_XID` is among the status variables; none where one is not known (`statement_events.cpp`).
+/// Returns whether `Q_DDL_LOGGED_WITH_XID` is present, or `None` for an unknown variable (`statement_events.cpp`).
 fn carried(mut variables: &[u8]) -> Option<bool> {
     let mut carried = false;
     while let Some((&code, rest)) = variables.split_first() {
@@ -172,7 +171,7 @@ fn carried(mut variables: &[u8]) -> Option<bool> {
             0 | 3 | 10 => 4,
             1 | 9 | DDL_XID => 8,
             4 => 6,
-            // The catalogue, once with a zero behind it; the time zone.
+            // 2: NUL-terminated catalog. 5: time zone. 6: catalog.
             2 => counted(0)? + 1,
             5 | 6 => counted(0)?,
             7 | 8 | 18 => 2,
@@ -190,7 +189,7 @@ fn carried(mut variables: &[u8]) -> Option<bool> {
     Some(carried)
 }
 
-/// The length of the list of schemas: how many (254: too many to be listed), then names that end with a zero.
+/// Returns the size of the schema list: a count (254 means too many to list), then NUL-terminated names.
 fn schemas(rest: &[u8]) -> Option<usize> {
     let count = *rest.first()?;
     let mut length = 1;
@@ -209,7 +208,7 @@ mod tests {
         [&[0; 8], &[3][..], &[0, 0], &length, variables, b"app\0", text.as_bytes()].concat()
     }
 
-    /// What a server of 9.7 writes before a definition, shortened: flags, mode, time zone, character sets, schemas, the Xid.
+    /// Abridged status variables of DDL on 9.7: flags, SQL mode, catalog, character sets, schemas, Xid.
     const WITH_XID: &[u8] = &[
         0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 6, 3, b's', b't', b'd', 4, 8, 0, 8, 0, 8, 0, 12, 1, b'a', 0, DDL_XID,
         7, 0, 0, 0, 0, 0, 0, 0, 20, 0,

@@ -1,5 +1,5 @@
-//! The transactions from the first one that another server lacks. One pass, whatever the file's length; what the other has is passed
-//! over and not kept.
+//! Lists a binlog's transactions from the first one that another server lacks. The file is read in one pass, and
+//! earlier transactions are not kept in memory.
 
 use std::io::Read;
 
@@ -10,13 +10,13 @@ use super::statement::Query;
 use crate::core::gtid::GtidSet;
 use crate::core::rewind::{Ending, Tail, Transaction};
 
-/// More are not in flight at once: each belongs to a session.
+/// Upper bound on in-flight transactions. Each needs its own session.
 const MOST: usize = 100_000;
 
-/// Reads a file of `length` bytes. `executed`: what the other server has. `late`: whether the time is over.
+/// Reads a file of `length` bytes. `executed` is the other server's executed set.
 ///
 /// # Errors
-/// Anything that is not understood.
+/// The file cannot be read or parsed, or `late` returned true.
 pub fn read(file: impl Read, length: u64, executed: &GtidSet, mut late: impl FnMut() -> bool) -> Result<Tail, Fault> {
     let mut events = Events::open(file, length)?;
     let head = head::of(&mut events)?;
@@ -50,15 +50,15 @@ pub fn read(file: impl Read, length: u64, executed: &GtidSet, mut late: impl FnM
 
 struct Reading<'a> {
     executed: &'a GtidSet,
-    /// The UUID of the last transaction, as bytes and as text: nearly always the next one's too.
+    /// Caches the last transaction's UUID as bytes and text, since it rarely changes.
     origin: Option<([u8; 16], String)>,
     previous: Option<GtidSet>,
-    /// The transaction that has begun.
+    /// The transaction being read.
     open: Option<Open>,
     found: Vec<Transaction>,
-    /// Where the first one stands, or would.
+    /// The offset at which transactions start.
     head: u64,
-    /// Where the last whole transaction ended.
+    /// The end offset of the last complete transaction.
     whole: u64,
 }
 
@@ -67,7 +67,7 @@ struct Open {
     at: u64,
     gtid: GtidSet,
     missing: bool,
-    /// A statement has begun it that others follow.
+    /// `BEGIN` or an equivalent has been read.
     begun: bool,
 }
 
@@ -76,7 +76,7 @@ impl Reading<'_> {
         let malformed = |why| Fault::Malformed { at: event.at, why };
         match event.kind {
             kind::PREVIOUS_GTIDS if self.previous.is_none() => {
-                // A list with tags is none that is cut by.
+                // Rewinding does not support tagged GTIDs.
                 let plain = !event.long && event.body.get(7) == Some(&0);
                 let set = plain.then(|| origin::previous(&event.body)).flatten();
                 self.previous = Some(set.ok_or(malformed("cannot parse the Previous_gtids event"))?);
@@ -85,7 +85,7 @@ impl Reading<'_> {
                 Ok(())
             }
             _ if self.previous.is_none() => Err(malformed("expected a Previous_gtids event first")),
-            // Closed: whatever is in flight stands in a later file, and this is not the newest.
+            // A closed file cannot hold in-flight transactions. They would be in a newer one.
             kind::ROTATE | kind::STOP => Err(malformed("the binlog was closed")),
             kind::GTID if self.open.is_none() => self.begin(event),
             kind::GTID | kind::PREVIOUS_GTIDS => Err(malformed("the previous transaction is incomplete")),
@@ -119,7 +119,7 @@ impl Reading<'_> {
             None => (uuid, text(&uuid)),
         };
         let missing = !self.executed.includes(&origin.1, number);
-        // Only from the first missing one on is anything kept.
+        // Keep transactions only from the first missing one onwards.
         let gtid = match missing || !self.found.is_empty() {
             true => GtidSet::of_intervals([(origin.1.clone(), number, number)]).ok_or(malformed)?,
             false => GtidSet::new(),

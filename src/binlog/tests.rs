@@ -1,5 +1,5 @@
-//! A real file of 9.7.4, cut anywhere and with any bit turned. In flight when its server was killed: an insert, a `CREATE TABLE`, an
-//! `XA PREPARE` (written by `tests/integration/mysql/prestart.rs` ahead of its first version).
+//! Tests a real 9.7.4 binlog with every truncation and bit flip. An insert, a `CREATE TABLE` and an `XA PREPARE` were
+//! in flight when its server was killed. A prototype of `tests/integration/mysql/prestart.rs` produced it.
 
 use proptest::prelude::*;
 
@@ -54,7 +54,7 @@ fn the_whole_file_is_understood() {
     assert!(read(FILE, &set(1..=7)).unwrap().transactions.is_empty());
 }
 
-/// Of every length there could be: what is whole is cut where it begins, and nothing that stood before it.
+/// At every length, the rewind removes the in-flight transactions and nothing before them.
 #[test]
 fn a_file_that_ends_anywhere_is_cut_at_the_same_place_or_not_at_all() {
     for length in 0..FILE.len() {
@@ -66,7 +66,7 @@ fn a_file_that_ends_anywhere_is_cut_at_the_same_place_or_not_at_all() {
                 assert!(ENDS[1..].contains(&cut.whole), "{length}: {cut:?}");
             }
             Ok(Err(leave)) => assert!(at < ENDS[1] && leave.row == "T3", "{length}: {leave:?}"),
-            // Too short even for what every file begins with.
+            // Too short for the header events.
             Err(fault) => assert!(at < 158, "{length}: {fault}"),
         }
     }
@@ -84,14 +84,14 @@ fn a_file_with_any_bit_turned_is_refused() {
 
 #[test]
 fn a_file_without_checksums_or_with_an_unknown_event_is_refused() {
-    // The byte that says so, and the first event's checksum made right again.
+    // Set the checksum algorithm to NONE.
     let mut bytes = FILE.to_vec();
     rewrite(&mut bytes, 4, |event| event[123 - 5] = 0);
     assert!(matches!(read(&bytes, &set(1..=4)), Err(Fault::NoChecksums)));
     let mut bytes = FILE.to_vec();
     rewrite(&mut bytes, 1330, |event| event[4] = 99);
     assert!(matches!(read(&bytes, &set(1..=4)), Err(Fault::Unknown { at: 1330, kind: 99 })));
-    // Encrypted files begin otherwise.
+    // Encrypted files have a different magic number.
     let mut bytes = FILE.to_vec();
     bytes[0] = 0xfd;
     assert!(matches!(read(&bytes, &set(1..=4)), Err(Fault::Encrypted)));
@@ -141,7 +141,7 @@ fn a_payload_must_hold_exactly_one_intact_transaction() {
     }
 }
 
-/// Changes the event at `at` and makes its checksum right.
+/// Changes the event at `at` and recomputes its checksum.
 fn rewrite(bytes: &mut [u8], at: usize, change: impl FnOnce(&mut [u8])) {
     let length = u32::from_le_bytes(bytes[at + 9..at + 13].try_into().unwrap()) as usize;
     let event = &mut bytes[at..at + length];
@@ -154,7 +154,7 @@ fn rewrite(bytes: &mut [u8], at: usize, change: impl FnOnce(&mut [u8])) {
 }
 
 proptest! {
-    /// Whatever the other server has: what is cut it has not, and it has all that stays.
+    /// The other server has none of the removed transactions and all of the remaining ones.
     #[test]
     fn nothing_that_the_other_has_is_cut(has in proptest::collection::btree_set(1..10u64, 0..10), length in 0..=FILE.len()) {
         let executed = set(has);
@@ -169,7 +169,7 @@ proptest! {
     #[test]
     fn garbage_is_refused_or_torn(mut bytes in proptest::collection::vec(any::<u8>(), 0..400), from in 0..FILE.len()) {
         let _ = read(&bytes, &GtidSet::new());
-        // Behind a beginning that is right.
+        // Garbage after a valid prefix.
         let mut file = FILE[..from].to_vec();
         file.append(&mut bytes);
         if let Ok(tail) = read(&file, &set(1..=4)) {

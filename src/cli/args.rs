@@ -1,7 +1,7 @@
 //! The clap definitions of all subcommands and their options (`docs/reference/cli.md`).
 //!
-//! What lives here: words, types of options, help texts. What may not: anything that acts. clap ends the process with
-//! code 2 on a usage error ([`super::exit::Exit::Usage`]) and prints help to stdout.
+//! This module only declares arguments. Help goes to stdout, and usage errors exit with code 2
+//! ([`super::exit::Exit::Usage`]).
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ pub struct Cli {
     pub verb: Verb,
 }
 
-/// Stands below the help text.
+/// Printed after the help text.
 const EXIT_CODES: &str = "\
 Exit codes:
   0  success, or healthy
@@ -78,7 +78,7 @@ fn help_template() -> String {
     format!("{template}\n{header}Options:{header:#}\n{{options}}{{after-help}}")
 }
 
-/// The verbs. Most work on the host that they are started on, with its configuration ([`Verb::asks_zookeeper_alone`]).
+/// The subcommands. Most act on the local host; see [`Verb::asks_zookeeper_alone`].
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub enum Verb {
     /// Run the agent
@@ -167,7 +167,7 @@ pub struct CheckArgs {
     /// Print one line, as a Nagios plugin (alias: --brief)
     ///
     /// Exit codes: 0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN.
-    // Not a visible alias: the man page would not show it, and the help text would twice.
+    // Not a visible alias: the man page would omit it, and `--help` would show it twice.
     #[arg(long, alias = "brief", conflicts_with = "json")]
     pub nagios: bool,
 
@@ -209,7 +209,7 @@ pub struct PromoteArgs {
 }
 
 impl PromoteArgs {
-    /// What `handover` asks for.
+    /// Returns the arguments that `handover` uses.
     #[must_use]
     pub fn to_the_best() -> Self {
         let timeout = Duration::from_secs(30);
@@ -298,13 +298,13 @@ pub enum ConfigVerb {
 }
 
 impl Verb {
-    /// Whether it asks ZooKeeper alone: it works from any host, also where the file names no server.
+    /// Returns whether the subcommand needs only ZooKeeper, and so works on hosts without MySQL settings.
     #[must_use]
     pub fn asks_zookeeper_alone(&self) -> bool {
         matches!(self, Verb::Promote(_) | Verb::Status(_) | Verb::History(_) | Verb::Pause(_) | Verb::Resume)
     }
 
-    /// The verb as it is typed, for messages.
+    /// Returns the subcommand's name, for messages.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -334,7 +334,7 @@ impl Verb {
     }
 }
 
-/// A duration that is not zero: nothing can finish in no time.
+/// Parses a non-zero duration.
 fn some_time(text: &str) -> Result<Duration, String> {
     match duration::parse(text) {
         Ok(length) if length.is_zero() => Err("expected a duration greater than zero, such as 30s".into()),

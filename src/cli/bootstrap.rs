@@ -1,5 +1,5 @@
-//! `bootstrap`: the first start of a cluster in which nothing replicates yet, or of one whose `topology` is lost while all its
-//! servers are read-only. This host's server becomes the primary.
+//! `bootstrap`: makes the local server the primary of a cluster that has no replication yet, or that lost its
+//! `topology` while all servers are read-only.
 //!
 //! It only writes a `topology` that has no primary and names this server as the last writer. The agents then hold a
 //! normal election, in which the last writer needs no other vote (`docs/hazards.md#13-last-writer-lockout`). Other
@@ -21,12 +21,12 @@ use crate::mysql::connect::Line;
 use crate::mysql::facts::{self, Reading};
 use crate::zookeeper::writer::Outcome;
 
-/// One statement's limit.
+/// Timeout for one statement.
 const LIMIT: Duration = Duration::from_secs(5);
-/// How long the agent may take to make the server the primary: a lease of before may have to run out first.
+/// Timeout for the promotion, which may have to wait for an old lease to expire.
 const TAKES_OVER: Duration = Duration::from_secs(60);
 
-/// Makes this host's server the primary of a cluster that has none; the answer for people and the exit code.
+/// Makes the local server the first primary. Returns the exit code and a message.
 pub async fn bootstrap(config: &Config) -> (Exit, String) {
     match begun(config).await {
         Ok(text) => (Exit::Done, text),
@@ -76,7 +76,7 @@ async fn read(config: &Config) -> Result<ServerFacts, (Exit, String)> {
     }
 }
 
-/// Waits for the agent to do its part.
+/// Waits for the agent to promote the server.
 async fn taken_over(config: &Config, tree: &mut Tree) -> Result<String, (Exit, String)> {
     let primary = |ensemble: &Ensemble| {
         let topology = ensemble.topology.record()?;
@@ -91,10 +91,10 @@ async fn taken_over(config: &Config, tree: &mut Tree) -> Result<String, (Exit, S
     }
 }
 
-/// It has not opened in its time: nothing is recorded any more, unless somebody has gone on from there.
+/// Deletes the new `topology` after a timeout, unless an agent has changed it.
 async fn undone(config: &Config, tree: &Tree) -> (Exit, String) {
     let (name, seconds) = (&config.name, TAKES_OVER.as_secs());
-    // The version in which we have made it: whoever has claimed since has rewritten it.
+    // Version 0 is ours. A claim would have incremented it.
     let write = Write { purpose: Purpose::Adopt, ops: vec![Op::Delete(Path::Topology, 0)] };
     match tree.writer.commit(&write).await {
         Outcome::Done { .. } => (

@@ -1,7 +1,7 @@
-//! `check`: examines what the agent needs, a line a rule, each with its mend. Here the report, this host and its server;
-//! `settings` reads the server's variables, `security` looks for what others could read or change, `unit` asks systemd, `privileges` what the account may do,
-//! `members` and `clock` compare with the rest of the cluster, `ensemble` the ZooKeeper members with each other.
-//! `monitor` answers in time.
+//! `check`: verifies the agent's prerequisites and gives a hint for each problem.
+//!
+//! This module holds the report and the basic host, MySQL and ZooKeeper rules. The submodules hold the other rules by
+//! topic, and `monitor` adds a time limit.
 
 mod clock;
 mod ensemble;
@@ -38,35 +38,35 @@ use crate::mysql::facts::{self, Reading};
 use crate::mysql::fault::Fault;
 use crate::mysql::grants;
 
-/// One statement's limit.
+/// Timeout for one statement.
 const LIMIT: Duration = Duration::from_secs(5);
 
-/// How a rule came out.
+/// A rule's result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Verdict {
-    /// As it should be.
+    /// No problem.
     Pass,
-    /// Works, but not as it should.
+    /// Works, but needs attention.
     Warn,
-    /// Does not work, or breaks a promise.
+    /// Does not work, or breaks a guarantee.
     Fail,
 }
 
-/// A rule and how it came out.
+/// A rule and its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The rule's name; stable.
     pub rule: &'static str,
-    /// How it came out.
+    /// The result.
     pub verdict: Verdict,
     /// What was found.
     pub found: String,
-    /// What to do; empty where it passed.
+    /// A hint for fixing the problem. Empty if the rule passed.
     pub mend: String,
 }
 
-/// All findings, and what could not even be reached.
+/// All findings, and whether a service was unreachable.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Report {
     /// In the order they were examined.
@@ -140,8 +140,8 @@ impl Report {
         text
     }
 
-    /// One line and the exit code of a Nagios plugin: the worst finding in words, the names of the others. A server that does not
-    /// answer is critical like any other failed rule; what cannot be examined at all (3) is a configuration that cannot be read.
+    /// Returns a Nagios exit code and one line with the worst finding and the names of the others. An unreachable
+    /// server is CRITICAL. UNKNOWN (3) is for a check that cannot run, as with an unreadable configuration.
     #[must_use]
     pub fn nagios(&self) -> (u8, String) {
         let worst = self.worst();
@@ -151,7 +151,7 @@ impl Report {
             Verdict::Pass => return (0, format!("OK: {} rules\n", self.findings.len())),
         };
         let mut rest = self.findings.iter().filter(|finding| finding.verdict != Verdict::Pass).collect::<Vec<_>>();
-        // Stable: among equals the first stands first.
+        // The sort is stable, so ties keep their order.
         rest.sort_by_key(|finding| (std::cmp::Reverse(finding.verdict), weight(finding)));
         let named = rest.first().map_or_else(String::new, |first| format!("{}: {}", first.rule, first.found));
         let others: Vec<&str> = rest.iter().skip(1).map(|finding| finding.rule).collect();
@@ -160,7 +160,7 @@ impl Report {
     }
 }
 
-/// What a monitor's one line begins with, among findings of one verdict: whether clients can write, then what the next failure would cost.
+/// The order of findings with equal verdicts in the Nagios line: write availability, then failover risks.
 const WEIGHTIEST: [&str; 9] = [
     "mysql-connection",
     "writes-finish",
@@ -173,36 +173,35 @@ const WEIGHTIEST: [&str; 9] = [
     "own-replication-account",
 ];
 
-/// Its place in that order; all others come after, as they were examined.
+/// Returns the index in `WEIGHTIEST`. Other rules sort last.
 fn weight(finding: &Finding) -> usize {
     WEIGHTIEST.iter().position(|rule| *rule == finding.rule).unwrap_or(WEIGHTIEST.len())
 }
 
-/// The same line where nothing could be examined at all (exit code 3): what `text` says, in one line.
+/// Returns the Nagios UNKNOWN result (exit code 3) with `text` on one line.
 #[must_use]
 pub fn unknown(text: &str) -> (u8, String) {
     (3, format!("UNKNOWN: {}\n", in_one_line(text)))
 }
 
-/// No bar either: what follows one counts as performance data.
+/// Also removes `|`, which starts performance data in Nagios output.
 fn in_one_line(text: &str) -> String {
     text.replace(['\n', '|'], " ")
 }
 
-/// Examines everything; `path`: where the configuration stands.
+/// Runs all rules. `path` is the configuration file.
 pub async fn check(config: &Config, path: &Path) -> Report {
     let mut report = Report::default();
     examine(config, path, &mut report).await;
     report
 }
 
-/// Whether clients can write comes first. systemd and other hosts, which may not answer, come last: each takes seconds then.
+/// Checks write availability first. systemd and other hosts come last, because each timeout costs seconds.
 async fn examine(config: &Config, path: &Path, report: &mut Report) {
     security::host(config, path, report);
     hooks::hooks(config, report);
     guard(config, report);
     let facts = mysql(config, report).await;
-    // One that is down has no process.
     if let Some(facts) = &facts {
         mysqld_process(config, report);
         unit::lives(config, facts, report);
@@ -239,7 +238,6 @@ async fn promotion(config: &Config, report: &mut Report, ensemble: &Ensemble) {
     security::peers(config, report);
 }
 
-/// Whether the guard of this host's server runs.
 fn guard(config: &Config, report: &mut Report) {
     let path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
     let found = match presence::holder(&path) {
@@ -251,11 +249,11 @@ fn guard(config: &Config, report: &mut Report) {
     report.should("guard", found.0, found.1, "systemctl enable --now mysql-ha-guard");
 }
 
-/// Whether the process is found that a fence ends where nothing else makes the server read-only.
+/// Checks that fencing can find the mysqld process, to kill it as a last resort.
 fn mysqld_process(config: &Config, report: &mut Report) {
     let (good, found) = match watcher::find_process(config) {
         Some(Ok(mysqld)) => (true, format!("fencing can kill mysqld (pid {})", mysqld.pid())),
-        // It has gone down just now, or is busy: told another time.
+        // mysqld has just exited or is busy, so the result is inconclusive.
         Some(Err(FindError::NobodyListens { .. } | FindError::NotNow { .. })) => return,
         Some(Err(error)) => (false, error.to_string()),
         None => (false, "fencing cannot kill mysqld: a TCP connection does not identify the process".to_owned()),
@@ -305,7 +303,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
                 fault.to_string(),
                 "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password",
             );
-            // A server that answers and refuses was reached: what it refused is the finding.
+            // A server that returns an error is reachable.
             if matches!(fault, Fault::Server { .. }) {
                 None
             } else {
@@ -316,7 +314,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
     }
 }
 
-/// Whether the replication account can log in at the source: by replicating with it, or by trying.
+/// Tests the replication account on the source, or on this server if it has no source.
 async fn replication_account(config: &Config, report: &mut Report, facts: &ServerFacts) {
     const RULE: &str = "replication-account";
     const MEND: &str = "create mysql.replication.user with REPLICATION SLAVE on the primary (packaging/grants.sql), \
@@ -337,12 +335,12 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
             report.must(RULE, granted, format!("{} can log in at {place}{lacks}", replication.user), MEND);
             readiness::password_expiry("replication-password", &mut line, report).await;
         }
-        // In the fault's own words it would be the agent's account.
+        // The error's own text would blame the agent's account.
         Err(Fault::RefusedPassword { message, .. }) => {
             let found = format!("{place} denied access to mysql.replication.user ({message})");
             report.must(RULE, false, found, MEND);
         }
-        // The account may be right: nothing was said of it.
+        // A connection error says nothing about the account.
         Err(fault @ (Fault::Timeout { .. } | Fault::Refused { .. } | Fault::Lost { .. })) => {
             report.must(RULE, false, format!("{}: {fault}", replication.user), NO_ANSWER);
         }
@@ -350,13 +348,13 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
     }
 }
 
-/// The cluster as ZooKeeper shows it; returned for what comes after, where it can be reached.
+/// Runs the ZooKeeper rules. Returns the snapshot for later rules, if ZooKeeper is reachable.
 async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFacts>) -> Option<Arc<Ensemble>> {
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
         Err((exit, text)) => {
             report.must("zookeeper", false, text, "start ZooKeeper, or check zookeeper.hosts");
-            // The lease file alone tells then.
+            // Fall back to the local lease file.
             if let Some(left) = session::may_write_for(config) {
                 report.should("failsafe", true, session::in_words(Some(left)), "");
             }
@@ -421,14 +419,14 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
         members::semi_sync_replicas(report, &ensemble);
         members::failover_ready(config, report, &mut tree).await;
     } else {
-        // Observers never adopt it.
+        // Agents in `observe` mode never adopt.
         let meant = config.failover.mode == Mode::Observe;
         report.should("topology", meant, "the replica set has not been adopted yet", "start the agent on each host");
     }
     Some(ensemble)
 }
 
-/// Whether a primary of this file can write on while the whole ensemble is lost.
+/// Checks that this configuration lets a primary stay writable during a ZooKeeper outage.
 fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
     if !config.failover.failsafe || config.failover.durability != DurabilityMode::Lossless {
         return;

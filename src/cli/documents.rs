@@ -1,5 +1,5 @@
-//! `documents`: man pages and shell completions, written from the command line's own definition when a package is built
-//! (`packaging/build`). Hidden: whoever has the package has its files.
+//! `documents`: generates man pages and shell completions from the clap definitions. It is hidden because only
+//! `packaging/build` needs it.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,11 +14,11 @@ use super::exit::Exit;
 
 /// System administration (`man 8 mysql-ha-agent`).
 const SECTION: &str = "8";
-/// The shells, each with the name by which it finds its file.
+/// Each shell and the completion file name that it expects.
 const SHELLS: [(Shell, &str); 3] =
     [(Shell::Bash, "mysql-ha-agent"), (Shell::Zsh, "_mysql-ha-agent"), (Shell::Fish, "mysql-ha-agent.fish")];
 
-/// Writes all of them into `folder`: `man/*.8`, `bash/`, `zsh/` and `fish/`.
+/// Writes `man/*.8`, `bash/`, `zsh/` and `fish/` into `folder`.
 #[must_use]
 pub fn documents(folder: &Path) -> (Exit, String) {
     match write(folder) {
@@ -41,7 +41,7 @@ fn write(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A page for the program, and one for each verb: `man mysql-ha-agent-promote`.
+/// Writes a page for the program and one per subcommand, such as `mysql-ha-agent-promote`.
 fn write_pages(command: &Command, folder: &Path) -> io::Result<()> {
     Man::new(command.clone()).section(SECTION).manual("MySQL failover agent").generate_to(folder)?;
     command.get_subcommands().filter(|verb| !verb.is_hide_set()).try_for_each(|verb| write_pages(verb, folder))

@@ -1,4 +1,4 @@
-//! The exit codes: what a script may conclude from how a verb ended.
+//! Exit codes.
 
 use std::process::ExitCode;
 
@@ -6,26 +6,26 @@ use std::process::ExitCode;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Exit {
-    /// 0: done, or healthy.
+    /// 0: success, or healthy.
     Done = 0,
-    /// 1: the answer is no. A check failed, the cluster is unhealthy, or a switch was tried and undone.
+    /// 1: a check failed, the cluster is unhealthy, or an operation was rolled back.
     No = 1,
-    /// 2: the command line or the configuration cannot work. Nothing was tried.
+    /// 2: invalid usage or configuration. Nothing was attempted.
     Usage = 2,
     /// 3: ZooKeeper cannot be reached.
     ZooKeeperUnreachable = 3,
     /// 4: MySQL cannot be reached.
     MysqlUnreachable = 4,
-    /// 5: refused by a safety rule. Nothing was touched.
+    /// 5: refused by a safety rule. Nothing was changed.
     Refused = 5,
     /// 6: the outcome is unknown. Look at `status` before trying again.
     Unknown = 6,
-    /// 7: not yet (`prestart` alone): mysqld is better not started; try again.
+    /// 7 (`prestart` only): do not start mysqld yet, and try again.
     NotYet = 7,
 }
 
 impl Exit {
-    /// The number the process ends with.
+    /// Returns the numeric exit code.
     #[must_use]
     pub fn code(self) -> u8 {
         self as u8
@@ -38,7 +38,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// A verb's end where a safety rule has refused it before anything was touched.
+/// Returns the result of a subcommand that a safety rule refused before any change.
 #[must_use]
 pub fn refused(why: impl Into<String>) -> (Exit, String) {
     (Exit::Refused, format!("refused, nothing was changed: {}\n", why.into()))

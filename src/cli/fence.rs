@@ -1,8 +1,8 @@
-//! `fence` and `unfence`: on this host, with its own connections; neither ZooKeeper nor a running agent is needed.
+//! `fence` and `unfence`. Both act locally and need neither ZooKeeper nor a running agent.
 //!
-//! The marker comes first, so that an agent that sees the server become read-only knows already that it must not open it
-//! again; the ladder comes whatever became of the marker. A running agent sees the marker within 100 ms, proves for itself that
-//! the server is read-only, runs `hooks.fenced`, and gives the lease up; without one the lease runs out.
+//! `fence` writes its marker first, so that the agent does not enable writes again. It then fences the server, even if
+//! that write failed. A running agent sees the marker within 100 ms, verifies read-only, runs `hooks.fenced` and
+//! releases the lease. Without an agent, the lease expires.
 
 use std::time::Duration;
 
@@ -19,23 +19,23 @@ use crate::core::view::Ensemble;
 use crate::host::state_dir::{clear_fence_marker, set_fence_marker};
 use crate::mysql::fence::Fenced;
 
-/// How long the process behind the socket is looked for. It is needed for the last rung alone.
+/// Timeout for finding the mysqld process, which only the last fencing step needs.
 const FIND: Duration = Duration::from_millis(300);
-/// How long the agent may take to give the lease up.
+/// How long to wait for the agent to release the lease.
 const GIVE_UP: Duration = Duration::from_secs(5);
 
-/// What `fence` came to; its JSON form.
+/// The result of `fence`, as printed by `--json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Answer {
     /// `read_only`, `dead`, `unreachable` or `failed`.
     pub server: &'static str,
-    /// The last rung of the ladder that was needed.
+    /// The last fencing step that was needed.
     pub rung: Option<&'static str>,
-    /// Whether the marker stands that keeps the agent from opening the server again.
+    /// Whether the marker that keeps the agent from enabling writes was written.
     pub marked: bool,
     /// `given_up`, `not_held`, `held`, or `unknown` without ZooKeeper.
     pub lease: &'static str,
-    /// In words.
+    /// The human-readable result.
     pub text: String,
     #[serde(skip)]
     exit: Option<Exit>,
@@ -49,9 +49,9 @@ impl Answer {
     }
 }
 
-/// Makes this host's server read-only now, with the whole ladder.
+/// Fences the local server, escalating as far as necessary.
 pub async fn fence(config: &Config) -> Answer {
-    // Before the marker: the agent gives the lease up within a moment, and then nothing tells any more that it was here.
+    // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
     let held = may_write_for(config).is_some();
     let marked = set_fence_marker(&config.state_dir);
     let mut mysqld = watcher::watch_process(config);
@@ -94,7 +94,7 @@ async fn climb(
         Fenced::Dead => {
             ("dead", rung, format!("mysqld was killed or had already exited; it will restart read-only{why}"), None)
         }
-        // Nothing here withdraws a fence that an operator has asked for.
+        // Not expected: a manual fence is never cancelled.
         Fenced::Withdrawn => {
             ("failed", rung, "fencing was cancelled before it completed\n".to_owned(), Some(Exit::Unknown))
         }
@@ -105,7 +105,7 @@ async fn climb(
     }
 }
 
-/// Waits for the agent to give the lease up, where it holds it (`held`: it did before).
+/// Waits for the agent to release the lease. `held` is whether it held the lease before the fence.
 async fn lease(config: &Config, held: bool) -> (&'static str, String) {
     let Ok(mut tree) = session::open(config).await else {
         let text = "ZooKeeper is unreachable: if this server holds the lease, failover waits until the lease is \
@@ -125,7 +125,7 @@ async fn lease(config: &Config, held: bool) -> (&'static str, String) {
     (lease, what_follows(&config.name, lease, &ensemble))
 }
 
-/// What has become of the role, and what comes next, a line each.
+/// Describes the effect on the primary role and what happens next.
 fn what_follows(name: &str, lease: &str, ensemble: &Ensemble) -> String {
     let topology = ensemble.topology.record();
     let another = topology.and_then(|topology| topology.primary.as_deref()).filter(|primary| *primary != name);
@@ -153,7 +153,7 @@ fn what_follows(name: &str, lease: &str, ensemble: &Ensemble) -> String {
     format!("{role}\nthis server replicates and votes, but cannot be promoted until 'mysql-ha-agent unfence'\n")
 }
 
-/// Lets the server take part again.
+/// Clears the manual fence.
 pub fn unfence(config: &Config) -> (Exit, String) {
     match clear_fence_marker(&config.state_dir) {
         Ok(true) => {
@@ -173,7 +173,7 @@ mod tests {
     use crate::core::records::AgentRecord;
     use crate::core::view::Node;
 
-    /// db1 was fenced; db2 is there.
+    /// db1 was fenced, and db2's agent is running.
     fn ensemble(primary: Option<&str>, mode: &str) -> Ensemble {
         let topology = serde_json::json!({
             "format": 1, "cluster": "c", "epoch": 2, "primary": primary, "since": "", "reason": "fenced_by_hand",

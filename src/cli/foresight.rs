@@ -1,5 +1,5 @@
-//! What `promote --dry-run` says besides the plan: what holds read-only up on the primary at this moment, how long role changes took in
-//! this cluster, and whether a failover would succeed. Nothing here changes anything.
+//! The read-only report of `promote --dry-run`: sessions that would block a switchover, the expected downtime, and
+//! failover readiness.
 
 use std::time::Duration;
 
@@ -13,38 +13,37 @@ use crate::core::records::HistoryRecord;
 use crate::mysql::blockers;
 use crate::mysql::connect::Line;
 
-/// What a dry run foresees; the JSON form of `foresight` in `promote --dry-run --json`.
+/// The dry-run report: `foresight` in `promote --dry-run --json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Foresight {
-    /// Sessions that read-only would have to wait for on the primary, in words; none where they could not be asked for.
+    /// Sessions that would block `super_read_only` on the primary. `None` if unknown.
     pub held_up_by: Option<Vec<String>>,
-    /// Why they could not.
+    /// Why the sessions could not be queried.
     pub not_asked: Option<String>,
-    /// The agent that holds the lease has fallen silent: for how long at the most nobody can take over yet. None while it lives.
-    /// Unit: milliseconds.
+    /// Maximum milliseconds until an unresponsive agent's lease expires. `None` while that agent responds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease_left_ms: Option<u64>,
-    /// What earlier role changes of this kind took here, from then on; none where there were none.
+    /// The duration of earlier role changes of this kind, if any. It adds to `lease_left_ms`.
     pub expected_gap: Option<Gap>,
-    /// Were the primary lost now.
+    /// What would happen if the primary failed now.
     pub failover: Forecast,
 }
 
-/// For how long no server was named that takes writes, in the role changes that `history` still holds.
+/// How long the cluster had no writable primary during the role changes in `history`.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Gap {
-    /// How many role changes it goes by.
+    /// The number of role changes in the sample.
     pub changes: usize,
-    /// Half of them took no longer. Unit: milliseconds.
+    /// The median in milliseconds.
     pub median_ms: f64,
-    /// The longest. Unit: milliseconds.
+    /// The maximum in milliseconds.
     pub longest_ms: f64,
-    /// They were planned switches, counted from read-only; else failovers, counted from when the loss was noticed.
+    /// True for switchovers, measured from read-only. False for failovers, measured from detection.
     pub planned: bool,
 }
 
 impl Gap {
-    /// By the role changes of the same kind.
+    /// Summarizes the switchovers (`planned`) or failovers in `history`, if there are any.
     #[must_use]
     pub fn of(history: &[HistoryRecord], planned: bool) -> Option<Self> {
         let same = |record: &&HistoryRecord| match planned {
@@ -67,10 +66,10 @@ impl Gap {
     }
 }
 
-/// Asks the primary at `address`, with the account that is the same on all servers.
+/// Lists the blocking sessions on the primary at `address`, using the agent's account.
 ///
 /// # Errors
-/// Why it could not be asked.
+/// No account is configured, or the query fails.
 pub(super) async fn held_up_by(config: &Config, address: &str) -> Result<Vec<String>, String> {
     const LIMIT: Duration = Duration::from_secs(3);
     if !config.names_server() {
@@ -82,7 +81,7 @@ pub(super) async fn held_up_by(config: &Config, address: &str) -> Result<Vec<Str
 }
 
 impl Foresight {
-    /// For people. `from`: the primary; none where there is none.
+    /// Renders the report. `from` is the primary, if any.
     #[must_use]
     pub fn text(&self, from: Option<&str>) -> String {
         let from = from.unwrap_or("the primary");

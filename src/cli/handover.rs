@@ -1,5 +1,5 @@
-//! Whether the role passes on before this host, or its mysqld, goes down. `handover` and `prestop` ask for a planned switch with nobody at the
-//! keyboard: what keeps the agents from changing a role by themselves keeps these two from it as well.
+//! Decides whether to switch over before this host or its mysqld shuts down. `handover` and `prestop` run unattended,
+//! so they respect `failover.mode` and a pause.
 
 use super::exit::Exit;
 use super::promote::Plan;
@@ -7,14 +7,16 @@ use crate::config::Config;
 use crate::core::records::Mode;
 use crate::core::view::Ensemble;
 
-/// Why the role stays where it is, in words, and the exit code: done only where it is another's, or `handover && reboot` would take the primary
-/// down. None where `plan` decides: it hands the role over, or says itself why not.
+/// Returns the exit code and the reason for not switching over, or `None` if `plan` decides.
+///
+/// The code is success only if another server is the primary. Otherwise `handover && reboot` would take the primary
+/// down.
 #[must_use]
 pub(super) fn stays(config: &Config, ensemble: &Ensemble, plan: &Plan) -> Option<(Exit, String)> {
     let me = &config.name;
     let refused = |why: &str| Some((Exit::Refused, why.to_owned()));
     let primary = ensemble.topology.record().map(|topology| topology.primary.as_ref());
-    // Where there is no topology nobody knows whose role it is.
+    // Without a topology the primary is unknown, so do not report success.
     if primary.flatten().is_some_and(|primary| primary != me) {
         return Some((Exit::Done, format!("{me} is not the primary: nothing to hand over")));
     }
@@ -24,12 +26,12 @@ pub(super) fn stays(config: &Config, ensemble: &Ensemble, plan: &Plan) -> Option
     if ensemble.lease.record().is_some_and(|lease| lease.paused.is_some()) {
         return refused("automatic role changes are paused; hint: mysql-ha-agent resume");
     }
-    // It may be this host's server that is just taking it.
+    // This server may be about to be promoted.
     if primary == Some(None) {
         return refused("the cluster has no primary; hint: check 'mysql-ha-agent status' and try again");
     }
-    // Asked for all the same it would be a promotion by hand, which neither cooldown nor failover.max_lag holds back: writes could be lost that
-    // nobody has given up.
+    // The request would be a manual promotion, which bypasses the cooldown and `failover.max_lag`. It could lose writes
+    // without an operator's consent.
     plan.after_loss.then(|| (Exit::Refused, format!("{me} cannot hand over: mysqld or the agent is not responding")))
 }
 
@@ -40,7 +42,7 @@ mod tests {
     use crate::cli::promote::plan;
     use crate::core::view::Node;
 
-    /// What keeps the role, as asked on this host with this mode in its file.
+    /// Evaluates `stays` on `host` with the given `failover.mode`.
     fn kept(host: &str, mode: &str, ensemble: &Ensemble) -> Option<(Exit, String)> {
         let text = format!(
             "cluster: c\nname: {host}\nzookeeper: {{hosts: ['zk1:2181']}}\n\

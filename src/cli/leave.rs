@@ -1,4 +1,4 @@
-//! `leave`: this host's server leaves the product's care.
+//! `leave`: removes the local server from the cluster.
 //!
 //! A replica must stay in the sync set for as long as it can acknowledge (`docs/protocol.md#sync-set`). It leaves in
 //! this order:
@@ -11,8 +11,8 @@
 //!    same `master`. The primary's executed set becomes the floor.
 //! 5. Remove our persisted settings and files.
 //!
-//! The heartbeat's schema stays on a replica: dropped there, it would be a transaction of its own. The last server, which is the
-//! primary, drops it, and the whole tree in ZooKeeper goes.
+//! A replica keeps the heartbeat schema, because dropping it would be an errant transaction. The primary leaves last,
+//! drops the schema and deletes the ZooKeeper tree.
 
 use std::fs;
 use std::path::PathBuf;
@@ -36,7 +36,7 @@ use crate::mysql::accounts;
 use crate::mysql::connect::Line;
 use crate::mysql::leave;
 
-/// One look's limit.
+/// Timeout for one query or wait.
 const LIMIT: Duration = Duration::from_secs(5);
 
 type End = (Exit, String);
@@ -45,7 +45,7 @@ fn mysql(error: impl std::fmt::Display) -> End {
     (Exit::MysqlUnreachable, format!("{error}\n"))
 }
 
-/// Leaves; the answer for people and the exit code.
+/// Leaves the cluster. Returns the exit code and a message.
 pub async fn leave(config: &Config) -> (Exit, String) {
     match left(config).await {
         Ok(text) => (Exit::Done, text),
@@ -54,7 +54,7 @@ pub async fn leave(config: &Config) -> (Exit, String) {
 }
 
 async fn left(config: &Config) -> Result<String, End> {
-    // By another cluster's tree it would be nobody's member, and what keeps it read-only would go.
+    // In the wrong cluster's tree the server would look like a non-member and lose its read-only settings.
     if let Some(why) = belongs_elsewhere(&config.state_dir, &config.cluster) {
         return Err(refused(why));
     }
@@ -83,8 +83,8 @@ async fn left(config: &Config) -> Result<String, End> {
     let text = match member.filter(|member| member.server_uuid == uuid) {
         Some(_) => member_leaves(config, &mut tree, &mut line).await?,
         None => {
-            // Nobody counts on it, and a `leave` that did not see its own end may have left it acknowledging. Before an adoption
-            // semi-sync is none of ours.
+            // A non-member must not acknowledge, but an interrupted `leave` may have left semi-sync on. Before
+            // adoption, semi-sync is not ours to change.
             if ensemble.topology.record().is_some() {
                 let before = leave::stop_acknowledging(&mut line).await.map_err(mysql)?;
                 leave::receive_again(&mut line, before, false).await.map_err(mysql)?;
@@ -93,7 +93,7 @@ async fn left(config: &Config) -> Result<String, End> {
         }
     };
     leave::forget_persisted(&mut line).await.map_err(mysql)?;
-    // A read-only server takes no account statement: that is left to whoever makes it writable.
+    // A read-only server rejects account statements, so the operator must unlock these later.
     let locked = accounts::locked_for_members(&mut line, LIMIT).await.unwrap_or_default();
     let locked: Vec<String> = locked.into_iter().map(|(account, _)| account).collect();
     if !locked.is_empty() {
@@ -125,14 +125,14 @@ async fn member_leaves(config: &Config, tree: &mut Tree, line: &mut Line) -> Res
         })?;
         return Ok("the last member has left; the cluster was deleted from ZooKeeper".to_owned());
     }
-    // A replica that has just come back says within a moment that it acknowledges.
+    // Give a replica that has just returned time to report that it acknowledges.
     tree.wait(LIMIT, |ensemble| missed(&config.name, ensemble).is_none().then_some(())).await;
     let ensemble = tree.now();
     let primary = may_leave(&config.name, &ensemble).map_err(refused)?;
     let before = leave::stop_acknowledging(line).await.map_err(mysql)?;
     let removed = remove(config, tree, primary).await;
-    // It goes on receiving in any case, and acknowledging only where it certainly stays: the removal may have taken effect without an
-    // answer, and no agent is here to notice a server that acknowledges and is not counted on.
+    // Always resume replication, but restore semi-sync only if the server is known to remain in the sync set. The
+    // removal may have succeeded without a reply, and no local agent would notice uncounted acknowledgements.
     let stays = removed.is_err() && looked_again(tree).await && is_counted_on(&tree.now(), &config.name);
     leave::receive_again(line, before, stays).await.map_err(mysql)?;
     if stays
@@ -146,7 +146,7 @@ async fn member_leaves(config: &Config, tree: &mut Tree, line: &mut Line) -> Res
     Ok(format!("{} has left the cluster; replication continues without semi-sync", config.name))
 }
 
-/// Whether this member can leave, and the primary that the rest goes by.
+/// Checks that this member can leave, and returns the primary.
 fn may_leave<'a>(me: &str, ensemble: &'a Ensemble) -> Result<&'a Member, String> {
     let topology = ensemble.topology.record().ok_or("cannot read the topology")?;
     let name = topology.primary.as_ref().ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
@@ -164,7 +164,8 @@ fn may_leave<'a>(me: &str, ensemble: &'a Ensemble) -> Result<&'a Member, String>
     topology.members.get(name).ok_or_else(|| "the primary is missing from the member list".to_owned())
 }
 
-/// Why commits would hang without this member. A recorded one that does not acknowledge is no help: writes would stop until all is undone.
+/// Returns why commits would block without this member. Only members that currently acknowledge count, or writes would
+/// stall until the rollback.
 fn missed(me: &str, ensemble: &Ensemble) -> Option<String> {
     let topology = ensemble.topology.record()?;
     let durability = &topology.durability;
@@ -181,7 +182,7 @@ fn missed(me: &str, ensemble: &Ensemble) -> Option<String> {
     })
 }
 
-/// Waits for what was acknowledged here alone to be elsewhere, then takes this host out of `topology`.
+/// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
 async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), End> {
     let target = own_target(config).at(&primary.address).map_err(mysql)?;
     let mut there = Line::new(target);
@@ -206,8 +207,8 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
             return Err((Exit::No, "leave rolled back: the primary changed; hint: try again\n".to_owned()));
         }
         let write = Write { purpose: Purpose::Members, ops: removal(config, topology, &ensemble, &floor) };
-        // What stands there afterwards tells what became of it: an answer may be lost, and somebody may have written in between. The agent
-        // that was stopped just now may also have shown itself after we looked: the primary then records this host again.
+        // Judge by reading back: the reply can be lost, or another write can intervene. A late record from the stopped
+        // agent can also make the primary add this host again.
         let _ = tree.writer.commit(&write).await;
         if !looked_again(tree).await {
             let text = "outcome unknown: no response from ZooKeeper; \
@@ -221,7 +222,7 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
     Err((Exit::No, "leave rolled back: the topology kept changing; hint: try again\n".to_owned()))
 }
 
-/// Reads everything anew, as ZooKeeper's leader knows it; false where nobody answers. A connection that broke is there again soon.
+/// Rereads the tree in sync with the ZooKeeper leader, retrying across reconnects. Returns false on timeout.
 async fn looked_again(tree: &mut Tree) -> bool {
     let looked = async {
         while tree.viewer.refresh_all().await.is_err() {
@@ -231,13 +232,13 @@ async fn looked_again(tree: &mut Tree) -> bool {
     timeout(LIMIT, looked).await.is_ok()
 }
 
-/// Whether the primary counts on what this member acknowledges.
+/// Returns whether `name` is in the sync set.
 fn is_counted_on(ensemble: &Ensemble, name: &str) -> bool {
     let topology = ensemble.topology.record();
     topology.is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name))
 }
 
-/// Neither a member nor somebody whom the primary would make one.
+/// Returns whether `name` is neither a member nor a registered agent, which the primary would add again.
 fn is_gone(ensemble: &Ensemble, name: &str) -> bool {
     let member = ensemble.topology.here().is_none_or(|topology| topology.record.members.contains_key(name));
     !member && !ensemble.agents.contains_key(name)
@@ -247,14 +248,14 @@ fn removal(config: &Config, topology: &Seen<Topology>, ensemble: &Ensemble, floo
     let mut next = topology.record.clone();
     next.members.remove(&config.name);
     next.durability.forget(&config.name);
-    // What is locked on this server is no business of the cluster any more.
+    // Account locks on this server no longer concern the cluster.
     next.durability.shut_out.retain(|_, by| {
         by.remove(&config.name);
         !by.is_empty()
     });
     next.durability.floor = next.durability.floor.union(floor);
     let mut ops = vec![Op::set_topology(next, topology.version)];
-    // Of the agent that was stopped just now: as long as it stands, the primary would record this host again.
+    // Delete the stopped agent's node, or the primary would add this host again.
     ops.extend(
         ensemble.agents.get(&config.name).map(|agent| Op::Delete(Path::Agent(config.name.clone()), agent.version)),
     );
@@ -262,15 +263,15 @@ fn removal(config: &Config, topology: &Seen<Topology>, ensemble: &Ensemble, floo
     ops
 }
 
-/// Best effort: a file that stays hurts nobody who starts no agent here.
+/// Best effort: leftover files are harmless unless an agent runs here again.
 fn remove_files(config: &Config, state_dir: StateDir) {
     let lease = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
     let notes = Note::all(state_dir.path()).into_iter().flat_map(|note| note.journaled(config).into_paths());
-    // A wish, or the note of a copy that broke, would have the next agent here throw the data away.
+    // A leftover rejoin request or clone state would make a future agent discard the data.
     let others = ["member.json", "fenced_by_hand", "rejoin.json", "copy.json", "server.json", "started_on", "lock"];
     let others =
         others.iter().chain(&[crate::mysql::channel_options::STATE_FILE]).map(|name| state_dir.path().join(name));
-    // An agent that ended while it wrote one has left a draft beside it.
+    // An interrupted write leaves a `.new` file behind.
     let with_draft = |path: PathBuf| [path.with_extension("new"), path];
     for path in notes.chain(others).chain([lease]).flat_map(with_draft) {
         if let Err(error) = fs::remove_file(&path)

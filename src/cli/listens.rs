@@ -1,4 +1,4 @@
-//! `check`: whether load balancers and monitoring get an answer at `http.listen`.
+//! `check`: verifies that the agent serves, or could serve, `http.listen`.
 
 use std::io::ErrorKind;
 use std::net::IpAddr;
@@ -11,17 +11,17 @@ use tokio::time::timeout;
 use crate::agent::http::who;
 use crate::config::{Config, HostPort};
 
-/// For somebody's answer.
+/// Timeout for a response.
 const LIMIT: Duration = Duration::from_secs(2);
-/// The most of an answer that is looked at.
+/// Maximum number of response bytes read.
 const MOST: u64 = 2048;
 
-/// Whether all is well, what was found, and the mend.
+/// Whether the rule passed, the finding, and the hint.
 pub(super) type Found = (bool, String, &'static str);
 
 const TAKEN: &str = "stop the other program, or change the port in http.listen and reload the agent";
 
-/// Asks at the address, and where nobody is there whether this host could listen at it.
+/// Identifies the listener at `http.listen`. If there is none, tests that the address can be bound.
 pub(super) async fn http(config: &Config) -> Found {
     let Some(address) = &config.http.listen else {
         return (true, "http.listen is off: health checks and metrics are disabled".to_owned(), "");
@@ -40,7 +40,8 @@ pub(super) async fn http(config: &Config) -> Found {
     }
 }
 
-/// `(cluster/name)` of an agent, whatever its version: an upgrade may have left the old one running, and that one must not be ended.
+/// Extracts `(cluster/name)` and ignores the version. After an upgrade the old agent may still run, and the hint must
+/// not advise stopping it.
 fn whose(server: &str) -> Option<&str> {
     Some(server.strip_prefix("mysql-ha-agent/")?.split_once(' ')?.1)
 }
@@ -61,7 +62,7 @@ fn only_this_host(address: &HostPort) -> bool {
     address.host == "localhost" || address.host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
-/// Who listens on all addresses is asked at a loopback one.
+/// Maps a wildcard address to loopback.
 fn to_ask(address: &HostPort) -> String {
     let host = match address.host.parse() {
         Ok(IpAddr::V4(all)) if all.is_unspecified() => "127.0.0.1".to_owned(),
@@ -71,7 +72,7 @@ fn to_ask(address: &HostPort) -> String {
     HostPort { host, port: address.port }.to_string()
 }
 
-/// What names itself there; none where it is no HTTP, or has no name.
+/// Returns the listener's HTTP `Server` header, if it sends one.
 async fn server_at(address: &str) -> std::io::Result<Option<String>> {
     let mut stream = TcpStream::connect(address).await?;
     let mut answer = Vec::new();
@@ -79,7 +80,7 @@ async fn server_at(address: &str) -> std::io::Result<Option<String>> {
         stream.write_all(b"GET /liveness HTTP/1.0\r\n\r\n").await?;
         stream.take(MOST).read_to_end(&mut answer).await
     };
-    // It is there, whatever it says.
+    // The connection alone proves that the port is in use.
     let _ = said.await;
     let text = String::from_utf8_lossy(&answer);
     Ok(text.lines().find_map(|line| line.strip_prefix("Server: ")).map(|name| name.trim_end().to_owned()))
@@ -98,7 +99,7 @@ mod tests {
         crate::config::parse(&text, "agent.yaml", &|_| None).unwrap()
     }
 
-    /// Somebody who says this to whoever asks, and hangs up.
+    /// Starts a server that replies with `says` and disconnects. Returns its address.
     async fn somebody(says: &'static str) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -132,7 +133,7 @@ mod tests {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
         let found = http(&listening_at(&free)).await;
         assert!(found.0 && found.1.contains("loopback only"), "{found:?}");
-        // 192.0.2.0/24 is for documentation: nobody's address.
+        // 192.0.2.0/24 is reserved for documentation.
         let found = http(&listening_at("192.0.2.1:8008")).await;
         assert!(!found.0, "{found:?}");
         assert!(http(&listening_at("off")).await.0);

@@ -1,5 +1,5 @@
-//! The plan of `promote` where no primary could hand over: a race that only the named server may lead, with enough votes; or,
-//! after a disaster, `--allow-data-loss` without them. And how long a lease that nobody renews stands in the way.
+//! Plans `promote` when no primary can switch over. The result is an election that only the target may lead. It needs a
+//! quorum unless `--allow-data-loss` is given.
 
 use std::time::Duration;
 
@@ -17,24 +17,26 @@ use crate::core::status::Ages;
 use crate::core::time::{Moment, Wall};
 use crate::core::view::{Ensemble, Seen};
 
-/// Whether there is a primary whose agent could carry out a planned switch.
+/// Returns whether there is a primary whose agent can perform a switchover.
 pub(super) fn hands_over(case: &Case<'_>, topology: &Topology) -> bool {
     let primary = topology.primary.as_ref().and_then(|name| case.agent(name));
     primary.and_then(|agent| agent.server.as_ref()).is_some_and(|server| server.healthy)
 }
 
-/// The agent that holds the lease has fallen silent: for how long at the most its lease keeps the others from taking over. None while it
-/// lives. Its node may stand there for as long, so that it seems to be able to hand over. By the wall clocks of two hosts: for people alone.
+/// Returns the maximum time until an unresponsive agent's lease expires, or `None` while that agent responds.
+///
+/// Its node can remain for as long, so a switchover may still look possible. The estimate compares the wall clocks of
+/// two hosts and is for display only.
 pub(super) fn silent_lease(ensemble: &Ensemble, ages: &Ages) -> Option<Duration> {
     let (topology, lease) = (ensemble.topology.record()?, ensemble.lease.record()?);
     let ago = |at: &Wall| (ages.between)(at, &ages.now);
     let silent = match ensemble.agents.get(&lease.name) {
         Some(agent) => ago(&agent.record.at).filter(|age| *age > ages.lives_within)?,
         None if topology.primary.is_some() => Duration::ZERO,
-        // Whoever noticed it first has written when.
+        // The first agent to detect the loss recorded the time.
         None => ago(&topology.since).unwrap_or_default(),
     };
-    // Nor does anybody wait for a paused one, by hand: the old server is proven read-only first.
+    // A manual promotion does not wait for a paused lease either. It proves the old primary read-only instead.
     let over = lease.released || lease.paused.is_some();
     Some(if over { Duration::ZERO } else { Duration::from_millis(lease.ttl_ms).saturating_sub(silent) })
 }
@@ -61,7 +63,7 @@ pub(super) fn plan(mut plan: Plan, case: &Case<'_>, topology: &Topology, wanted:
             "promotion could lose acknowledged writes: {why}; \
              hint: bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'"
         )),
-        // Under a paused lease a host that is off can be given up in no other way: nobody can prove its server read-only.
+        // Under a paused lease, only force can replace a dead host: its server cannot be proven read-only.
         (None, None, true) if consent::paused_lease(case) => None,
         (None, None, true) => Some("promotion is possible without data loss; hint: omit --allow-data-loss".to_owned()),
         (None, ..) => None,
@@ -81,7 +83,7 @@ pub(super) fn plan(mut plan: Plan, case: &Case<'_>, topology: &Topology, wanted:
     plan
 }
 
-/// Those that are here to vote. Whoever must not lead has acknowledged all the same.
+/// Returns the agents that can vote. Ineligible members count, because they may have acknowledged writes.
 fn voters<'a>(case: &Case<'a>, topology: &Topology) -> Vec<&'a AgentRecord> {
     let agents = case.view.ensemble.agents.values().map(|seen| &seen.record);
     let votes = |agent: &&AgentRecord| {
@@ -107,7 +109,7 @@ fn candidate(case: &Case<'_>, name: &str, against: Option<String>) -> Candidate 
     Candidate { name: name.to_owned(), fit: against.is_none(), soon: false, why }
 }
 
-/// What would keep the race from ending without a loss, if those who are here vote as they are.
+/// Returns what would prevent a lossless election if `voters` voted now.
 fn missing(case: &Case<'_>, topology: &Topology, voters: &[&AgentRecord]) -> Option<String> {
     let votes: Vec<Seen<Vote>> = voters.iter().filter_map(|agent| vote(agent)).collect();
     let counted: Vec<election::Lock<'_>> = (0..).zip(&votes).collect();
@@ -121,7 +123,7 @@ fn missing(case: &Case<'_>, topology: &Topology, voters: &[&AgentRecord]) -> Opt
     (!lacking.is_empty()).then(|| format!("no available server has the acknowledged transactions {lacking}"))
 }
 
-/// As this agent would vote now.
+/// Returns the vote that `agent` would cast now.
 fn vote(agent: &AgentRecord) -> Option<Seen<Vote>> {
     let server = agent.server.as_ref()?;
     let record = Vote {
@@ -151,7 +153,7 @@ fn best(fit: &[&AgentRecord]) -> Option<String> {
     fit.iter().max_by_key(|agent| (received(agent), agent.priority)).map(|agent| agent.name.clone())
 }
 
-/// Without a released lease, or an agent that sees the old server read-only, nobody knows.
+/// Returns a split-brain warning unless the lease was released or the old primary is reported read-only.
 fn second_writer(case: &Case<'_>, old: Option<&str>) -> Option<String> {
     let released = case.lease_node().is_some_and(|lease| lease.record.released);
     let read_only = old.and_then(|name| case.agent(name)).and_then(|agent| agent.server.as_ref());
@@ -173,7 +175,7 @@ mod tests {
     use crate::core::view::Node;
     use crate::host::clock;
 
-    /// db1 is the primary, with a lease of 10 s, and its agent's last word is of second 10.
+    /// db1 is the primary with a 10 s lease. Its agent last published at second 10.
     fn silent_since_10() -> Ensemble {
         let topology = serde_json::json!({
             "format": 1, "cluster": "c", "epoch": 2, "primary": "db1", "since": at(5), "reason": "switchover", "members": {},
@@ -192,7 +194,7 @@ mod tests {
         }
     }
 
-    /// In seconds, as asked at this second.
+    /// Returns the lease's remaining seconds at `second`.
     fn left(ensemble: &Ensemble, second: u32) -> Option<u64> {
         let ages = Ages { now: at(second), between: clock::between, lives_within: Duration::from_secs(4) };
         silent_lease(ensemble, &ages).map(|left| left.as_secs())

@@ -1,5 +1,5 @@
-//! The verbs: arguments, rendering, exit codes. What may not live here: a decision about roles (the core's), and a
-//! connection of its own kind (ZooKeeper's and MySQL's modules have those).
+//! The subcommands: arguments, output and exit codes. Role decisions belong in the core, and connections in the
+//! ZooKeeper and MySQL modules.
 
 pub mod args;
 pub mod bootstrap;
@@ -42,12 +42,12 @@ use crate::config::sections::Log;
 use crate::config::{self, Config};
 use crate::host::hint;
 
-/// Parses the command line, runs the verb, gives its exit code.
+/// Parses the command line, runs the subcommand and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        // Help and version are no faults; all else is usage (2), which is clap's own code.
+        // clap reports `--help` and `--version` as errors too.
         Err(error) => {
             let _ = error.print();
             return if error.use_stderr() { Exit::Usage.into() } else { Exit::Done.into() };
@@ -58,7 +58,7 @@ pub fn main() -> ExitCode {
     }
     if cli.verb == Verb::Route {
         return match config::load_router(&cli.config) {
-            // As many threads as there are processors: all it does is to forward.
+            // The router only forwards data, so it uses one thread per CPU.
             Ok(config) => block_on(&cli, Builder::new_multi_thread(), route(config)),
             Err(faults) => {
                 print_stderr(&faults.to_string());
@@ -78,7 +78,7 @@ pub fn main() -> ExitCode {
         }
     };
     let mut builder = match cli.verb {
-        // One thread: it is to take next to nothing, and it waits for nothing that blocks.
+        // One thread keeps the guard small, and it makes no blocking calls.
         Verb::Guard => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
     };
@@ -96,12 +96,12 @@ fn block_on(cli: &Cli, mut builder: Builder, work: impl Future<Output = ExitCode
         }
     };
     let code = runtime.block_on(work);
-    // Tasks that hang (a stopped mysqld) must not keep a verb from ending.
+    // A hung task, for example on a paused mysqld, must not block the exit.
     runtime.shutdown_background();
     code
 }
 
-/// Nothing could be tried. A monitor is told on stdout, in its own codes.
+/// Returns the exit code for a startup error. `check --nagios` prints UNKNOWN to stdout instead.
 fn unusable(cli: &Cli, why: &str) -> ExitCode {
     if !matches!(&cli.verb, Verb::Check(args) if args.nagios) {
         return Exit::Usage.into();
@@ -180,12 +180,12 @@ async fn route(config: config::Router) -> ExitCode {
     serve(&config.log, [&config.cluster, &config.name], crate::router::run(config.clone())).await
 }
 
-/// Of the cluster and this host, for the log.
+/// Returns the cluster and host names for the log.
 fn names(config: &Config) -> [&str; 2] {
     [&config.cluster, &config.name]
 }
 
-/// A service until its end, with its log. `service` has not begun yet, as no future has before it is awaited.
+/// Starts logging, then runs `service` to completion. Futures are lazy, so it cannot log too early.
 async fn serve(log: &Log, [cluster, name]: [&str; 2], service: impl Future<Output = (Exit, String)>) -> ExitCode {
     let log = crate::agent::log::start(LevelFilter::from_level(log.level), cluster, name);
     let (exit, text) = service.await;
@@ -197,7 +197,7 @@ async fn serve(log: &Log, [cluster, name]: [&str; 2], service: impl Future<Outpu
 }
 
 fn show(json: bool, value: &impl Serialize, text: impl FnOnce() -> String) {
-    // Nobody may read any more (`| head`): no reason to panic.
+    // Ignore a closed pipe (`| head`).
     let _ = Screen::default().show(&if json { in_json(value) } else { hint::on_own_line(&text()) });
 }
 
@@ -211,7 +211,7 @@ fn in_json(value: &impl Serialize) -> String {
     )
 }
 
-/// A verb's answer that is a text: to stdout where it was done, else to stderr.
+/// Prints a text result: to stdout on success, otherwise to stderr.
 fn answer(json: bool, (exit, text): (Exit, String)) -> ExitCode {
     if exit != Exit::Done {
         return fail((exit, text));
@@ -242,7 +242,7 @@ async fn status_verb(config: &Config, json: bool, watch: bool) -> ExitCode {
         if !watch {
             return fail((exit, text));
         }
-        // Whoever watches waits for it to come back. Each try takes its time.
+        // `--watch` waits for ZooKeeper. The connection timeout paces the retries.
         print_stderr(&text);
     };
     let own = match crate::agent::run::own(config, "status", false) {
@@ -253,7 +253,7 @@ async fn status_verb(config: &Config, json: bool, watch: bool) -> ExitCode {
     loop {
         let status = session::status(&mut tree, &own, &session::ages(config)).await;
         let text = if json { in_json(&status) } else { status::text(&status, screen.colours) };
-        // Nobody reads any more (`| head`).
+        // Stop on a closed pipe (`| head`).
         if screen.show(&text).is_err() || !watch {
             return status::exit(&status).into();
         }
@@ -282,7 +282,7 @@ async fn history_verb(config: &Config, json: bool, last: usize) -> ExitCode {
     }
 }
 
-/// `handover`: only where nothing keeps the role on this host ([`handover::stays`]).
+/// Runs `promote`, or `handover` unless [`handover::stays`] prevents it.
 async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover: bool) -> ExitCode {
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
@@ -314,7 +314,7 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
         return fail((Exit::Refused, plan.text()));
     }
     if plan.forced {
-        // Before anything is done, for the log of whoever has typed it.
+        // Show the operator the risks before acting.
         print_stderr(&plan.text());
     }
     let (exit, mut text) =
@@ -335,7 +335,7 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
     exit.into()
 }
 
-/// What verbs' tests put into a tree.
+/// ZooKeeper fixtures for the subcommands' tests.
 #[cfg(test)]
 mod made_up {
     use crate::core::time::{Moment, Wall};
@@ -349,7 +349,8 @@ mod made_up {
         Wall(format!("2026-11-30T10:00:{second:02}.000Z"))
     }
 
-    /// db2 has just taken over from db1, whose agent says `reason`; both were written at second 10 and have 3 transactions to apply.
+    /// db2 has just replaced db1, whose agent reports `reason`. Both published at second 10 and have 3 transactions to
+    /// apply.
     pub(super) fn switched(reason: &str) -> Ensemble {
         let up_to = |last: u64| format!("00000000-0000-0000-0000-000000000001:1-{last}");
         let member = |state: &str| serde_json::json!({"address": "10.0.0.1:3306", "server_uuid": "u", "state": state});

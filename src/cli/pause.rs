@@ -1,4 +1,4 @@
-//! `pause` and `resume`: the verbs write `control/pause`; in force, or over, is what the primary's lease says.
+//! `pause` and `resume` write `control/pause`. A change takes effect once the primary records it in the lease.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::core::view::Ensemble;
 use crate::host::clock;
 use crate::zookeeper::writer::Outcome;
 
-/// How long the primary's agent may take to answer: it renews at once, else with its next renewal.
+/// Returns how long to wait for the primary's agent, which confirms immediately or with its next renewal.
 fn patience(config: &Config) -> Duration {
     config.zookeeper.renew_interval * 2 + config.zookeeper.op_timeout * 3 + Duration::from_secs(2)
 }
@@ -20,8 +20,8 @@ fn carries(ensemble: &Ensemble, operation: &str) -> bool {
     ensemble.lease.record().is_some_and(|lease| lease.paused.as_deref() == Some(operation) && !lease.released)
 }
 
-/// Asks for a pause and returns when it is in force; the answer for people and the exit code. What is not acknowledged is
-/// taken back: either the pause is in force, or what was in force before.
+/// Requests a pause and waits until it takes effect. An unconfirmed request is rolled back to the previous state.
+/// Returns the exit code and a message.
 pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, reason: &str) -> (Exit, String) {
     let ensemble = tree.now();
     let Some(topology) = ensemble.topology.record() else {
@@ -42,7 +42,7 @@ pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, r
         for_ms: length.map(|length| u64::try_from(length.as_millis()).unwrap_or(u64::MAX)),
         reason: reason.to_owned(),
     };
-    // One in force, whose place ours takes, is put back where ours is not acknowledged.
+    // Remember an active pause, to restore it if ours is not confirmed.
     let standing = ensemble.pause.record().filter(|standing| carries(&ensemble, &standing.operation)).cloned();
     let record = Record::Pause(pause.clone());
     let op = match ensemble.pause.here() {
@@ -50,7 +50,7 @@ pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, r
         None => Op::Create(Path::Pause, record),
     };
     match tree.write(op).await {
-        // Without an answer it may have arrived all the same: the primary's lease tells.
+        // An unanswered write may still have succeeded. The lease will show it.
         Outcome::Done { .. } | Outcome::Unknown { .. } => {}
         Outcome::Rejected { why, .. } => {
             return (Exit::Refused, format!("conflict with a concurrent pause or resume ({why}); hint: try again\n"));
@@ -81,7 +81,7 @@ async fn take_back(tree: &Tree, operation: &str, standing: Option<Pause>) -> (Ex
             };
             matches!(tree.write(op).await, Outcome::Done { .. })
         }
-        // Another has come since, or ours is on its way still.
+        // Another request replaced ours, or ours is still in flight.
         None => false,
     };
     let why = "the primary's agent did not confirm the pause";
@@ -103,7 +103,7 @@ async fn take_back(tree: &Tree, operation: &str, standing: Option<Pause>) -> (Ex
     }
 }
 
-/// Ends a pause and returns when the primary goes on under the usual terms.
+/// Ends a pause and waits until the lease is no longer paused.
 pub async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
     let ensemble = tree.now();
     let free = |ensemble: &Ensemble| {
@@ -154,7 +154,7 @@ async fn resumed(config: &Config, tree: &mut Tree, free: impl Fn(&Ensemble) -> O
     }
 }
 
-/// Where the primary takes no writes, the pause was all that kept the others from taking over.
+/// Returns a warning if the primary is not writable, since only the pause was preventing a failover.
 fn vacant(ensemble: &Ensemble) -> Option<String> {
     let topology = ensemble.topology.record()?;
     let primary = topology.primary.as_ref().or(topology.last_writer.as_ref())?;

@@ -1,5 +1,5 @@
-//! `preremove`: before the package is removed (`packaging/scripts/prerm`). Asks nobody: the lease file of this host says whether its server may take
-//! writes, also while ZooKeeper or MySQL is away, and whoever removes a package must not have to wait for either.
+//! `preremove`: runs before package removal (`packaging/scripts/prerm`). It reads only local files, so it never waits
+//! for ZooKeeper or MySQL. The lease file shows whether the server may be writable.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::session;
 use crate::config::Config;
 use crate::host::state_dir::member_in;
 
-/// Refused while this host's server is the primary; else what removing leaves behind.
+/// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.
 #[must_use]
 pub fn preremove(config: &Config) -> (Exit, String) {
     if let Some(lease) = session::leases_here(&config.run_dir).first() {
@@ -16,7 +16,7 @@ pub fn preremove(config: &Config) -> (Exit, String) {
     }
     match member_in(&config.state_dir) {
         Ok(None) => (Exit::Done, String::new()),
-        // An unreadable marker is one all the same.
+        // An unreadable marker still counts.
         Ok(Some(_)) | Err(_) => {
             let text = format!(
                 "{} is still a cluster member, and mysqld will keep starting read-only; \

@@ -1,6 +1,6 @@
-//! `prestart`: before each start of mysqld on this host (`ExecStartPre=` of its unit, `packaging/mysql-ha-start.conf`). Takes back the
-//! commits that were in flight when mysqld died, where it is shown that nobody was told of them; changes nothing in every other case, and says why.
-//! Needs no running agent on this host.
+//! `prestart`: runs before each start of mysqld (`ExecStartPre=` in `packaging/mysql-ha-start.conf`). It rewinds the
+//! commits that were in flight at a crash, if they provably were never acknowledged. Otherwise it changes nothing and
+//! says why. It needs no running local agent.
 //!
 //! mysqld waits for this command, so every step has a time limit. The exception is work that grows with the binlog,
 //! which continues as long as it makes progress. If roles are unsettled, ZooKeeper is unreachable or the disk stalls,
@@ -41,37 +41,37 @@ const STEP: Duration = Duration::from_secs(5);
 const ROLES: Duration = Duration::from_millis(3500);
 /// The scan, copy and truncation are abandoned after an interval of this length without progress.
 const STALL: Duration = Duration::from_secs(15);
-/// For a last look at the cluster, when the time for the roles is over.
+/// Time for one final check after a deadline.
 const LAST_LOOK: Duration = Duration::from_millis(200);
-/// So much longer than the session of an agent that was lost others may take to begin.
+/// How long the others may take to start an election after a lost agent's session expires.
 const BEGIN: Duration = Duration::from_secs(5);
-/// For the new primary's answer.
+/// Timeout for querying the new primary.
 const ANSWER: Duration = Duration::from_secs(1);
-/// For telling the others, once all is done.
+/// Timeout for recording the incident.
 const TELL: Duration = Duration::from_millis(300);
 
-/// What the verb has done.
+/// The result of `prestart`.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// Whether the file was cut; with `--dry-run`, whether it would be.
+    /// Whether the binlog was truncated or, with `--dry-run`, would be.
     cut: bool,
-    /// Nothing was changed since that was asked for.
+    /// Whether `--dry-run` was given.
     dry_run: bool,
-    /// The row of the decision (`src/core/rewind.rs`); none where it was a cut.
+    /// The rule that prevented a rewind, if any (`src/core/rewind.rs`).
     #[serde(skip_serializing_if = "Option::is_none")]
     row: Option<&'static str>,
-    /// In words.
+    /// The human-readable result.
     text: String,
     /// The binary log file.
     #[serde(skip_serializing_if = "Option::is_none")]
     file: Option<PathBuf>,
-    /// Its length after the cut.
+    /// Its length after truncation.
     #[serde(skip_serializing_if = "Option::is_none")]
     at: Option<u64>,
-    /// What was taken back.
+    /// The rewound GTIDs.
     #[serde(skip_serializing_if = "GtidSet::is_empty")]
     gtids: GtidSet,
-    /// The copy of it.
+    /// The file in which the rewound transactions were saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     copy: Option<PathBuf>,
     /// What else the operator should know.
@@ -88,7 +88,7 @@ impl Report {
         self.exit
     }
 
-    /// For people.
+    /// Renders the result and any warnings.
     #[must_use]
     pub fn text(&self) -> String {
         let warnings: String = self.warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
@@ -111,7 +111,7 @@ impl Report {
         Self { cut: false, dry_run, row, text, file: None, at: None, gtids: GtidSet::new(), copy: None, warnings, exit }
     }
 
-    /// mysqld is to wait: `left` at the most.
+    /// Reports that mysqld must wait for at most `left`.
     fn held(leave: Leave, left: Duration) -> Self {
         let left = left.as_secs();
         let text = format!(
@@ -141,7 +141,7 @@ impl Report {
     }
 }
 
-/// Does what is to be done before mysqld starts.
+/// Rewinds the binlog if that is safe, and reports whether mysqld may start.
 pub async fn prestart(config: &Config, dry_run: bool) -> Report {
     let start = Instant::now();
     if !config.rejoin.rewind {
@@ -150,7 +150,7 @@ pub async fn prestart(config: &Config, dry_run: bool) -> Report {
     work(config, dry_run, start).await
 }
 
-/// What works on the disk is ended not by a timeout, but by the end of this process, which follows: until then it keeps the lock.
+/// A timeout cannot interrupt disk I/O. The worker keeps the lock until this process exits.
 fn no_answer() -> Leave {
     let why = "disk I/O timed out: the binlog may or may not have been truncated".to_owned();
     Leave { row: "X1", kind: Kind::Unknown, why }
@@ -169,7 +169,7 @@ async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
         && !dry_run
         && let Some(left) = kept_down(config, leave, found.seen.life, scan_time, &mut warnings).await
     {
-        // As slow as a look that waits for roles: a service manager that starts it again at once gives up after some quick starts.
+        // Take as long as a wait for the roles. A service manager gives up after several rapid restarts.
         sleep_until(start + ROLES).await;
         return Report::held(leave.clone(), left);
     }
@@ -181,7 +181,7 @@ async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
         return report;
     }
     report.warnings.append(&mut warnings);
-    // Last, whatever was decided: mysqld starts now. One that is kept down has not been started on this file.
+    // mysqld starts now, with or without a rewind. Record that last, so that a delayed start is not recorded.
     let state_dir = config.state_dir.clone();
     if let Err(leave) = beside(move || found.note_start(&state_dir)).await {
         report.warnings.push(leave.why);
@@ -198,7 +198,7 @@ fn killed(config: &Config) -> KilledNote {
     KilledNote::new(&config.run_dir, config.state_dir.clone(), &config.cluster, &config.name)
 }
 
-/// For how long yet mysqld is better not started. The first time that one is kept down that no fence has ended, it is noted since when.
+/// Returns how much longer to delay mysqld's start. Records when the delay began, unless a fence already has.
 ///
 /// `scan_time` does not count against the limit: the roles were read before the scan and may have settled since.
 async fn kept_down(
@@ -222,14 +222,14 @@ async fn kept_down(
     if down.is_none()
         && let Err(error) = beside(move || Ok(note.note(now, noted))).await.ok()?
     {
-        // Without the note there would be no end to it.
+        // Without the record, the delay would never expire.
         warnings.push(format!("not delaying mysqld startup: cannot record the delay in run_dir: {error}"));
         return None;
     }
     Some(left)
 }
 
-/// Everything between finding the file and the start.
+/// Checks the local conditions, waits for a new primary and rewinds.
 async fn rewound(
     config: &Config,
     scene: &Arc<Scene>,
@@ -249,7 +249,7 @@ async fn rewound(
     Ok((done, primary, tree))
 }
 
-/// Waits for another server to take over, and asks it what it has; as long as that may come by itself, and no longer than until `end`.
+/// Waits for a new primary and reads its executed set. Gives up at `end`, or if no promotion is expected.
 async fn settled(config: &Config, seen: &LastSeen, wrote: Wrote, end: Instant) -> Result<(Tree, Successor), Leave> {
     let unreachable = |why: String| Leave { row: "C1", kind: Kind::ZooKeeper, why };
     let mut tree = match timeout_at(end, session::open(config)).await {
@@ -259,7 +259,7 @@ async fn settled(config: &Config, seen: &LastSeen, wrote: Wrote, end: Instant) -
             return Err(unreachable("cannot determine the primary: ZooKeeper is not responding".into()));
         }
     };
-    // An agent publishes with its renewals, and may have read its server a heartbeat before.
+    // A published observation can be one renewal interval plus one heartbeat interval old.
     let old = config.zookeeper.renew_interval + config.heartbeat.interval;
     let now = clock::now();
     let told_from =
@@ -280,30 +280,30 @@ async fn settled(config: &Config, seen: &LastSeen, wrote: Wrote, end: Instant) -
             Roles::Doubtful(_, leave) | Roles::Unsettled(leave) => Err(leave),
         };
         let leave = match known {
-            // Asked again where it does not answer: it has just been opened, and all clients log in at once.
+            // Retry on failure: all clients log in at once after a promotion.
             Ok((primary, doubt)) => match ask(config, &primary).await {
                 Ok(executed) => return Ok((tree, Successor { name: primary.name, executed, ensemble, doubt })),
                 Err(leave) => leave,
             },
             Err(leave) => leave,
         };
-        // A silent server is asked no more: each time takes a second.
+        // Recheck the clock, because a query to an unresponsive server takes a second.
         if over || Instant::now() >= end {
             return Err(awaited(config, &tree, leave).await);
         }
         if timeout_at(end, tree.changed()).await.is_err() {
-            // This process may have stood still: what has happened meanwhile is still on its way to us.
+            // This process may have been paused, so the snapshot may be stale.
             let _ = timeout(LAST_LOOK, tree.viewer.refresh_all()).await;
         }
     }
 }
 
-/// Where nobody has taken over yet: whether mysqld is to wait, since somebody is about to ([`successor::about_to`]).
+/// If there is no new primary yet, decides whether to wait for an imminent one ([`successor::about_to`]).
 async fn awaited(config: &Config, tree: &Tree, leave: Leave) -> Leave {
     let own = crate::agent::run::own(config, "prestart", false).ok().filter(|_| leave.row == "C3");
     let Some(own) = own else { return leave };
     let mut view = session::view(&own, &tree.now());
-    // They name nobody any more before they vote: asked as before that.
+    // Agents clear the primary before they vote. The forecast needs the state before that.
     if let Node::Here(topology) = &mut view.ensemble.topology
         && topology.record.primary.is_none()
     {
@@ -315,7 +315,7 @@ async fn awaited(config: &Config, tree: &Tree, leave: Leave) -> Leave {
     successor::about_to(leave, &prospects::forecast(&case, cooling))
 }
 
-/// What the new primary has, from its server.
+/// Reads the new primary's executed set from its server.
 async fn ask(config: &Config, primary: &NewPrimary) -> Result<GtidSet, Leave> {
     let fault = |why: String| Leave {
         row: "C7",
@@ -330,7 +330,7 @@ async fn ask(config: &Config, primary: &NewPrimary) -> Result<GtidSet, Leave> {
     Ok(found.executed)
 }
 
-/// Tells the others, for whoever looks for these transactions.
+/// Records the rewind as an incident, so that operators can trace the transactions.
 async fn tell(config: &Config, tree: &Tree, report: &Report) -> Result<(), String> {
     let incident = Incident {
         at: clock::wall(),
@@ -380,7 +380,7 @@ async fn while_progressing<T: Send + 'static>(
     };
     match finished {
         Ok(done) => done,
-        // A broken invariant: the work has ended where it stood, before the cut.
+        // The worker panicked on a broken invariant, before the truncation.
         Err(error) => Err(Leave::refused("X2", format!("internal error: {error}"))),
     }
 }

@@ -1,14 +1,15 @@
-//! `prestop`: before mysqld is stopped on this host (`ExecStop=` of its unit, `packaging/mysql-ha-stop.conf`). No marker is set and nothing is
-//! persisted: the next start of mysqld knows nothing of it.
+//! `prestop`: runs before mysqld stops (`ExecStop=` in `packaging/mysql-ha-stop.conf`). It persists nothing that
+//! affects mysqld's next start.
 //!
-//! A primary gives its role away first, where another can take it at once: that costs writes some hundredths of a second, and the end of a
-//! primary's mysqld some seconds. It is tried only: neither ZooKeeper nor a running agent is needed for what follows, which keeps the promise.
+//! A primary first attempts a switchover, which interrupts writes for tens of milliseconds instead of seconds. This is
+//! best effort. The fence that follows provides the guarantee, and needs neither ZooKeeper nor an agent.
 //!
-//! Which life of mysqld is about to end is noted in `run_dir`, before it is closed. The agent then never starts its unit, also where a fence has
-//! ended it meanwhile, and does not open it again before its end: it holds the lease still, and took `offline_mode` for what a fence had left
-//! behind. Clients that were quick wrote again, and got from the orderly end an OK that no replica had earned (found by a live test).
+//! Before fencing, `prestop` records the stopping incarnation in `run_dir`. The agent then does not start the unit,
+//! even if a fence kills mysqld, and does not enable writes again. Without the record, an agent that still holds the
+//! lease would clear `offline_mode` as the leftover of a fence. Clients could write again, and the clean shutdown would
+//! confirm commits that no replica has (observed in a live test).
 //!
-//! The process is found through the socket alone. A pid file may be stale while a unit stops, and this ends what it has found.
+//! The process is found only through the socket. `prestop` may kill it, and a pid file can be stale during a stop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,18 +27,18 @@ use crate::host::process::{FindError, Mysqld};
 use crate::host::{clock, presence};
 use crate::mysql::stop::Stop;
 
-/// How long ZooKeeper may take to show the cluster: one of its members may be down.
+/// Timeout for reading the cluster state, allowing for one failed ZooKeeper member.
 const SHOWN: Duration = Duration::from_secs(2);
-/// How long the planned switch may take once the target has been heard of.
+/// Time allowed for the switchover after the target has published a fresh observation.
 const SWITCH: Duration = Duration::from_secs(1);
-/// How long ZooKeeper may take to be told of the switch, and that it is withdrawn.
+/// Extra time for submitting and withdrawing the request.
 const TOLD: Duration = Duration::from_secs(1);
-/// The ladder's time, all rungs together. A shutdown is held up no longer than by this and two looks.
+/// Budget for all fencing steps. Fencing delays a shutdown by at most this plus two checks.
 const BUDGET: Duration = Duration::from_secs(5);
 
-/// Makes this host's server ready to be told to end.
+/// Prepares the local server for a shutdown.
 pub async fn prestop(config: &Config) -> (Exit, String) {
-    // Noted before the switch, too: a fence that ends a server meanwhile ends one that is being stopped, and nobody is to start it again.
+    // Record the stop before the switchover too. If a fence kills mysqld meanwhile, it must not be restarted.
     if noted(config).is_err() {
         return (Exit::Done, "mysqld is not running\n".to_owned());
     }
@@ -46,7 +47,7 @@ pub async fn prestop(config: &Config) -> (Exit, String) {
     (exit, handed + &text)
 }
 
-/// What has become of the role, in words; nothing where this host's server has none, or is expected back with it.
+/// Attempts a switchover and describes the result. Skipped without a lease, or if `exit_grace` allows a restart.
 async fn hand_over(config: &Config) -> String {
     if !config.heartbeat.exit_grace.is_zero() || session::may_write_for(config).is_none() {
         return String::new();
@@ -57,22 +58,23 @@ async fn hand_over(config: &Config) -> String {
     }
 }
 
-/// To whom, or why not.
+/// Switches over and returns the new primary's name.
 async fn switch(config: &Config) -> Result<String, String> {
     let silent = |_| "timed out waiting for ZooKeeper".to_owned();
     let shown = timeout(SHOWN, session::open(config)).await.map_err(silent)?;
     let mut tree = shown.map_err(|(_, why)| why)?;
-    // The primary's agent waits for what the target publishes a heartbeat after the request or later, and that comes once in a renewal's interval.
+    // The primary needs an observation from the target made at least one heartbeat after the request. The target
+    // publishes once per renewal interval.
     let limit = config.heartbeat.interval + config.zookeeper.renew_interval + SWITCH;
     let switch = promote::hand_over(config, &mut tree, limit, promote::asked_by(config, Some("prestop")));
-    // Longer than its own limit: cut off there, it would leave a request behind that is carried out while mysqld is closed.
+    // Leave time to withdraw the request. Otherwise it could be executed while mysqld is being fenced.
     timeout(limit + TOLD, switch).await.map_err(silent)?
 }
 
-/// The process, noted as one that is being stopped; none where the socket does not tell.
+/// Finds mysqld and records that it is stopping. Returns `None` if the socket does not identify it.
 ///
 /// # Errors
-/// It does not run.
+/// mysqld is not running.
 fn noted(config: &Config) -> Result<Option<Arc<Mysqld>>, FindError> {
     let Endpoint::Socket(socket) = &config.mysql.endpoint else { return Ok(None) };
     match Mysqld::find(Some(socket), None) {
@@ -115,8 +117,8 @@ async fn close(config: &Config) -> (Exit, String) {
     }
 }
 
-/// By whose hand this life ends. A note that cannot be written stops nobody. Without `run_dir` no agent has run in this boot, and
-/// nobody is there to read it.
+/// Records that this incarnation is being stopped. A failure does not block the stop. If `run_dir` is missing, no agent
+/// has run since boot, so the record has no reader.
 fn note(config: &Config, mysqld: &Mysqld) {
     let path = presence::stop_path(&config.run_dir, &config.cluster, &config.name);
     let noted =

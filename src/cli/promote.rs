@@ -1,4 +1,4 @@
-//! `promote`: a planned switch. The verb writes a request; the primary's agent carries it out and answers in it.
+//! `promote`: writes a switchover request. The primary's agent executes it and stores the result in the request.
 
 use std::time::Duration;
 
@@ -27,29 +27,29 @@ use crate::zookeeper::writer::Outcome;
 /// What `promote` would do; the JSON form of `promote --dry-run --json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Plan {
-    /// Who gives the role away.
+    /// The old primary.
     pub from: Option<String>,
-    /// Who gets it.
+    /// The target.
     pub to: Option<String>,
-    /// Why nothing can be done.
+    /// Why the promotion is refused.
     pub refused: Option<String>,
-    /// What keeps writes of the primary from finishing at this moment: waited for, and named if it lasts.
+    /// What currently blocks writes on the primary. A switchover waits for it, and reports it on timeout.
     pub held_up: Option<String>,
-    /// Every other member with what speaks for or against it.
+    /// The candidates and their eligibility.
     pub candidates: Vec<Candidate>,
-    /// A planned switch waits for everything to be applied, and a promotion after a loss for enough votes: nothing. With
-    /// `--allow-data-loss` what is known to be missing.
+    /// The expected data loss. A switchover or an election with a quorum loses nothing. A forced or `async` failover
+    /// lists the GTIDs known to be missing.
     pub would_be_lost: String,
-    /// There is no primary that could hand over: a race in which nobody but `to` may lead.
+    /// No primary can switch over, so this is an election that only `to` may lead.
     pub after_loss: bool,
-    /// `--allow-data-loss`: neither votes nor the last watermark are asked for.
+    /// `--allow-data-loss`: skips the quorum and watermark checks.
     pub forced: bool,
-    /// `--allow-newer`: also where some replicas run an older version, which cannot follow.
+    /// `--allow-newer`: allows a target that replicas on an older version cannot replicate from.
     pub allow_newer: bool,
-    /// `--dry-run`: what holds read-only up, the gap to be expected, and what a failover would come to.
+    /// `--dry-run`: blocking sessions, expected downtime and failover readiness.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub foresight: Option<Foresight>,
-    /// Why a second writer cannot be excluded; none where the old primary is proven read-only or waited for.
+    /// Why a second writer cannot be ruled out. `None` if the old primary is proven read-only or waited for.
     pub second_writer: Option<String>,
     /// What the promotion would break or leave behind.
     pub warnings: Vec<Warning>,
@@ -60,15 +60,15 @@ pub struct Plan {
 pub struct Candidate {
     /// Its name.
     pub name: String,
-    /// Whether it could take over.
+    /// Whether it can be promoted.
     pub fit: bool,
-    /// Whether it could in a moment, since its agent is seeing to what is missing: a switch to it waits for that.
+    /// Whether its agent is about to make it eligible. A switchover waits for that.
     pub soon: bool,
-    /// Why, or why not.
+    /// The reason for the verdict.
     pub why: String,
 }
 
-/// Looks at every candidate.
+/// Evaluates the candidates and plans the promotion.
 #[must_use]
 pub fn plan(own: &Own, ensemble: &Ensemble, wanted: Option<&str>, force: bool, allow_newer: bool) -> Plan {
     let view = session::view(own, ensemble);
@@ -132,9 +132,10 @@ fn candidates(case: &Case<'_>, topology: &Topology, allow_newer: bool) -> Vec<Ca
         .collect()
 }
 
-/// The best of those that are fit, else of those that are in a moment: one that has caught up before one that has not (the least lag first), then the highest priority,
-/// then the name. Among those that have caught up the heartbeat's age is noise, and so is what each had received when it was last
-/// heard of: they would be chosen by when they published.
+/// Returns the best candidate. Eligible ones come before those eligible soon, then lag, priority and name decide.
+///
+/// Caught-up candidates count as having no lag. Their heartbeat ages and received sets only reflect when they last
+/// published.
 fn best(case: &Case<'_>, candidates: &[Candidate]) -> Option<String> {
     let key = |candidate: &&Candidate| {
         let (name, agent) = (&candidate.name, case.agent(&candidate.name));
@@ -147,7 +148,7 @@ fn best(case: &Case<'_>, candidates: &[Candidate]) -> Option<String> {
 }
 
 impl Plan {
-    /// For people.
+    /// Renders the plan.
     #[must_use]
     pub fn text(&self) -> String {
         let mut text = match (&self.refused, &self.from, &self.to) {
@@ -180,7 +181,7 @@ impl Plan {
     }
 }
 
-/// What a dry run says besides the plan.
+/// Builds the dry-run report.
 pub async fn foresee(config: &Config, own: &Own, tree: &Tree, plan: &Plan) -> Foresight {
     let ensemble = tree.now();
     let view = session::view(own, &ensemble);
@@ -209,10 +210,10 @@ pub async fn foresee(config: &Config, own: &Own, tree: &Tree, plan: &Plan) -> Fo
     }
 }
 
-/// How many role changes the expected gap goes by.
+/// Number of role changes used to estimate the downtime.
 const HISTORY: usize = 50;
 
-/// Who asks, for `history`: the account at the keyboard, and the host by its name in the cluster. `verb`: another one than `promote`.
+/// Describes the requesting user and host, for `history`. `verb` is the subcommand if it is not `promote`.
 #[must_use]
 pub fn asked_by(config: &Config, verb: Option<&str>) -> String {
     let named = |variable| std::env::var(variable).ok().filter(|name| !name.is_empty());
@@ -225,7 +226,7 @@ pub fn asked_by(config: &Config, verb: Option<&str>) -> String {
     format!("{verb}{account} on {}", config.name)
 }
 
-/// Carries the plan out; the answer for people and the exit code. `by`: who asks for it.
+/// Executes the plan on behalf of `by`. Returns the exit code and a message.
 pub async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String) -> (Exit, String) {
     let (Some(from), Some(to)) = (&plan.from, &plan.to) else {
         return (Exit::Refused, plan.text());
@@ -241,7 +242,7 @@ pub async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String
         let epoch = tree.now().topology.record().map(|topology| topology.epoch);
         matches!(seen.progress, Progress::Requested | Progress::Refused) && epoch > Some(request.epoch)
     };
-    // A race was faster, and its epoch has ended the request; it may be won by whom that named.
+    // An election started a new epoch and voided the request. The target may still be its winner.
     if answer.as_ref().is_some_and(overtaken) {
         tree.wait(GRACE, |ensemble| ensemble.topology.record()?.primary.clone()).await;
     }
@@ -274,7 +275,7 @@ pub async fn promote(tree: &mut Tree, plan: &Plan, timeout: Duration, by: String
     }
 }
 
-/// The plan as the primary's agent reads it; none where there is nothing to be carried out.
+/// Converts the plan to a request, or returns `None` if there is nothing to execute.
 fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Option<SwitchoverRequest> {
     Some(SwitchoverRequest {
         operation: clock::new_instance().unwrap_or_else(|_| clock::wall().0),
@@ -292,11 +293,11 @@ fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Option<Sw
     })
 }
 
-/// Gives the role to the best, where this host's server has it and nothing keeps it there; to whom. Waits for nothing beyond that. A request that
-/// was not carried out within `limit` is withdrawn. The time in which another switch ends counts, too.
+/// Switches over to the best candidate if this server is the primary, and returns its name once it is promoted. The
+/// request is withdrawn after `limit`, which includes waiting for another switchover.
 ///
 /// # Errors
-/// Why it stays, in words. One that was released by then may still pass on.
+/// Why the role did not move. A switchover whose lease was already released may still complete.
 pub async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: String) -> Result<String, String> {
     let started = clock::now();
     until_no_switch(tree, limit).await;
@@ -326,7 +327,7 @@ pub async fn hand_over(config: &Config, tree: &mut Tree, limit: Duration, by: St
     }
 }
 
-/// Waits until a switch is over that somebody else has asked for: refused for its sake, a host would go down in the midst of it.
+/// Waits for a concurrent switchover to end. Refusing instead would let the host shut down in the middle of it.
 pub async fn until_no_switch(tree: &mut Tree, limit: Duration) {
     let over = |ensemble: &Ensemble| {
         let under_way = ensemble.switchover.record().is_some_and(|request| under_way(request, ensemble));
@@ -339,10 +340,10 @@ fn is_primary(tree: &Tree, name: &str) -> bool {
     tree.now().topology.record().is_some_and(|topology| topology.primary.as_deref() == Some(name))
 }
 
-/// How long the old primary may take to be seen following. Its agent points it at the new one at once.
+/// How long to wait for the old primary to replicate. Its agent changes the source immediately.
 const FOLLOWS: Duration = Duration::from_secs(5);
 
-/// What has become of the old primary, for people: the new one may not let it in.
+/// Describes whether the old primary replicates. The new primary may reject its login.
 async fn comes_back(tree: &mut Tree, from: &str, to: &str) -> String {
     if tree.wait(FOLLOWS, |ensemble| follows(ensemble, from, to)).await.is_some() {
         return format!("{from} is replicating");
@@ -352,28 +353,28 @@ async fn comes_back(tree: &mut Tree, from: &str, to: &str) -> String {
     format!("{from} is not replicating yet: {says}")
 }
 
-/// Whether `from` is connected to `to` and applies what comes, as its agent says.
+/// Returns `Some` if the agent on `from` reports that it replicates from `to`.
 fn follows(ensemble: &Ensemble, from: &str, to: &str) -> Option<()> {
     let primary = ensemble.topology.record()?.members.get(to)?;
     let agent = &ensemble.agents.get(from)?.record;
     (changes::follows(agent, &primary.server_uuid) && changes::receives(agent)).then_some(())
 }
 
-/// What a finished switch takes longer than its limit, undoing included.
+/// Time allowed beyond the timeout for a switchover to complete or roll back.
 const GRACE: Duration = Duration::from_secs(15);
 
-/// So long ahead of its end a request after a loss is withdrawn: once that is over, the agent says no more what was in the way.
+/// A failover request is withdrawn this long before it expires, while the agent still reports what blocks it.
 const AHEAD: Duration = Duration::from_millis(500);
 
-/// After this long without an answer the verb says whom it waits for.
+/// Delay before printing what the command is waiting for.
 const SILENCE: Duration = Duration::from_secs(2);
 
-/// Who has not answered yet, and what is known of them: an agent that was killed just now still has its nodes.
+/// Describes who has not responded. A recently killed agent still has its nodes.
 fn waits_for(ensemble: &Ensemble, request: &SwitchoverRequest) -> String {
     if request.after_loss {
         return format!("waiting for {} to win the election ...", request.to);
     }
-    // It has begun, and says what it waits for itself.
+    // The agent has started the switchover and reports its own progress.
     let says = ensemble.agents.get(&request.from).map(|seen| &seen.record);
     if let Some(agent) = says.filter(|agent| agent.reason == Reason::Switchover) {
         return format!("{}: {} ...", request.from, agent.detail);
@@ -384,7 +385,7 @@ fn waits_for(ensemble: &Ensemble, request: &SwitchoverRequest) -> String {
         |lease| {
             let (ago, ttl) = (clock::now().since(lease.first_seen), Duration::from_millis(lease.record.ttl_ms));
             let gone = match lease.record.paused {
-                // Nobody does while it may rely on a pause.
+                // No failover starts while the primary may rely on a pause.
                 Some(_) => "run 'promote' again after its ZooKeeper session expires".to_owned(),
                 None => format!("failover starts {:.0} s after that renewal", ttl.as_secs_f64()),
             };
@@ -394,8 +395,8 @@ fn waits_for(ensemble: &Ensemble, request: &SwitchoverRequest) -> String {
     format!("waiting for the agent on {} to start the switchover ({renewed}) ...", request.from)
 }
 
-/// Waits for the answer. A request that nobody has begun to carry out by the limit is withdrawn: what is claimed for it
-/// changes it in the same transaction, so a withdrawn one cannot be carried out any more.
+/// Waits for the result, and withdraws a request that has not started in time. A claim updates the request in the same
+/// transaction, so a withdrawn request cannot be executed.
 async fn answered(tree: &mut Tree, request: &SwitchoverRequest, limit: Duration) -> Option<SwitchoverRequest> {
     let over = |ensemble: &Ensemble| {
         let seen = ensemble.switchover.record()?;
@@ -427,11 +428,11 @@ async fn withdraw(tree: &Tree, request: &SwitchoverRequest) {
     let says = ensemble.agents.get(&request.to).map_or("the agent is not running", |agent| &agent.record.detail);
     let detail = format!("the request timed out and was withdrawn; {}: {says}", request.to);
     let record = SwitchoverRequest { progress: Progress::Refused, detail, ..seen.record.clone() };
-    // Refused: it is being carried out after all, and the answer comes.
+    // A rejection means that execution has started, and a result will follow.
     let _ = tree.write(Op::Set(Path::Switchover, Record::Switchover(record), seen.version)).await;
 }
 
-/// Puts the request where the agents see it; one that is still being carried out is not replaced.
+/// Writes the request to ZooKeeper, unless a switchover is in progress.
 async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exit, String)> {
     if request.after_loss {
         outlast_hold(tree).await?;
@@ -439,8 +440,8 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
     let ensemble = tree.now();
     let record = Record::Switchover(request.clone());
     let op = match ensemble.switchover.here() {
-        // After a loss nobody is left who would answer what stands there. Should one of its two servers claim the role all the same, the epoch
-        // moves and ours is void.
+        // After the primary is lost, nobody will answer the old request, so replace it. If one of its two servers still
+        // claims the role, the epoch changes and voids ours.
         Some(seen) if !request.after_loss && under_way(&seen.record, &ensemble) => {
             let text = format!(
                 "a switchover from {} to {} is already in progress; hint: mysql-ha-agent status --watch\n",
@@ -453,7 +454,7 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
     };
     match tree.write(op).await {
         Outcome::Done { .. } => {
-            // Until the view has it, an earlier request would look like one that came after ours.
+            // In a stale snapshot, an earlier request would seem to have superseded ours.
             let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
             Ok(())
         }
@@ -465,7 +466,7 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
             ),
         )),
         Outcome::Unknown { why } => {
-            // It is carried out where it stands there, whoever waits for it.
+            // If the request was stored, it will be executed whether or not we wait.
             let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
             let stands = tree.now().switchover.record().is_some_and(|seen| seen.operation == request.operation);
             stands.then_some(()).ok_or_else(|| {
@@ -478,8 +479,8 @@ async fn submit(tree: &mut Tree, request: &SwitchoverRequest) -> Result<(), (Exi
     }
 }
 
-/// A planned switch was released, and nobody has the role yet: it is being carried out at this moment, and is not to be disturbed; or its
-/// servers were lost. Then it stands there as released until somebody wins a race, perhaps for ever: it is waited for during its hold alone.
+/// Waits for a switchover that has released the lease, so as not to disturb it. The wait ends with its hold time: if
+/// both servers failed, the request stays `released` until an election succeeds, perhaps forever.
 async fn outlast_hold(tree: &mut Tree) -> Result<(), (Exit, String)> {
     let Some(left) = hold_left(&tree.now(), clock::now()) else { return Ok(()) };
     let seconds = left.as_secs_f64().ceil();
@@ -493,7 +494,7 @@ async fn outlast_hold(tree: &mut Tree) -> Result<(), (Exit, String)> {
     }
 }
 
-/// What is left of the hold of a planned switch that stands there as released, counted from our first look at it.
+/// Returns the remaining hold time of a released switchover, counted from when we first saw it.
 fn hold_left(ensemble: &Ensemble, now: Moment) -> Option<Duration> {
     let request = ensemble.switchover.record().filter(|request| request.progress == Progress::Released)?;
     Some(held_until(ensemble.topology.here()?, &request.operation)?.until(now))
@@ -518,7 +519,7 @@ mod tests {
     use crate::core::records::{Handover, SourceRecord};
     use crate::core::view::Node;
 
-    /// Its primary was lost after the release, and nobody can win a race: it must not keep an operator from promoting by hand.
+    /// If the primary fails after the release and no election can succeed, a manual promotion must still work.
     #[test]
     fn a_released_switch_is_waited_for_no_longer_than_its_hold() {
         let mut ensemble = switched("following");

@@ -1,7 +1,7 @@
-//! `rejoin`: this host's server is brought back as a replica, with `--clone` by a copy of another server's data.
+//! `rejoin`: attaches the local server as a replica, with `--clone` after replacing its data.
 //!
-//! The verb asks and looks on; the agent of this host does it, since it owns the server ([`crate::agent::rejoin`]). So it does not matter
-//! whether somebody waits for the end: with Ctrl-C the verb ends and the copy goes on.
+//! The subcommand writes a request and shows progress. The local agent does the work ([`crate::agent::rejoin`]), so a
+//! clone continues after Ctrl-C.
 
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
@@ -19,11 +19,11 @@ use crate::core::view::{Ensemble, Own};
 use crate::host::clock;
 use crate::host::state_dir::{self, StateDirError};
 
-/// How long the agent may take to see what is asked for and to say so.
+/// How long the agent may take to report that it has seen the request.
 const SEES_IT: Duration = Duration::from_secs(15);
-/// How long it may take to begin: a server leaves the sync set first, or executes what it has received.
+/// How long the rejoin may take to start. The server first leaves the sync set or applies its relay log.
 const BEGINS: Duration = Duration::from_secs(300);
-/// How long an agent may be away before its verb ends.
+/// How long the agent may stop reporting before the subcommand gives up.
 const AWAY: Duration = Duration::from_secs(60);
 
 const LEFT_EMPTY: &str = "a failed clone left this server without data; \
@@ -34,7 +34,7 @@ const OTHER_DATA: &str = "this server's data may be incomplete after a failed cl
      hint: run 'mysql-ha-agent rejoin --clone', or 'mysql-ha-agent rejoin --data-complete' if you have since \
      restored a full backup";
 
-/// Brings it back; the answer for people and the exit code.
+/// Requests a rejoin and waits for it. Returns the exit code and a message.
 pub async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
     match begun(config, args).await {
         Ok(answer) | Err(answer) => answer,
@@ -46,7 +46,7 @@ async fn begun(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Ex
     let host = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
     let own = crate::agent::run::own(config, "rejoin", false).map_err(host)?;
     let ensemble = tree.now();
-    // A note that cannot be read says the same. Where a disk fails the wish cannot be set either.
+    // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
     let copy_broke = !matches!(state_dir::copy(&config.state_dir), Ok(None) | Err(StateDirError::Io { .. }));
     let epoch = may_be(&own, &ensemble, args, copy_broke).map_err(refused)?;
     let wish = Wish {
@@ -60,7 +60,8 @@ async fn begun(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Ex
     Ok(watched(config, &mut tree, &wish).await)
 }
 
-/// The epoch for which it can be asked, or why it cannot. `copy_broke`: the note of a copy stands, and its data counts for nothing.
+/// Returns the epoch for the request, or why it is refused. `copy_broke` means that an unfinished clone has made the
+/// data untrustworthy.
 fn may_be(own: &Own, ensemble: &Ensemble, args: &RejoinArgs, copy_broke: bool) -> Result<u64, String> {
     let topology = ensemble.topology.record().ok_or(
         "the topology is missing or unreadable; \
@@ -98,7 +99,7 @@ fn may_be(own: &Own, ensemble: &Ensemble, args: &RejoinArgs, copy_broke: bool) -
         true => donor(&case, wanted.from, None).map(|_| topology.epoch),
         false if copy_broke && server.executed.is_empty() => Err(LEFT_EMPTY.to_owned()),
         false if copy_broke && !args.data_complete => Err(OTHER_DATA.to_owned()),
-        // What was compared before that copy is not there any more.
+        // Errant GTIDs found before the clone refer to data that is gone.
         false if copy_broke || server.errant.is_empty() => Ok(topology.epoch),
         false => Err(format!(
             "this server has {} errant transaction{} missing on {} ({}); \
@@ -111,7 +112,7 @@ fn may_be(own: &Own, ensemble: &Ensemble, args: &RejoinArgs, copy_broke: bool) -
     }
 }
 
-/// Shows how far it is until it has ended.
+/// Shows progress until the rejoin ends.
 async fn watched(config: &Config, tree: &mut Tree, wish: &Wish) -> (Exit, String) {
     let mut shown = Shown::default();
     let begun = Instant::now();
@@ -153,7 +154,7 @@ fn of<'a>(agent: &'a AgentRecord, operation: &str) -> Option<&'a RejoinRecord> {
     agent.rejoin.as_ref().filter(|rejoin| rejoin.operation == operation)
 }
 
-/// Nothing was dropped, and nothing is to be any more.
+/// Withdraws a request that has not started, so that it cannot drop data later.
 fn withdrawn(config: &Config, wish: &Wish, detail: &str) -> (Exit, String) {
     let text = match state_dir::set_wish(&config.state_dir, None) {
         Ok(()) => format!("did not start within {} s and was withdrawn: {detail}\n", BEGINS.as_secs()),
@@ -164,7 +165,7 @@ fn withdrawn(config: &Config, wish: &Wish, detail: &str) -> (Exit, String) {
     (Exit::No, format!("rejoin request {} {}\n", wish.operation, text.trim_end()))
 }
 
-/// What stands on the screen.
+/// The state of the progress display.
 #[derive(Default)]
 struct Shown {
     any: bool,
@@ -174,13 +175,14 @@ struct Shown {
 }
 
 impl Shown {
-    /// Whether it has not begun in time. After a copy it is asked for again, to follow: for that its agent has a limit of its own.
+    /// Returns whether the rejoin failed to start in time. After a clone the state is `Asked` again until replication
+    /// starts, and the agent enforces its own timeout for that.
     fn late(&mut self, progress: RejoinProgress, waited: Duration) -> bool {
         self.copied |= progress == RejoinProgress::Copying;
         progress == RejoinProgress::Asked && !self.copied && waited > BEGINS
     }
 
-    /// A bar on a terminal; else a line whenever something but the figures has changed.
+    /// Shows a progress bar on a terminal. Otherwise prints a line when more than the numbers change.
     fn show(&mut self, record: &RejoinRecord) {
         self.any = true;
         let mut stderr = std::io::stderr();
@@ -196,7 +198,7 @@ impl Shown {
         }
     }
 
-    /// `detail`, where that says something else than the line before. Whole: what is to be done stands at its end.
+    /// Returns `detail` as a line if more than its digits changed. It is not truncated, since hints come last.
     fn news(&mut self, detail: &str) -> Option<String> {
         let words: String = detail.chars().filter(|c| !c.is_ascii_digit()).collect();
         if words == self.words {
@@ -207,7 +209,7 @@ impl Shown {
         Some(format!("{progress} ...{hints}").replace('\n', " "))
     }
 
-    /// What comes next begins on a line of its own.
+    /// Ends the progress bar's line.
     fn end(&mut self) {
         if std::mem::take(&mut self.bar) {
             eprintln!();
@@ -215,7 +217,7 @@ impl Shown {
     }
 }
 
-/// How far a copy is; `of`, as estimated, is not 0.
+/// Renders the progress bar. `of` is the estimated total and must not be 0.
 fn bar(bytes: u64, of: u64) -> String {
     let done = (bytes.min(of) * 40 / of) as usize;
     let mb = |bytes: u64| bytes / 1_000_000;

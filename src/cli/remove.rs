@@ -1,14 +1,14 @@
-//! `remove NAME…`: hosts that are gone for good are no longer counted on.
+//! `remove NAME…`: removes permanently failed hosts from the cluster.
 //!
-//! A member of S may acknowledge as long as nobody has made certain that it cannot, so it can be removed only after it has left S by
-//! its own agent's word. One that was shut out by its account is locked at one server alone: the next primary counts it in S again
-//! until it has shut it out itself ([`crate::core::rows::shut_out`]), for which it has to stay recorded. With that record gone a
-//! host that thaws after all, chained to the next primary, would acknowledge without being counted on.
+//! A member can be removed only once it provably cannot acknowledge, for example after its agent confirmed leaving the
+//! sync set. Eviction is not enough, because it locks the account on only one server. The next primary needs the
+//! member's record to count and evict it again ([`crate::core::rows::shut_out`]). Without that record, a host that
+//! resumes and replicates from the next primary would acknowledge without being counted.
 //!
-//! So the operator says that it never comes back, in MySQL's own words: `DROP USER` of its account on the primary, which is acknowledged
-//! and replicated like any transaction. Whoever is promoted later has executed it before it opens. Here it is seen that no server
-//! of the cluster has that account any more, and that none has a connection of it, which `DROP USER` leaves standing; of a
-//! member whose agent is away that cannot be seen, so it has to be back first, or be removed in the same step.
+//! The operator must therefore run `DROP USER` for the account on the primary. That is acknowledged and replicated, so
+//! every later primary applies it before enabling writes. This subcommand verifies that no member still has the account
+//! or one of its connections, which survive `DROP USER`. A member whose agent is down cannot be verified, and must
+//! return first or be removed in the same command.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use crate::zookeeper::writer::Outcome;
 /// How long one server may take to answer.
 const ASK: Duration = Duration::from_secs(5);
 
-/// Removes; the answer for people and the exit code.
+/// Removes the members. Returns the exit code and a message.
 pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
     let tree = match session::open(config).await {
         Ok(tree) => tree,
@@ -61,14 +61,14 @@ pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
                     ),
                 );
             }
-            // Somebody wrote in between: look again.
+            // The topology may have changed, so reread it and retry.
             Outcome::Rejected { .. } | Outcome::NotDone { .. } => drop(tree.viewer.refresh_all().await),
         }
     }
     (Exit::No, "nothing was changed: the topology kept changing; hint: try again\n".to_owned())
 }
 
-/// Whether nobody counts on this member, or would soon; by which users it connected, where that has to be impossible first.
+/// Checks that the member can be removed. For an evicted member, returns the users that must be dropped first.
 fn may_go<'a>(
     topology: &'a Seen<Topology>,
     ensemble: &Ensemble,
@@ -113,7 +113,7 @@ fn may_go<'a>(
     })
 }
 
-/// It was shut out at one server alone: no server of the cluster may let it in, whichever is the primary. Those that go with it will be none.
+/// Verifies that no remaining member accepts the evicted member's accounts, since any could become the primary.
 async fn nobody_lets_it_in(
     config: &Config,
     topology: &Seen<Topology>,
@@ -153,7 +153,7 @@ fn removal(topology: &Seen<Topology>, ensemble: &Ensemble, names: &[String]) -> 
     let mut next = topology.record.clone();
     for name in names {
         next.members.remove(name);
-        // Nobody is to unlock its account any more, should this cluster be `lossless` again.
+        // Its account must never be unlocked, even if the cluster returns to `lossless`.
         next.durability.shut_out.remove(name);
         next.durability.forget(name);
     }

@@ -1,9 +1,9 @@
-//! The part of `prestart` that works on this host's files, with mysqld stopped: what stands there, and the cut. It waits for nothing but
-//! the disk. Why what is allowed stands in [`crate::core::rewind`].
+//! The file operations of `prestart`: inspects and truncates the binlog while mysqld is stopped. They use only the
+//! local disk. The safety argument is in [`crate::core::rewind`].
 //!
-//! **Dying at any point.** The copy is on the disk before the file is cut; the cut is one call of the file system; only then it is noted
-//! that mysqld may start on the file. Before the cut everything is as it was, with a copy too many; after it a second run finds nothing
-//! missing. While this process lives it holds the lock that a starting mysqld waits for.
+//! **Crash safety.** The copy is durable before the truncation, which is one system call. mysqld's start is recorded
+//! last. A crash before the truncation leaves only a spare copy. After it, a second run finds nothing to rewind.
+//! Throughout, this process holds the lock that a starting mysqld waits for.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
@@ -20,56 +20,56 @@ use crate::host::datadir::{self, DatadirError, Stopped};
 use crate::host::rewind::{keep_copy, last_seen, note_started_on, started_on};
 use crate::host::state_dir::{self, member_in};
 
-/// So much is read at once.
+/// Read buffer size in bytes.
 const BUFFER: usize = 1 << 18;
 
 /// A stopped server's newest binary log file.
 #[derive(Debug)]
 pub struct Scene {
-    /// The agent's note.
+    /// The server state that the agent last recorded.
     pub seen: LastSeen,
-    /// The file.
+    /// The binlog's path.
     pub file: PathBuf,
     _stopped: Stopped,
 }
 
-/// A file that may hold what can be taken back.
+/// An open binlog that may contain transactions to rewind.
 #[derive(Debug)]
 pub struct Open {
     /// The scan, the copy and the truncation all use this descriptor, because the path can be replaced meanwhile.
     file: File,
     head: Head,
     length: u64,
-    /// What this server wrote last.
+    /// This server's last epoch as the primary.
     pub wrote: Wrote,
 }
 
-/// Who took over, and what is known of it.
+/// The new primary.
 #[derive(Debug, Clone, Default)]
 pub struct Successor {
     /// The agent's name.
     pub name: String,
     /// What its server has executed, read after it was named in `ensemble`.
     pub executed: GtidSet,
-    /// What all have published.
+    /// The ZooKeeper snapshot.
     pub ensemble: Arc<Ensemble>,
-    /// Why nothing may be taken back yet, should there be anything.
+    /// Why a rewind, if one is needed, is not yet safe.
     pub doubt: Option<Leave>,
 }
 
-/// What was done, or would be.
+/// The result of a rewind or dry run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Done {
-    /// What was cut, and where.
+    /// The removed transactions and the truncation offset.
     pub cut: Cut,
-    /// The copy of it; none where nothing was done.
+    /// The saved copy. `None` in a dry run.
     pub copy: Option<PathBuf>,
 }
 
-/// Finds the server's files by the agent's note, and proves that mysqld does not run.
+/// Locates the server's files from the agent's state file, and proves that mysqld is not running.
 ///
 /// # Errors
-/// There is no note, mysqld runs, or its index does not lead to a file.
+/// The state file is missing or unreadable, mysqld is running, or the index names no binlog.
 pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
     let seen = match last_seen(state_dir) {
         Ok(Some(seen)) => seen,
@@ -80,7 +80,7 @@ pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
                 state_dir.display()
             );
             return Err(match member_in(state_dir) {
-                // Nothing of ours has ever run here.
+                // The server is unmanaged.
                 Ok(None) => Leave::nothing("L2", text),
                 _ => Leave::refused("L2", text),
             });
@@ -96,8 +96,8 @@ pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
     Ok(Scene { seen, file, _stopped: stopped })
 }
 
-/// How long a mysqld that was killed may take to be gone: systemd waits for that before it starts another, scripts and `mysqld_safe` may
-/// not, and a mysqld that is started on what is in flight diverges (seen 0.3 s after a SIGKILL).
+/// How long to wait for a killed mysqld to exit. systemd waits before restarting it, but scripts and `mysqld_safe` may
+/// not. A mysqld that starts without the rewind diverges (seen 0.3 s after a SIGKILL).
 const GOING: Duration = Duration::from_secs(2);
 
 fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
@@ -111,10 +111,10 @@ fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
 }
 
 impl Scene {
-    /// What this host alone tells.
+    /// Opens the binlog and checks the local conditions for a rewind.
     ///
     /// # Errors
-    /// Why nothing may be taken back here.
+    /// Why no rewind is possible.
     pub fn examine(&self, state_dir: &Path, cluster: &str) -> Result<Open, Leave> {
         let binlog =
             datadir::open_for_rewind(&self.seen.files, &self.file).map_err(|error| self.not_understood(&error))?;
@@ -136,7 +136,7 @@ impl Scene {
         Ok(Open { file: binlog, head, length, wrote })
     }
 
-    /// Cuts, or with `dry_run` tells what would be cut.
+    /// Saves the in-flight transactions and truncates the binlog. With `dry_run`, only reports them.
     ///
     /// `late` is called after each small piece of work, so the caller can observe progress. Returning true cancels.
     ///
@@ -188,10 +188,10 @@ impl Scene {
         Ok(Done { cut, copy: Some(copy) })
     }
 
-    /// mysqld is let start on this file: from now on it may commit what stands there.
+    /// Records that mysqld may start on this binlog, and so may commit the transactions in it.
     ///
     /// # Errors
-    /// The file system says no.
+    /// The state file cannot be written.
     pub fn note_start(&self, state_dir: &Path) -> Result<(), Leave> {
         let file = StartedOn { path: self.file.display().to_string(), id: datadir::file_id(&self.file).ok() };
         note_started_on(state_dir, &file).map_err(|error| {
@@ -221,13 +221,13 @@ impl Read for Cancellable<'_> {
     }
 }
 
-/// Where the copy goes.
+/// Options for saving the rewound transactions.
 #[derive(Debug, Clone, Copy)]
 pub struct Keep<'a> {
     /// `state_dir`.
     pub state_dir: &'a Path,
-    /// The time, as the copy's name begins.
+    /// The timestamp that prefixes the copy's name.
     pub at: &'a str,
-    /// Only look.
+    /// Change nothing.
     pub dry_run: bool,
 }

@@ -1,4 +1,4 @@
-//! Where a verb's result is shown: stdout, in colours and in place where that is a terminal.
+//! Subcommand output. On a terminal, stdout uses colours and can redraw in place.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -9,40 +9,39 @@ pub(super) fn print_stderr(message: &str) {
     eprintln!("{}", hint::on_own_line(message.trim_end()));
 }
 
-/// How stdout is written to. The default: plain text, one after the other.
+/// The output mode for stdout. The default appends plain text.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Screen {
-    /// Colours are understood, and wanted.
+    /// Whether to use colours.
     pub(super) colours: bool,
-    /// Each text takes the place of the one before.
+    /// Whether each text replaces the previous one.
     in_place: bool,
 }
 
 impl Screen {
-    /// What stdout is. `watch`: a text is to be shown again and again.
+    /// Detects the mode for stdout. `watch` means that the output will be refreshed.
     pub(super) fn of_stdout(watch: bool) -> Self {
         let variable = |name| std::env::var(name).ok();
         Self::of(io::stdout().is_terminal(), watch, variable("NO_COLOR").as_deref(), variable("TERM").as_deref())
     }
 
-    /// `NO_COLOR` counts where it is set and not empty (no-color.org).
+    /// `NO_COLOR` applies if it is set and not empty (no-color.org).
     fn of(terminal: bool, watch: bool, no_color: Option<&str>, term: Option<&str>) -> Self {
         let smart = terminal && term != Some("dumb");
         Self { colours: smart && no_color.is_none_or(str::is_empty), in_place: smart && watch }
     }
 
-    /// Shows it.
+    /// Writes `text` to stdout.
     ///
     /// # Errors
-    /// Nobody reads it: the other end of a pipe is closed.
+    /// The write fails, usually because the pipe is closed.
     pub(super) fn show(self, text: &str) -> io::Result<()> {
         let mut stdout = io::stdout().lock();
         stdout.write_all(self.framed(text).as_bytes())?;
         stdout.flush()
     }
 
-    /// In place: written over the last text line by line, each cleared to its end, and what was below it cleared; a screen that is
-    /// cleared first flickers.
+    /// Redraws by overwriting each line and clearing the rest. Clearing the screen first would flicker.
     fn framed(self, text: &str) -> String {
         if self.in_place { format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n")) } else { text.to_owned() }
     }

@@ -1,4 +1,4 @@
-//! A verb's short look at ZooKeeper: a session of its own that ends with it.
+//! A subcommand's short-lived ZooKeeper session.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,19 +24,19 @@ pub(super) fn connect_timeout(config: &Config) -> Duration {
     config.zookeeper.op_timeout * 3 + Duration::from_secs(2)
 }
 
-/// A connected look at the cluster's tree.
+/// A connection to the cluster's ZooKeeper tree.
 pub struct Tree {
-    /// Follows the tree.
+    /// Watches the tree.
     pub viewer: Viewer,
     /// Writes to it.
     pub writer: Writer,
     view: watch::Receiver<Arc<Ensemble>>,
 }
 
-/// Connects and reads everything, or says why not (exit code 3).
+/// Connects and reads the whole tree.
 ///
 /// # Errors
-/// The exit code and the text for stderr.
+/// Exit code 3 and a message, if ZooKeeper is unreachable.
 pub async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
     let (viewer, writer) = crate::agent::run::open_tree(config, false);
     let mut view = viewer.view();
@@ -52,8 +52,7 @@ pub async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
     Ok(Tree { viewer, writer, view })
 }
 
-/// How long this host's server may take writes from now on, by its agent's lease file: all that can be known without
-/// ZooKeeper. None where it may take none.
+/// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
 #[must_use]
 pub fn may_write_for(config: &Config) -> Option<Duration> {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
@@ -61,18 +60,18 @@ pub fn may_write_for(config: &Config) -> Option<Duration> {
     state.left(&clock::boot_id().ok()?, clock::now())
 }
 
-/// A lease of this host that has not run out.
+/// An unexpired lease on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseHere {
-    /// Cluster and name of its agent, with a `-` in between.
+    /// The holder, as `<cluster>-<name>`.
     pub of: String,
-    /// That agent's process.
+    /// The agent's process id.
     pub pid: u32,
-    /// How long its server may take writes.
+    /// How much longer its server may be writable.
     pub left: Duration,
 }
 
-/// All of them, by the lease files in `run_dir`: also where the configuration has got another name than the agent that runs.
+/// Returns all unexpired leases in `run_dir`. The running agent's name may differ from the configured one.
 #[must_use]
 pub fn leases_here(run_dir: &Path) -> Vec<LeaseHere> {
     let (Ok(boot_id), now) = (clock::boot_id(), clock::now()) else { return Vec::new() };
@@ -83,7 +82,7 @@ pub fn leases_here(run_dir: &Path) -> Vec<LeaseHere> {
     lease_file::holding(run_dir, &boot_id, now).into_iter().filter_map(here).collect()
 }
 
-/// What the lease file says, for people. One that this user may not read says nothing.
+/// Describes the local lease, or why its file cannot be read.
 #[must_use]
 pub fn lease_in_words(config: &Config) -> String {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
@@ -95,7 +94,7 @@ pub fn lease_in_words(config: &Config) -> String {
     }
 }
 
-/// How long a server may take writes, for people.
+/// Describes how much longer the server may be writable.
 #[must_use]
 pub fn in_words(left: Option<Duration>) -> String {
     match left {
@@ -109,19 +108,19 @@ pub fn in_words(left: Option<Duration>) -> String {
 }
 
 impl Tree {
-    /// The tree as last seen.
+    /// Returns the latest snapshot.
     #[must_use]
     pub fn now(&self) -> Arc<Ensemble> {
         self.view.borrow().clone()
     }
 
-    /// Waits for the next change; at rest the ages in it still grow, so a second is the longest.
+    /// Waits for a change, but at most one second, because ages grow without any change.
     pub async fn changed(&mut self) {
         let _ = timeout(Duration::from_secs(1), self.view.changed()).await;
         self.view.mark_unchanged();
     }
 
-    /// Waits until `found` gives something, at most `limit`.
+    /// Waits up to `limit` for `found` to return a value.
     pub async fn wait<T>(&mut self, limit: Duration, mut found: impl FnMut(&Ensemble) -> Option<T>) -> Option<T> {
         timeout(limit, async {
             loop {
@@ -138,23 +137,23 @@ impl Tree {
         .flatten()
     }
 
-    /// One write.
+    /// Commits a single operation.
     pub async fn write(&self, op: Op) -> Outcome {
         self.writer.commit(&Write { purpose: Purpose::Progress, ops: vec![op] }).await
     }
 }
 
-/// What an agent of ours would decide by, as far as ZooKeeper alone tells: for verbs that ask the core why or why not.
+/// Builds a view from ZooKeeper alone, so that subcommands can evaluate the core's rules.
 #[must_use]
 pub fn view(own: &Own, ensemble: &Ensemble) -> View {
     View { own: own.clone(), ensemble: ensemble.clone(), server: Server::default(), held: None, wall: clock::wall() }
 }
 
-/// The cluster at this moment; as it was seen last, and said to be so, where ZooKeeper cannot be used any more.
+/// Returns the cluster's status. If ZooKeeper is unavailable, returns the last known status, marked as such.
 pub async fn status(tree: &mut Tree, own: &Own, ages: &Ages) -> Status {
     let seen = tree.now();
     let newest = if seen.is_usable() { tree.writer.history(1).await.unwrap_or_default() } else { Vec::new() };
-    // A slip of the pen in `cluster` looks like a set that is yet to be adopted.
+    // A misspelled `cluster` looks like a replica set that has not been adopted yet.
     let unknown = matches!(seen.topology, Node::Absent) && seen.agents.is_empty() && seen.is_usable();
     let misnamed = if unknown { tree.writer.misnamed().await } else { None };
     let view = view(own, &seen);
@@ -168,7 +167,7 @@ pub async fn status(tree: &mut Tree, own: &Own, ages: &Ages) -> Status {
     if seen.is_usable() { status } else { status.seen_last(seen.lost_for(case.now)) }
 }
 
-/// How old is what hosts have written, as of now.
+/// Returns the current time and the threshold for judging the age of records.
 #[must_use]
 pub fn ages(config: &Config) -> Ages {
     clock::ages(config.zookeeper.renew_interval, config.zookeeper.op_timeout)

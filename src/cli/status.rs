@@ -1,4 +1,4 @@
-//! `status` and `history` for people, and their exit codes. What they say is made in [`crate::core::status`].
+//! Text output and exit codes of `status` and `history`. [`crate::core::status`] computes the content.
 
 use std::iter::once;
 
@@ -11,7 +11,7 @@ use crate::core::records::{HistoryRecord, MemberState};
 use crate::core::status::{MemberStatus, Status};
 use crate::host::hint;
 
-/// 0 healthy, 1 not.
+/// Returns exit code 0 if the cluster is healthy, otherwise 1.
 #[must_use]
 pub fn exit(status: &Status) -> Exit {
     if status.healthy { Exit::Done } else { Exit::No }
@@ -82,7 +82,6 @@ impl Page {
     }
 }
 
-/// What a terminal shows a line in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Colour {
     Red,
@@ -101,7 +100,7 @@ impl Colour {
     }
 }
 
-/// A server that takes writes is green, one that clients can do nothing with red, one that is not what it is to be yellow.
+/// Red: unavailable, or no recent agent report. Yellow: not in its desired role. Green: writable.
 fn colour_of(member: &MemberStatus) -> Option<Colour> {
     let role = member.agent.as_ref().filter(|_| member.last_word_ms.is_none()).map(|agent| agent.role);
     match (member.state, role) {
@@ -275,7 +274,7 @@ mod tests {
         let painted = text(&status, true);
         let painted: Vec<&str> = painted.lines().collect();
         assert!(painted[0].starts_with("\x1b[31m!") && painted[1].starts_with("\x1b[33m~"), "{painted:?}");
-        // db2 is not yet what it is to be.
+        // db2 is not in its desired role yet.
         assert!(painted[5].starts_with("\x1b[31mdb1") && painted[6].starts_with("\x1b[33mdb2"), "{painted:?}");
         let bare = painted.join("\n").replace("\x1b[31m", "").replace("\x1b[33m", "").replace("\x1b[0m", "");
         assert_eq!(bare, plain.trim_end(), "colours change nothing else");
@@ -296,7 +295,7 @@ mod tests {
            total: 16.5 ms   write downtime: ≤ 412 ms   lost transactions: none
            requested by: ann on db3
         ");
-        // As an agent of an earlier version has written it.
+        // Older agents do not write these fields.
         (record.writes_stopped_ms, record.asked_by) = (None, None);
         let expected = whole.replace("   requested by: ann on db3\n", "").replace("   write downtime: ≤ 412 ms", "");
         assert_eq!(history_text(&[record]), expected);

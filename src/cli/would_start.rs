@@ -1,5 +1,6 @@
-//! `config test`: whether agent and guard would start with a file, and go on where the present ones stop. Asks no server. A package runs it ahead of the
-//! restart that an upgrade brings: one that ends at once would leave a primary to nobody.
+//! `config test`: checks offline that the agent and the guard can restart with a configuration.
+//!
+//! The package runs it during an upgrade, because a failed restart would leave the primary unmanaged.
 
 use super::exit::{Exit, refused};
 use super::session;
@@ -8,13 +9,13 @@ use crate::config::Config;
 use crate::core::records::Mode;
 use crate::host::state_dir;
 
-/// Exit code 5 says what is in the way.
+/// Returns success, or exit code 5 and the reason why a restart would fail.
 #[must_use]
 pub fn would_start(config: &Config) -> (Exit, String) {
     if let Err(end) = trusted_directories(config) {
         return end;
     }
-    // The agent that runs has it open, and goes on where a new one could not begin.
+    // The running agent already has the lock file open, so only a new process would hit this error.
     if let Err(error) = state_dir::lock_opens(&config.state_dir) {
         return refused(error.to_string());
     }
@@ -44,7 +45,7 @@ mod tests {
     use crate::host::clock;
     use crate::host::lease_file::LeaseFile;
 
-    /// The primary's agent is this process.
+    /// The test process acts as the primary's agent.
     #[test]
     fn a_primary_that_nobody_would_take_over_is_named() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! `host:port`, the one form in which addresses are written.
+//! Parses and formats `host:port` addresses.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -23,7 +23,7 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// Text that is no `host:port`.
+/// The reason why a string is not a valid `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AddressFault(pub String);
@@ -48,24 +48,24 @@ impl FromStr for HostPort {
     }
 }
 
-/// A host name or IPv4 address, as far as it can be judged without resolving it.
+/// Checks the syntax of a host name or IPv4 address, without resolving it.
 ///
 /// # Errors
-/// Why it cannot be one, to be put after the text.
+/// A reason that reads as a sentence when appended to the input.
 pub(super) fn host_name(host: &str) -> Result<&str, &'static str> {
     if host.is_empty() {
         Err("has no host")
     } else if host.len() > 253 {
         Err("has a host name of more than 253 characters")
     } else if !host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)) {
-        // No host name may hold `_`, but container networks have and resolve such names.
+        // `_` is not legal in host names, but container networks use it.
         Err("has a host with characters other than letters, digits, `-`, `.` and `_`")
     } else {
         Ok(host)
     }
 }
 
-/// Digits alone: `u16::from_str` would take `+3306`.
+/// Accepts only digits, unlike `u16::from_str`, which accepts `+3306`.
 fn tcp_port(text: &str) -> Option<u16> {
     let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     digits.then(|| text.parse().ok()).flatten().filter(|port| *port != 0)

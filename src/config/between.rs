@@ -1,4 +1,4 @@
-//! Rules between keys, and what is found out where the file leaves a key open.
+//! Cross-key validation and auto-detected defaults.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub(super) const SOCKETS: [&str; 2] = ["/run/mysqld/mysqld.sock", "/var/lib/mysq
 /// MySQL's limit for the password in `CHANGE REPLICATION SOURCE TO`.
 const LONGEST_REPLICATION_PASSWORD: usize = 32;
 
-/// Applies those that matter for whoever uses the file.
+/// Runs the checks that apply to the program reading the file.
 pub(super) fn check(reader: &mut Reader<'_>) {
     name(reader);
     match reader.who {
@@ -42,8 +42,8 @@ fn agent(reader: &mut Reader<'_>) {
     timing(reader);
 }
 
-/// Stand-ins for what an agent needs of its server: the configuration has one form, and nobody asks for these
-/// ([`super::Config::names_server`]).
+/// Fills the required server keys with placeholders, so that clients can use the agent's configuration type. The values
+/// are never used ([`super::Config::names_server`]).
 fn without_server(reader: &mut Reader<'_>) {
     let text = |text: &str| Value::Text(text.to_owned());
     let secret = || Value::Secret(Secret::new(String::new(), SecretOrigin::Inline));
@@ -71,7 +71,7 @@ fn is_off(reader: &Reader<'_>, path: &str) -> bool {
     matches!(reader.values.by_path.get(path), Some(Value::Text(off)) if off == "off")
 }
 
-/// What a secret's key ends with in its three forms.
+/// Key suffixes for the three forms of a secret.
 const FORMS: [&str; 3] = ["", "_file", "_env"];
 
 fn secret(reader: &mut Reader<'_>, path: &str, required: bool) {
@@ -122,7 +122,7 @@ fn name(reader: &mut Reader<'_>) {
     }
 }
 
-/// A socket, or a host with a port.
+/// Requires either a socket or a TCP address, and fills in their defaults.
 fn endpoint(reader: &mut Reader<'_>) {
     let (socket, host, port) = (reader.names("mysql.socket"), reader.names("mysql.host"), reader.names("mysql.port"));
     if socket && (host || port) {
@@ -133,7 +133,7 @@ fn endpoint(reader: &mut Reader<'_>) {
     } else if host && !port {
         reader.values.by_path.insert("mysql.port".into(), Value::Integer(3306));
     } else if !socket && !host {
-        // While mysqld is down neither is there; then the first. Where that was wrong agent and guard start anew (`agent::watcher`).
+        // No socket exists while mysqld is down. After a wrong guess, agent and guard restart (`agent::watcher`).
         let found = SOCKETS.iter().find(|path| Path::new(path).exists()).unwrap_or(&SOCKETS[0]);
         reader.values.by_path.insert("mysql.socket".into(), Value::Text((*found).to_owned()));
     }
@@ -146,7 +146,7 @@ fn certificate(reader: &mut Reader<'_>, section: &str) {
             reader.fault(missing, format!("is required with {given}"), "set both cert_file and key_file");
         }
     }
-    // Without it the other side could be anybody, whatever it is told of us.
+    // A client certificate does not authenticate the server. That needs a CA.
     let authority = format!("{section}.ca_file");
     if [&certificate, &key].into_iter().any(|own| reader.names(own)) && !reader.names(&authority) {
         let mend = "add the CA bundle that signed the server certificates";
@@ -154,18 +154,18 @@ fn certificate(reader: &mut Reader<'_>, section: &str) {
     }
 }
 
-/// With the timeout as asked for; what the ensemble grants is checked again once connected.
+/// Checks the lease timing against the requested session timeout. The granted one is checked after connecting.
 fn timing(reader: &mut Reader<'_>) {
     const KEYS: [&str; 4] =
         ["zookeeper.session_timeout", "zookeeper.renew_interval", "zookeeper.op_timeout", "fencing.budget"];
     let [Some(session_timeout), Some(renew_interval), Some(op_timeout), Some(fencing_budget)] =
         KEYS.map(|key| duration(reader, key))
     else {
-        return; // one of them has a fault of its own
+        return; // already reported
     };
     let timing = Timing { session_timeout, renew_interval, op_timeout, fencing_budget };
     if let Err(fault) = timing.check() {
-        // All on defaults fits, so the file names at least one of them.
+        // The defaults are valid, so the file must set at least one of these keys.
         let key = KEYS.into_iter().find(|key| reader.names(key)).unwrap_or(KEYS[0]);
         reader.fault(key, fault.what(), fault.mend());
     }

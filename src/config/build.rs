@@ -1,4 +1,4 @@
-//! From checked values to the sections. Nothing can fail here: the table gave every key its kind.
+//! Converts validated values into typed sections. This cannot fail, because the reader has checked every type.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::value::Value;
 use super::{Config, Router};
 use crate::core::records::DurabilityMode;
 
-/// Builds the configuration. The reader has found no fault, so every key that is required or has a default is there.
+/// Builds the configuration. `values` must contain every key that is required or has a default.
 pub(super) fn build(values: Values) -> Config {
     let v = &values;
     Config {
@@ -68,7 +68,7 @@ pub(super) fn build(values: Values) -> Config {
     }
 }
 
-/// What the router needs, which is all that its file has to have.
+/// Builds the router's configuration, which needs none of the server keys.
 pub(super) fn router(v: &Values) -> Router {
     Router { cluster: v.text("cluster"), name: v.text("name"), zookeeper: zookeeper(v), route: route(v), log: log(v) }
 }
@@ -168,7 +168,7 @@ fn tags(v: &Values) -> Tags {
     v.by_path.keys().filter_map(tag).collect()
 }
 
-/// The table of keys and this file disagree: a mistake in the program that loading any file at all shows.
+/// Panics because the key table and this module disagree. Loading any file exposes such a bug.
 fn wrong_kind(path: &str, found: Option<&Value>) -> ! {
     unreachable!("`{path}` has an unexpected type: {found:?}")
 }
@@ -197,7 +197,7 @@ impl Values {
         }
     }
 
-    /// The table's limits keep every number within the type that a section has for it.
+    /// The ranges in the key table guarantee that the value fits `T`.
     fn number<T: TryFrom<u64>>(&self, path: &str) -> T {
         let value = self.by_path.get(path);
         match value {
@@ -217,7 +217,7 @@ impl Values {
         }
     }
 
-    /// None as well for `off`.
+    /// Returns `None` if the key is unset or `off`.
     fn address_if(&self, path: &str) -> Option<HostPort> {
         match self.by_path.get(path) {
             Some(Value::Address(address)) => Some(address.clone()),
@@ -238,7 +238,7 @@ impl Values {
         self.texts_if(path).map(CommandLine)
     }
 
-    /// Whichever of the three forms is there.
+    /// Returns the secret from whichever of its three forms is set.
     fn secret(&self, path: &str) -> Secret {
         let forms = ["", "_file", "_env"].map(|form| self.by_path.get(&format!("{path}{form}")));
         match forms.into_iter().flatten().next() {

@@ -1,34 +1,33 @@
-//! The YAML document as a tree that keeps what serde's own types lose: duplicate keys and where everything stands.
+//! A YAML tree that preserves duplicate keys and can report line numbers.
 //!
-//! The YAML crate keeps the places of its events to itself, except in errors. So a place is found by reading the
-//! document again and failing on purpose where it is wanted ([`Document::line_of`]). That costs one parse a fault and
-//! needs no second, home-made reading of YAML that might disagree with the first.
+//! `serde_yaml` exposes positions only in errors, so [`Document::line_of`] parses again and deliberately fails at the
+//! requested node. This costs one parse per error, but avoids a second YAML parser that could disagree with the first.
 
 use std::fmt;
 
 use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// A value of the document.
+/// A YAML value.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Node {
     /// `~`, `null` or nothing at all after the colon.
     Null,
     /// `true` or `false`.
     Flag(bool),
-    /// A whole number.
+    /// An integer.
     Integer(i128),
-    /// Another number.
+    /// A floating-point number.
     Float(f64),
-    /// Anything else that is neither list nor map.
+    /// Any other scalar.
     Text(String),
     /// A list.
     List(Vec<Node>),
-    /// A map, in the order of the file and with its duplicates.
+    /// A mapping in file order, including duplicate keys.
     Map(Vec<(String, Node)>),
 }
 
 impl Node {
-    /// What kind of value this is, for messages; shows nothing of its content.
+    /// Returns the type name for error messages. Never reveals the value.
     pub(super) fn kind(&self) -> &'static str {
         match self {
             Node::Null => "nothing",
@@ -41,7 +40,7 @@ impl Node {
     }
 }
 
-/// A way through the tree: the index of an entry in its map, or of an item in its list, level by level.
+/// The path to a node: its index in the enclosing map or list at each level.
 pub(super) type Address = Vec<usize>;
 
 /// A parsed document with its text.
@@ -51,7 +50,7 @@ pub(super) struct Document<'t> {
 }
 
 impl<'t> Document<'t> {
-    /// Parses; the error is the parser's message and, where known, the line.
+    /// Parses `text`. The error holds the line number, if known, and the parser's message.
     pub(super) fn parse(text: &'t str) -> Result<Self, (Option<usize>, String)> {
         match serde_yaml::from_str::<Node>(text) {
             Ok(root) => Ok(Self { text, root }),
@@ -59,7 +58,7 @@ impl<'t> Document<'t> {
         }
     }
 
-    /// The line, from 1, of the key or list item at `address`.
+    /// Returns the 1-based line of the key or list item at `address`.
     pub(super) fn line_of(&self, address: &[usize]) -> Option<usize> {
         let probe = Probe(address).deserialize(serde_yaml::Deserializer::from_str(self.text));
         probe.err().and_then(|e| e.location()).map(|l| l.line())
@@ -85,7 +84,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
         Ok(Node::Null)
     }
 
-    /// A text without any value: empty, or comments alone.
+    /// Called for a document that is empty or has only comments.
     fn visit_none<E>(self) -> Result<Node, E> {
         Ok(Node::Null)
     }
@@ -141,7 +140,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
     }
 }
 
-/// Reads up to an address and fails there, so that the error carries the place.
+/// Parses up to an address and fails there, so that the error carries the position.
 struct Probe<'a>(&'a [usize]);
 
 impl<'de> DeserializeSeed<'de> for Probe<'_> {
@@ -152,8 +151,7 @@ impl<'de> DeserializeSeed<'de> for Probe<'_> {
     }
 }
 
-/// With an address left, goes on into a map or list. Without, the default methods of the trait fail for whatever
-/// value there is, which is the purpose.
+/// Descends into maps and lists along the address. At a scalar, the trait's default methods raise the intended error.
 impl<'de> Visitor<'de> for Probe<'_> {
     type Value = ();
 
@@ -175,7 +173,7 @@ impl<'de> Visitor<'de> for Probe<'_> {
             entries.next_entry::<IgnoredAny, IgnoredAny>()?;
         }
         if rest.is_empty() {
-            // The key's line, not its value's: a section's value begins a line later, and a missing one nowhere.
+            // Use the key's line: a section's value starts a line later, and a missing value has no line.
             return entries.next_key_seed(Probe(rest)).map(drop);
         }
         entries.next_key::<IgnoredAny>()?;
@@ -187,7 +185,7 @@ impl<'de> Visitor<'de> for Probe<'_> {
 mod tests {
     use super::*;
 
-    /// Finds the address of a dotted path, numbers for list items; the last of duplicates.
+    /// Resolves a dotted path. Numbers index lists, and the last duplicate key wins.
     fn address(root: &Node, path: &str) -> Address {
         let mut node = root;
         let mut address = Vec::new();

@@ -1,27 +1,27 @@
-//! What is wrong with a configuration file: all of it at once, each with its place and its mend.
+//! Configuration errors, each with a location and a hint.
 
 use std::fmt;
 
-/// One fault.
+/// One configuration error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
-    /// Line in the file, from 1; for a key that is missing, the line of the section it belongs in. None where the
-    /// file itself could not be read.
+    /// The 1-based line of the key, or of its section if the key is missing. `None` if there is no line to point at, as
+    /// for an unreadable file.
     pub line: Option<usize>,
-    /// The key's full path, `failover.durability`; empty where the file as a whole is at fault.
+    /// The full key, such as `failover.durability`. Empty if the error concerns the whole file.
     pub key: String,
-    /// What is wrong. Never shows a secret.
+    /// The problem. Never contains a secret.
     pub what: String,
-    /// What to do about it.
+    /// How to fix the problem.
     pub mend: String,
 }
 
-/// Every fault of one file, in the order of its lines.
+/// All errors in one file, sorted by line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Faults {
-    /// The file, as it was named.
+    /// The file name, as the caller gave it.
     pub file: String,
-    /// At least one.
+    /// The errors. Never empty.
     pub faults: Vec<Fault>,
 }
 
@@ -33,13 +33,13 @@ impl Faults {
 }
 
 impl Faults {
-    /// The first of them as it is displayed.
+    /// Formats the first error.
     #[must_use]
     pub fn first(&self) -> String {
         self.faults.first().map(|fault| self.in_line(fault)).unwrap_or_default()
     }
 
-    /// `agent.yaml:12: failover.durability: what is wrong — what to do`.
+    /// Formats an error as `agent.yaml:12: failover.durability: <problem>; hint: <fix>`.
     fn in_line(&self, fault: &Fault) -> String {
         let line = fault.line.map(|line| format!(":{line}")).unwrap_or_default();
         let key = if fault.key.is_empty() { String::new() } else { format!(": {}", fault.key) };
@@ -48,7 +48,7 @@ impl Faults {
 }
 
 impl fmt::Display for Faults {
-    /// One line a fault.
+    /// Writes one line per error.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lines: Vec<String> = self.faults.iter().map(|fault| self.in_line(fault)).collect();
         f.write_str(&lines.join("\n"))

@@ -1,51 +1,51 @@
-//! The table of keys: the one place that knows their names, defaults, limits and meaning.
+//! The key table: the name, default, range and description of every configuration key.
 //!
-//! The reader, the defaults, `config show`, reloading and the check of `agent.yaml.example` all go by this table. A
-//! new key is a line here, a field in [`super::sections`], and a line in `agent.yaml.example`.
+//! It drives parsing, defaults, `config show`, reloads and the tests of `agent.yaml.example`. A new key needs an entry
+//! here, a field in [`super::sections`] and a line in `agent.yaml.example`.
 
 use super::rule;
 use super::value::Kind;
 
-/// What holds where the file does not name a key.
+/// What happens if the file omits a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fallback {
-    /// Nothing can: the file must name it.
+    /// Omitting the key is an error.
     Required,
-    /// Nothing is set.
+    /// The key has no value.
     Unset,
-    /// This, as it would be typed.
+    /// A fixed default, in YAML syntax.
     Is(&'static str),
-    /// Found out when the file is loaded, in the way the text says.
+    /// The default is detected at load time. The string describes how.
     FoundOut(&'static str),
 }
 
-/// What a reload (SIGHUP) does with a change. Says what the running agent does: whoever lets a reload take over one more
-/// key changes its line in [`KEYS`] and its mark in `agent.yaml.example`.
+/// How a reload (SIGHUP) treats a changed key. When you make a key reloadable in the agent, update both [`KEYS`] and
+/// its marker in `agent.yaml.example`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnReload {
-    /// It takes effect.
+    /// The new value takes effect.
     Applied,
-    /// It is left as it was, and the log says that it needs a restart.
+    /// The old value stays, and the agent logs that a restart is needed.
     NeedsRestart,
 }
 
-/// A key of the file.
+/// A configuration key.
 pub struct Key {
-    /// Its full path, `zookeeper.session_timeout`; [`TAGS`] stands for all tags.
+    /// The full path, such as `zookeeper.session_timeout`. [`TAGS`] represents all tags.
     pub path: &'static str,
-    /// What holds without it.
+    /// What happens if the key is omitted.
     pub default: Fallback,
-    /// What a reload does with it.
+    /// Whether a reload applies a change.
     pub on_reload: OnReload,
-    /// What it means, in a few words.
+    /// A short description.
     pub meaning: &'static str,
     pub(super) kind: Kind,
 }
 
-/// The path under which [`KEYS`] holds the tags, whose names are free.
+/// The placeholder path in [`KEYS`] for tags, which have user-defined names.
 pub const TAGS: &str = "tags.<name>";
 
-/// The key of a path; every tag has the same one.
+/// Looks up a key by path. All tags share one entry.
 #[must_use]
 pub fn find(path: &str) -> Option<&'static Key> {
     let path = if path.starts_with("tags.") { TAGS } else { path };

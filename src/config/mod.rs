@@ -1,15 +1,14 @@
-//! The configuration: `agent.yaml` as typed → a [`Config`] that can work, or all its faults at once.
+//! Parses `agent.yaml` into a validated [`Config`], or reports all of its errors at once.
 //!
-//! What lives here: the table of keys ([`keys`]), the reading of the file by that table, the rules between keys, and
-//! what an operator sees of it (faults, `config show`, what a reload changes). What may not: any use of the values.
-//! Nothing here connects, and the only files opened are `agent.yaml` and those that hold a secret.
+//! This module also provides the data for `config show` and reloads. It never acts on the values: it makes no
+//! connections, and opens only `agent.yaml` and password files.
 //!
-//! | step | module |
+//! | Step | Modules |
 //! | --- | --- |
-//! | text → tree with duplicates and lines | `document` |
-//! | tree → values by the table of keys, defaults filled in | `reader`, `value`, `rule`, [`keys`] |
-//! | rules between keys, what is found out | `between` |
-//! | values → sections | `build`, [`sections`] |
+//! | Parse YAML, keeping duplicates and line numbers | `document` |
+//! | Validate each key and fill in defaults | `reader`, `value`, `rule`, [`keys`] |
+//! | Validate across keys and detect defaults | `between` |
+//! | Build the typed sections | `build`, [`sections`] |
 
 mod address;
 mod between;
@@ -42,17 +41,17 @@ use sections::{
 };
 use value::Value;
 
-/// Where the file is looked for without `--config`.
+/// The default for `--config`.
 pub const DEFAULT_PATH: &str = "/etc/mysql-ha-agent/agent.yaml";
 
-/// A configuration that can work. Its fields mirror the file; see `agent.yaml.example`.
+/// A validated configuration. The fields mirror `agent.yaml.example`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
     /// The replica set's name.
     pub cluster: String,
     /// This agent's name, unique within the cluster.
     pub name: String,
-    /// Room or data centre.
+    /// The availability zone or data centre.
     pub zone: Option<String>,
     /// `zookeeper.*`
     pub zookeeper: ZooKeeper,
@@ -76,17 +75,17 @@ pub struct Config {
     pub route: Route,
     /// `tags.*`
     pub tags: Tags,
-    /// What must outlive a restart.
+    /// The directory for persistent state.
     pub state_dir: PathBuf,
-    /// The lease file shared with the guard.
+    /// The directory of the lease file shared with the guard.
     pub run_dir: PathBuf,
     /// `log.*`
     pub log: Log,
-    /// The same once more by key, for what goes by the table of keys.
+    /// The same values by key, for `config show` and reloads.
     values: Values,
 }
 
-/// What the router goes by: it also runs where no MySQL is, so its file may leave the agent's keys out.
+/// The router's configuration. The router can run on hosts without MySQL, so the agent's keys are optional.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Router {
     /// The replica set's name.
@@ -101,12 +100,12 @@ pub struct Router {
     pub log: Log,
 }
 
-/// Who is going to use the file.
+/// The program that reads the file, which determines the required keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reads {
-    /// The agent beside a server, and the verbs that act on that or examine it.
+    /// The agent, or a subcommand that uses the local server.
     Agent,
-    /// Verbs that ask ZooKeeper alone, from any host. A file that names a server is read as the agent's all the same.
+    /// A subcommand that only needs ZooKeeper. A file with a `mysql` section is still validated as an agent's.
     Client,
     /// The router.
     Router,
@@ -115,16 +114,16 @@ enum Reads {
 /// Reads the file at `path`.
 ///
 /// # Errors
-/// All its [`Faults`], or that it cannot be read. Exit code 2; on a reload, the old configuration stays in force.
+/// All [`Faults`] of an invalid or unreadable file. Callers exit with code 2, or keep the old values on a reload.
 pub fn load(path: &Path) -> Result<Config, Faults> {
     open(path, parse)
 }
 
-/// Reads the file at `path` for a verb that asks ZooKeeper alone. Where it has no `mysql` section, `cluster` and `zookeeper.hosts` are
-/// enough ([`Config::names_server`]).
+/// Reads the file at `path` for a subcommand that only needs ZooKeeper. Without a `mysql` section, only `cluster` and
+/// `zookeeper.hosts` are required ([`Config::names_server`]).
 ///
 /// # Errors
-/// As [`load`].
+/// See [`load`].
 pub fn load_client(path: &Path) -> Result<Config, Faults> {
     open(path, parse_client)
 }
@@ -153,23 +152,20 @@ fn open<T>(path: &Path, parse: impl Fn(&str, &str, value::Environment<'_>) -> Re
     }
 }
 
-/// Reads `text`, which faults name as `file_name`; `env` looks environment variables up.
+/// Parses `text`. Errors refer to it as `file_name`, and `env` looks up environment variables.
 ///
-/// Files that hold a secret are opened, and the host's name and MySQL's usual sockets looked at where the text leaves
-/// them open; nothing else outside the text matters.
+/// The only other inputs are password files and, for omitted keys, the host name and MySQL's default socket paths.
 ///
 /// # Errors
-/// All its [`Faults`].
+/// All [`Faults`] in the text.
 pub fn parse(text: &str, file_name: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Config, Faults> {
     read(text, file_name, env, Reads::Agent).map(build::build)
 }
 
-/// The same for a verb that asks ZooKeeper alone.
 fn parse_client(text: &str, file_name: &str, env: value::Environment<'_>) -> Result<Config, Faults> {
     read(text, file_name, env, Reads::Client).map(build::build)
 }
 
-/// The same for the router.
 fn parse_router(text: &str, file_name: &str, env: value::Environment<'_>) -> Result<Router, Faults> {
     read(text, file_name, env, Reads::Router).map(|values| build::router(&values))
 }
@@ -196,32 +192,33 @@ fn read(text: &str, file_name: &str, env: value::Environment<'_>, who: Reads) ->
     if faults.is_empty() { Ok(values) } else { Err(Faults::new(file_name, faults)) }
 }
 
-/// What a reload would do, by key.
+/// The keys that differ in a reloaded file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Differences {
     /// Keys whose change takes effect.
     pub applied: Vec<String>,
-    /// Keys whose change is left alone until a restart.
+    /// Keys whose change needs a restart.
     pub needs_restart: Vec<String>,
 }
 
 impl Config {
-    /// Whether the file names a server of this host. Without one, which [`load_client`] alone lets pass, what stands in `mysql` and
-    /// `failover.durability` means nothing.
+    /// Returns whether the file configures a local server. If not, `mysql` and `failover.durability` are meaningless.
+    /// Only [`load_client`] accepts such a file.
     #[must_use]
     pub fn names_server(&self) -> bool {
-        // No file can hold an empty one.
+        // Validation rejects an empty user, so only the placeholder is empty.
         !self.mysql.user.is_empty()
     }
 
-    /// Where mysqld's socket may be, where the file leaves that open. While mysqld is down nobody can tell which of them it is.
+    /// Returns the possible socket paths, or none if the file sets the endpoint. The right path cannot be detected
+    /// while mysqld is down.
     #[must_use]
     pub fn usual_sockets(&self) -> &'static [&'static str] {
         let is_open = self.values.found_out.contains("mysql.socket");
         if is_open && matches!(self.mysql.endpoint, Endpoint::Socket(_)) { &between::SOCKETS } else { &[] }
     }
 
-    /// The terms of a lease, with T as `granted` by the ensemble (or `zookeeper.session_timeout` before that).
+    /// Returns the lease timing for the `granted` session timeout. Pass the requested one before connecting.
     #[must_use]
     pub fn timing(&self, granted: Duration) -> Timing {
         Timing {
@@ -232,21 +229,21 @@ impl Config {
         }
     }
 
-    /// P, with T as `granted`: how long an acknowledged heartbeat lets a primary write that has lost ZooKeeper. None where none
-    /// fits.
+    /// Returns the failsafe window: how long an acknowledged heartbeat keeps a primary writable without ZooKeeper.
+    /// `None` if no window fits the `granted` session timeout.
     #[must_use]
     pub fn proof_length(&self, granted: Duration) -> Option<Duration> {
         timing::proof_length(granted, self.heartbeat.interval, self.heartbeat.timeout, self.fencing.budget)
     }
 
-    /// Everything in force as YAML, defaults included. A secret in the file is shown as `***`; one from elsewhere as
-    /// the file or variable it came from.
+    /// Returns the effective configuration as YAML, including defaults. Inline secrets appear as `***`, and others as
+    /// the name of their file or variable.
     #[must_use]
     pub fn masked_yaml(&self) -> String {
         serde_yaml::to_string(&self.masked()).unwrap_or_else(|e| format!("# cannot be shown: {e}\n"))
     }
 
-    /// The same as a tree, for `--json`.
+    /// Returns the masked configuration as a tree, for `--json`.
     #[must_use]
     pub fn masked(&self) -> impl serde::Serialize + use<> {
         let mut root = serde_yaml::Mapping::new();
@@ -257,7 +254,7 @@ impl Config {
                 None => path.as_str() == key.path,
             });
             for (path, value) in named {
-                // A tag's name may hold dots.
+                // Tag names can contain dots.
                 let parts: Vec<&str> = match path.strip_prefix("tags.") {
                     Some(tag) => vec!["tags", tag],
                     None => path.split('.').collect(),
@@ -268,7 +265,7 @@ impl Config {
         root
     }
 
-    /// Which keys differ in `new`, and what a reload does with each.
+    /// Returns the keys that differ in `new`, grouped by whether a reload applies them.
     #[must_use]
     pub fn reload_differences(&self, new: &Config) -> Differences {
         let mut differences = Differences::default();
@@ -288,7 +285,7 @@ impl Config {
         differences
     }
 
-    /// What is in force after a reload of `new`: its values where a reload applies them, else the present ones.
+    /// Returns this configuration with the reloadable keys taken from `new`.
     #[must_use]
     pub fn reloaded(&self, new: &Config) -> Config {
         let applied = |path: &str| keys::find(path).is_some_and(|key| key.on_reload == OnReload::Applied);
@@ -299,7 +296,7 @@ impl Config {
         build::build(values)
     }
 
-    /// The environment variables that hold secrets (`password_env`): no program that we run needs them.
+    /// Returns the `password_env` variable names, which child processes should not inherit.
     #[must_use]
     pub fn secret_variables(&self) -> Vec<String> {
         let secrets = [&self.mysql.password, &self.mysql.replication.password];
@@ -312,7 +309,7 @@ impl Config {
     }
 }
 
-/// A key's default as a value, read in the way a typed one is; none where there is no fixed one.
+/// Parses a key's default like user input. Returns `None` if the key has no fixed default.
 fn default_value(key: &Key) -> Option<Value> {
     let Fallback::Is(text) = key.default else { return None };
     let document = Document::parse(text).ok()?;

@@ -1,6 +1,6 @@
-//! Walks the document by the table of keys and collects every fault on the way.
+//! Validates the document against the key table and collects all errors.
 //!
-//! Serde would stop at the first fault, and an operator at 3 a.m. would mend the file line by line.
+//! Serde would stop at the first error, forcing the operator to fix the file one line at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,22 +11,22 @@ use super::keys::{self, Fallback, KEYS};
 use super::rule;
 use super::value::{Environment, Objection, Value};
 
-/// Every key that has a value, by path; what holds by default included.
+/// All values by key, including defaults.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Values {
     pub(super) by_path: BTreeMap<String, Value>,
-    /// Keys of [`Fallback::FoundOut`] that the file leaves open. What is found may differ from one load to the next
-    /// (a socket is there while mysqld runs), which must not look like a change of the file.
+    /// The [`Fallback::FoundOut`] keys that the file omits. Detected values can vary, because a socket exists only
+    /// while mysqld runs. A reload must not report that as a change.
     pub(super) found_out: BTreeSet<&'static str>,
 }
 
-/// The state of one reading.
+/// The state of one validation pass.
 pub(super) struct Reader<'d> {
     document: &'d Document<'d>,
     env: Environment<'d>,
-    /// Where the keys and sections stand that the file has.
+    /// The position of each key and section in the file.
     places: BTreeMap<String, Address>,
-    /// As whose the file is judged.
+    /// The program whose validation rules apply.
     pub(super) who: Reads,
     pub(super) values: Values,
     pub(super) faults: Vec<Fault>,
@@ -37,7 +37,7 @@ impl<'d> Reader<'d> {
     pub(super) fn read(document: &'d Document<'d>, env: Environment<'d>, who: Reads) -> Self {
         let (places, values, faults) = (BTreeMap::new(), Values::default(), Vec::new());
         let mut reader = Self { document, env, places, who, values, faults };
-        // Anything else is an empty file; `parse` has refused the rest.
+        // The caller has already rejected any other root.
         if let Node::Map(entries) = &document.root {
             reader.section("", entries, &[]);
         }
@@ -51,12 +51,12 @@ impl<'d> Reader<'d> {
         reader
     }
 
-    /// Whether the file names this key, rightly or wrongly.
+    /// Returns whether the file contains this key, even with an invalid value.
     pub(super) fn names(&self, path: &str) -> bool {
         self.places.contains_key(path)
     }
 
-    /// A fault of a key that is there, or of one that is missing: then at the line of the section it belongs in.
+    /// Records an error at the key's line, or at its section's line if the key is missing.
     pub(super) fn fault(&mut self, path: &str, what: impl Into<String>, mend: impl Into<String>) {
         let mut place = path;
         while !self.places.contains_key(place) {
@@ -80,13 +80,13 @@ impl<'d> Reader<'d> {
             let path = format!("{prefix}{name}");
             let address = [above, &[index]].concat();
             if let Some(first) = seen.insert(name, index) {
-                // YAML leaves open which one counts; so does no reader of the file agree with the next.
+                // YAML parsers disagree on which duplicate wins.
                 let line = self.document.line_of(&[above, &[first]].concat()).unwrap_or(1);
                 self.fault_at(&address, &path, format!("is already set on line {line}"), "remove one of them".into());
                 continue;
             }
             if name.contains('.') && prefix != "tags." {
-                // `a.b: 1` is a key with a dot in its name, not `b` below `a`; it would look known by its path.
+                // `a.b: 1` is not `b` nested in `a`, but would match its path.
                 self.fault_at(&address, &path, "unknown key".into(), did_you_mean(prefix, name));
             } else if is_section(&path) {
                 self.places.insert(path.clone(), address.clone());
@@ -129,7 +129,7 @@ impl<'d> Reader<'d> {
         }
     }
 
-    /// Gives a key the file does not name its default, by the same way a typed value takes.
+    /// Applies the default for an omitted key, or reports it as missing.
     fn fill_in(&mut self, key: &'static keys::Key, is_needed: bool) {
         if self.names(key.path) {
             return;
@@ -154,7 +154,7 @@ fn is_section(path: &str) -> bool {
     KEYS.iter().any(|key| key.path.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')))
 }
 
-/// The names that may stand below `prefix`, in the order of the table.
+/// Returns the valid names directly below `prefix`, in table order.
 fn known(prefix: &str) -> Vec<&'static str> {
     let mut names: Vec<&str> = Vec::new();
     for key in KEYS {
@@ -167,7 +167,7 @@ fn known(prefix: &str) -> Vec<&'static str> {
     names
 }
 
-/// The mend for an unknown key: the near one here, the same one elsewhere, or all there are.
+/// Returns a hint for an unknown key: a similar sibling, the same name in another section, or all valid siblings.
 fn did_you_mean(prefix: &str, name: &str) -> String {
     let path = format!("{prefix}{name}");
     if name.contains('.') && (keys::find(&path).is_some() || is_section(&path)) {

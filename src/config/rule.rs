@@ -1,13 +1,13 @@
-//! Rules for texts: names, paths, identifiers. Each says what is wrong and how to mend it.
+//! Validators for names, paths and identifiers.
 
-/// What is wrong, and the mend.
+/// The error is `(problem, hint)`.
 type Verdict = Result<(), (String, String)>;
 
 fn unless(good: bool, text: &str, why: &str, mend: &str) -> Verdict {
     if good { Ok(()) } else { Err((format!("`{text}` {why}"), mend.to_owned())) }
 }
 
-/// 1 to 64 of `allowed`, and nothing that ZooKeeper or a file system takes for the folder itself.
+/// Accepts 1 to 64 `allowed` bytes, except `.` and `..`, which are special in ZooKeeper and file system paths.
 fn is_name(text: &str, allowed: fn(&u8) -> bool) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(|b| allowed(&b)) && text != "." && text != ".."
 }
@@ -25,7 +25,7 @@ pub(super) fn cluster(text: &str) -> Verdict {
     unless(good, text, "is not a valid cluster name", "use 1 to 64 lower-case letters, digits, `.`, `_` or `-`")
 }
 
-/// Stands in ZooKeeper paths and in file names.
+/// Agent names appear in ZooKeeper paths and file names.
 pub(super) fn name(text: &str) -> Verdict {
     unless(is_name(text, name_byte), text, "is not a valid agent name", "use 1 to 64 letters, digits, `.`, `_` or `-`")
 }
@@ -59,7 +59,7 @@ pub(super) fn host(text: &str) -> Verdict {
     unless(good, text, "is not a valid host", "use a host name or IP address, and set the port in mysql.port")
 }
 
-/// Longer account names are refused by MySQL.
+/// MySQL limits user names to 32 characters.
 pub(super) fn user(text: &str) -> Verdict {
     unless(
         text.chars().count() <= 32,
@@ -69,7 +69,7 @@ pub(super) fn user(text: &str) -> Verdict {
     )
 }
 
-/// Stands unquoted in statements, and a name with more in it has no purpose here.
+/// The schema name appears unquoted in SQL statements.
 pub(super) fn schema(text: &str) -> Verdict {
     let good =
         is_name(text, |b| b.is_ascii_alphanumeric() || b"_$".contains(b)) && !text.bytes().all(|b| b.is_ascii_digit());

@@ -2,17 +2,17 @@
 
 use std::fmt;
 
-/// A password. `Debug` and `Display` print `***`; the text comes out through [`Secret::reveal`] alone.
+/// A password. `Debug` and `Display` print `***`. Only [`Secret::reveal`] returns the text.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret {
     text: String,
     origin: SecretOrigin,
 }
 
-/// Which of the three forms gave a secret.
+/// Where a secret came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SecretOrigin {
-    /// `password`: stands in the file itself.
+    /// `password`: the configuration file itself.
     Inline,
     /// `password_file`: the content of that file, without its last line break.
     File(String),
@@ -21,19 +21,19 @@ pub enum SecretOrigin {
 }
 
 impl Secret {
-    /// A secret and where it came from.
+    /// Wraps a password.
     #[must_use]
     pub fn new(text: String, origin: SecretOrigin) -> Self {
         Self { text, origin }
     }
 
-    /// The secret itself: for the client libraries only.
+    /// Returns the plain text, for passing to a client library.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.text
     }
 
-    /// Which of the three forms gave it.
+    /// Returns where the secret came from.
     #[must_use]
     pub fn origin(&self) -> &SecretOrigin {
         &self.origin

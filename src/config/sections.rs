@@ -13,21 +13,21 @@ pub use crate::core::records::Mode;
 /// `zookeeper.*`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ZooKeeper {
-    /// Members of the ensemble, at least one, none twice.
+    /// The ZooKeeper servers. Not empty, and without duplicates.
     pub hosts: Vec<HostPort>,
-    /// Parent of all clusters; `/` or without a slash at its end.
+    /// The parent node of all clusters. Has no trailing slash unless it is `/`.
     pub root: String,
-    /// T as asked for. All arithmetic uses what the ensemble granted.
+    /// The requested lease TTL. All calculations use the value that ZooKeeper granted.
     pub session_timeout: Duration,
-    /// Between two renewals of the lease.
+    /// The time between lease renewals.
     pub renew_interval: Duration,
-    /// One call's limit; also when a silent connection is given up for another member.
+    /// The request timeout, after which another ZooKeeper server is tried.
     pub op_timeout: Duration,
-    /// Digest authentication, where a user is given.
+    /// Digest authentication, if a user is set.
     pub auth: Option<Auth>,
     /// Who may read `topology` and `history`.
     pub readers: Readers,
-    /// TLS, where any of its files is given.
+    /// TLS settings, if configured.
     pub tls: Option<Tls>,
 }
 
@@ -49,12 +49,12 @@ pub enum Readers {
     Digests(Vec<String>),
 }
 
-/// `zookeeper.tls.*` and `mysql.tls.*`. Absolute paths; whether the files are there is not checked here.
+/// `zookeeper.tls.*` and `mysql.tls.*`. Paths are absolute, but the files may not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tls {
-    /// Authorities that sign the other side's certificates; nobody else's are accepted.
+    /// The only CAs trusted to sign server certificates.
     pub ca_file: PathBuf,
-    /// Own certificate and its key; given together or not at all.
+    /// The client certificate and its private key.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
@@ -69,7 +69,7 @@ pub struct Mysql {
     pub password: Secret,
     /// The server's `admin_address`, for when its connections are exhausted.
     pub admin: Option<HostPort>,
-    /// TLS for TCP connections, where any of its files is given.
+    /// TLS settings for TCP connections, if configured.
     pub tls: Option<Tls>,
     /// Where replicas and clients reach this server.
     pub advertise: HostPort,
@@ -82,7 +82,7 @@ pub struct Mysql {
 /// How the agent reaches its own server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Endpoint {
-    /// `mysql.socket`, or the one that was found. The process behind it can be watched.
+    /// `mysql.socket`, or the detected socket. It also identifies the mysqld process to monitor.
     Socket(PathBuf),
     /// `mysql.host` and `mysql.port`.
     Tcp(HostPort),
@@ -102,42 +102,42 @@ pub struct Replication {
 /// `heartbeat.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// Between two probes.
+    /// The time between probes.
     pub interval: Duration,
-    /// One probe's limit.
+    /// The probe timeout.
     pub timeout: Duration,
-    /// Further tries, while the process lives, before a probe counts as failed.
+    /// Extra probes before a running mysqld counts as failed.
     pub retries: u32,
-    /// Between those tries.
+    /// The time between retries.
     pub retry_interval: Duration,
     /// How long a server may answer without making progress.
     pub stall_timeout: Duration,
-    /// How long a mysqld that has exited may take to be back.
+    /// How long to wait for an exited mysqld to restart.
     pub exit_grace: Duration,
     /// Successes in a row before a failed server counts as healthy, at least 1.
     pub recover_after: u32,
-    /// Where the `heartbeat` table lives; needs no quoting in statements.
+    /// The schema of the `heartbeat` table. Safe to use unquoted.
     pub schema: String,
 }
 
 /// `failover.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failover {
-    /// What is done without being told.
+    /// What the agent does automatically.
     pub mode: Mode,
-    /// What the file proposes; in force is what stands in `topology`.
+    /// The requested mode. The effective mode is the one in `topology`.
     pub durability: DurabilityMode,
     /// Acknowledgements a commit waits for in `lossless`, at least 1.
     pub sync_replicas: u32,
-    /// Among equally advanced replicas the highest wins; 0: never promoted.
+    /// The highest priority wins among equally advanced replicas. 0 prevents promotion.
     pub priority: u32,
     /// `async`: a replica further behind is not promoted automatically.
     pub max_lag: Duration,
-    /// No second automatic failover within it.
+    /// The minimum time between automatic failovers.
     pub cooldown: Duration,
-    /// For applying what was received.
+    /// How long a candidate may take to apply its relay log.
     pub catch_up_timeout: Duration,
-    /// Stay writable while the whole ensemble is lost and the replicas acknowledge.
+    /// Stay writable during a ZooKeeper outage while replicas acknowledge.
     pub failsafe: bool,
 }
 
@@ -146,7 +146,7 @@ pub struct Failover {
 pub struct Degrade {
     /// The period of the semi-sync check. `None` (`0` in the file) means twice `heartbeat.interval`.
     pub check_period: Option<Duration>,
-    /// Failures in a row before `lossless` degrades, and successes before it is restored; none: never (`0`).
+    /// Consecutive failures before `lossless` degrades, and successes before it is restored. `None` (`0`) means never.
     pub allow_times: Option<u32>,
 }
 
@@ -157,15 +157,15 @@ pub struct CommandLine(pub Vec<String>);
 /// `fencing.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fencing {
-    /// Time kept before the lease's end for making the server read-only.
+    /// The time reserved for fencing before the lease expires.
     pub budget: Duration,
-    /// End client connections when the server becomes read-only.
+    /// Disconnect clients when the server becomes read-only.
     pub kill_connections: bool,
-    /// Accounts whose connections are left alone as long as they do not block.
+    /// Accounts that stay connected unless they block the fence.
     pub spare_users: Vec<String>,
     /// Runs before SIGKILL, which follows if mysqld is still running.
     pub command: Option<CommandLine>,
-    /// Where the process cannot be found through the socket.
+    /// Identifies mysqld if its process cannot be found through the socket.
     pub mysqld_pid_file: Option<PathBuf>,
 }
 
@@ -174,63 +174,63 @@ pub use crate::core::rejoin::Policy as RejoinPolicy;
 /// `rejoin.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejoin {
-    /// What a returning server does.
+    /// How a returning server rejoins.
     pub policy: RejoinPolicy,
-    /// Whether `prestart` may take back commits that were in flight.
+    /// Whether `prestart` may roll back unacknowledged transactions.
     pub rewind: bool,
 }
 
 /// `hooks.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hooks {
-    /// Before a promotion; failing refuses it.
+    /// Runs before a promotion, and vetoes it by failing.
     pub pre_promote: Option<CommandLine>,
-    /// After a promotion.
+    /// Runs after a promotion.
     pub post_promote: Option<CommandLine>,
-    /// After a primary has become a replica.
+    /// Runs after a primary is demoted.
     pub post_demote: Option<CommandLine>,
-    /// After the server was fenced.
+    /// Runs after the server is fenced.
     pub fenced: Option<CommandLine>,
-    /// When no candidate could be promoted.
+    /// Runs if no candidate could be promoted.
     pub failover_failed: Option<CommandLine>,
-    /// One hook's limit.
+    /// The timeout for each hook.
     pub timeout: Duration,
 }
 
 /// `http.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Http {
-    /// Where to listen; none: `off`.
+    /// The listen address, or `None` for `off`.
     pub listen: Option<HostPort>,
 }
 
 /// `route.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Route {
-    /// Where applications connect that write; none: `off`.
+    /// The listener for read-write connections, or `None` for `off`.
     pub writes: Option<Listen>,
-    /// Where applications connect that only read; none: `off`.
+    /// The listener for read-only connections, or `None` for `off`.
     pub reads: Option<Listen>,
     /// How long a new connection is held while there is no server for it.
     pub wait: Duration,
-    /// Reads go to no replica that is further behind.
+    /// The lag above which a replica gets no new connections.
     pub max_lag: Option<Duration>,
-    /// For the answers under way when a server becomes read-only.
+    /// How long statements may keep running after a server becomes read-only.
     pub drain: Duration,
-    /// Connections through the router at once.
+    /// The maximum number of concurrent connections.
     pub max_connections: usize,
-    /// Where the router answers HTTP; none: `off`.
+    /// The router's HTTP address, or `None` for `off`.
     pub http: Option<HostPort>,
-    /// Whether servers are told who connects, by the PROXY protocol.
+    /// Whether to send client addresses with the PROXY protocol.
     pub proxy_protocol: bool,
-    /// What must outlive a restart of the router.
+    /// The directory for the router's persistent state.
     pub state_dir: PathBuf,
 }
 
-/// Where the router takes connections.
+/// A listen address of the router.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Listen {
-    /// A port.
+    /// A TCP address.
     Tcp(HostPort),
     /// A Unix socket.
     Socket(PathBuf),
@@ -248,7 +248,7 @@ impl fmt::Display for Listen {
 /// `log.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Log {
-    /// The least severity that is logged.
+    /// The minimum severity to log.
     pub level: tracing::Level,
 }
 

@@ -1,4 +1,4 @@
-//! From a value as typed to a value that can work, by the kind its key has in the table.
+//! Validates a YAML value against its type in the key table.
 
 use std::time::Duration;
 
@@ -7,21 +7,21 @@ use super::document::Node;
 use super::secret::{Secret, SecretOrigin};
 use crate::core::duration;
 
-/// A rule that text must keep: what is wrong with it, and the mend.
+/// A string validator. The error is `(problem, hint)`.
 pub(super) type Rule = fn(&str) -> Result<(), (String, String)>;
 
-/// What a key takes.
+/// The type of a key.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
-    /// A duration from the one to the other, in milliseconds.
+    /// A duration in this inclusive range, in milliseconds.
     Duration(u64, u64),
-    /// A whole number from the one to the other.
+    /// An integer in this inclusive range.
     Integer(u64, u64),
     /// `true` or `false`.
     Flag,
     /// One of these words.
     Choice(&'static [&'static str]),
-    /// Text that keeps a rule.
+    /// A string that passes this validator.
     Text(Rule),
     /// `host:port`.
     Address,
@@ -31,9 +31,9 @@ pub(super) enum Kind {
     Listen,
     /// A list of `host:port`, not empty.
     Addresses,
-    /// A list of texts.
+    /// A list of strings.
     Texts,
-    /// A program with its arguments, as a list or as text that is split at blanks.
+    /// A program and its arguments, as a list or a whitespace-separated string.
     Command,
     /// `world`, or a list of digest identities.
     Readers,
@@ -45,7 +45,7 @@ pub(super) enum Kind {
     SecretEnv,
 }
 
-/// A value that can work.
+/// A validated value.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
     Duration(Duration),
@@ -58,10 +58,10 @@ pub(super) enum Value {
     Secret(Secret),
 }
 
-/// Why a value cannot work.
+/// A validation error.
 #[derive(Debug)]
 pub(super) struct Objection {
-    /// Which item of a list; none for the value as a whole.
+    /// The index of the invalid list item, or `None` for the whole value.
     pub(super) item: Option<usize>,
     pub(super) what: String,
     pub(super) mend: String,
@@ -71,7 +71,7 @@ fn object<T>(what: impl Into<String>, mend: impl Into<String>) -> Result<T, Vec<
     Err(vec![Objection { item: None, what: what.into(), mend: mend.into() }])
 }
 
-/// Looks an environment variable up.
+/// Looks up an environment variable.
 pub(super) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
 
 impl Kind {
@@ -116,7 +116,7 @@ impl Kind {
     }
 }
 
-/// A value for messages: scalars as they are, others by kind. Never called for secrets.
+/// Describes a value for an error message. Includes the content of scalars, so never pass a secret.
 fn shown(node: &Node) -> String {
     match node {
         Node::Text(text) => format!("`{text}`"),
@@ -187,7 +187,7 @@ fn address_or_off(node: &Node) -> Result<Value, Vec<Objection>> {
     }
 }
 
-/// Every item of a list through `read`, with all objections.
+/// Applies `read` to every list item and collects all errors.
 fn items<T>(list: &[Node], read: impl Fn(&Node) -> Result<T, Vec<Objection>>) -> Result<Vec<T>, Vec<Objection>> {
     let (mut good, mut bad) = (Vec::new(), Vec::new());
     for (index, node) in list.iter().enumerate() {
@@ -207,7 +207,7 @@ fn addresses(node: &Node) -> Result<Value, Vec<Objection>> {
         return object("is an empty list", "add at least one host:port");
     }
     let read = items(list, address)?;
-    // A member named twice would be tried twice in a row when it is silent, which the timing has no room for.
+    // An unresponsive server listed twice would time out twice, which the lease timing does not allow for.
     for (index, one) in read.iter().enumerate() {
         if read[..index].contains(one) {
             let what = format!("`{one}` is listed twice");
@@ -240,7 +240,7 @@ fn readers(node: &Node) -> Result<Value, Vec<Objection>> {
     }
 }
 
-/// No shell is involved, so text that counts on one is refused rather than passed on with its quotes.
+/// Parses a command. Rejects shell syntax in the string form, because commands run without a shell.
 fn command(node: &Node) -> Result<Vec<String>, Vec<Objection>> {
     let words = match node {
         Node::List(_) => texts(node)?,
@@ -284,7 +284,7 @@ fn secret_from_environment(name: &str, env: Environment<'_>) -> Result<Secret, V
 }
 
 impl Value {
-    /// As it would stand in the file; a secret as `***`, or as the file or variable that gave it.
+    /// Converts the value back to YAML. A secret becomes `***`, or the name of its file or variable.
     pub(super) fn written(&self) -> serde_yaml::Value {
         let list = |items: Vec<String>| items.into_iter().map(serde_yaml::Value::from).collect::<Vec<_>>().into();
         match self {

@@ -1,9 +1,9 @@
-//! What a decision asks the shell to do. Actions are data: the simulation executes the same ones.
+//! The actions that a decision asks the runtime to perform. They are plain data, so the simulation executes them too.
 //!
-//! Each action belongs to one lane. A lane does one thing at a time, and what it changed is read back into the view
-//! before it counts as free again; an action that comes while its lane is busy is dropped, because the next step,
-//! which sees the result, will ask again if it still is right. [`Action::Fence`] has a lane to itself, so that it never
-//! queues behind anything; so has [`Action::StartUnit`], so that nothing queues behind systemd.
+//! Each action belongs to one executor, which runs one action at a time. An executor stays busy until the result has
+//! been read back into the view. Actions sent to a busy executor are dropped, and the next step repeats them if they
+//! are still needed. [`Action::Fence`] has its own executor so that it never waits. [`Action::StartUnit`] has one so
+//! that nothing waits for systemd.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,92 +13,91 @@ use super::reason::Reason;
 use super::records::{AgentRecord, HistoryRecord, Incident, Lease, Master, Pause, SwitchoverRequest, Topology, Vote};
 use super::rejoin::{Begin, Ended};
 
-/// Something to do.
+/// A side effect requested by a decision.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
-    /// Make our server read-only now, with the whole ladder.
+    /// Fence the local server now, escalating as far as necessary.
     Fence(Reason),
-    /// Statements on our own server.
+    /// Run SQL statements.
     Mysql(MysqlAction),
-    /// A write to ZooKeeper, all operations or none.
+    /// Run a ZooKeeper transaction.
     Write(Write),
-    /// What `rejoin` has asked for has come to an end: nothing of it stands in `state_dir` any more.
+    /// Finish a `rejoin` request and remove it from `state_dir`.
     Rejoined(Ended),
-    /// Start mysqld's systemd unit ([`super::rows::restart`]), whatever limits of starts systemd has counted. Looked at once more right before; an
-    /// operator's job for it is never replaced. One that comes while another is under way is dropped.
+    /// Start mysqld's systemd unit ([`super::rows::restart`]), ignoring its start rate limit. The unit is rechecked
+    /// first, and an operator's job is never replaced. Dropped if another start is in progress.
     StartUnit,
-    /// Ask the hook `pre_promote` whether this server may be promoted, for this occasion ([`super::permission`]).
+    /// Run the `pre_promote` hook for this promotion attempt ([`super::permission`]).
     AskHook(String),
-    /// Stop the program and let nothing be changed (exit code 5).
+    /// Exit with code 5 without changing anything.
     Refuse(String),
 }
 
-/// What to do on MySQL servers (one at a time).
+/// An action on a MySQL server. Only one runs at a time.
 #[derive(Debug, Clone, PartialEq)]
 pub enum MysqlAction {
     /// Stop the IO thread and disable replica-side semi-sync, then read both back. The replica then acknowledges
     /// nothing, even if someone restarts the thread (`docs/hazards.md#4-ack-after-vote`).
     StopIo,
-    /// Start the applier alone, so that what was received is applied, and end whoever holds the lock that it waits for. Asked for only while
-    /// there is no primary: writes stand still until it has come to its end.
+    /// Start only the applier, and kill any session that holds a lock it needs. Used only while there is no primary,
+    /// when writes are down until the relay log is applied.
     StartApplier,
-    /// Wait until `set` is executed, at the most `limit` (the step asks again).
+    /// Wait up to `limit` for `set` to be executed. The next step repeats the action if necessary.
     WaitApplied {
-        /// What is to be executed.
+        /// The GTIDs to wait for.
         set: GtidSet,
-        /// One try's limit.
+        /// The timeout for one attempt.
         limit: Duration,
     },
-    /// Take the channel's `SOURCE_DELAY` away, so that what was received is applied at once. Nothing of it is lost, and nothing more is received:
-    /// the IO thread is stopped.
+    /// Clear `SOURCE_DELAY` so that the relay log is applied at once. The relay log is preserved, and the IO thread is
+    /// stopped.
     LiftDelay,
     /// Fetch `set` from a server other than the primary: change the source with the applier running
     /// (`docs/hazards.md#15-relay-log-purge`), wait until `set` is received, and stop the IO thread. If `limit` expires
     /// first, the transfer continues until another `Fetch` completes it or `StopIo` cancels it.
     Fetch {
-        /// `host:port` of the candidate that has it.
+        /// `host:port` of the candidate that has the transactions.
         from: String,
-        /// What to get.
+        /// The GTIDs to fetch.
         set: GtidSet,
-        /// One try's limit.
+        /// The timeout for one attempt.
         limit: Duration,
     },
-    /// Follow the primary: nothing extra here (own set read before the primary's), re-point, start.
+    /// Check for errant transactions as `Compare` does, change the source to the primary, and start replication.
     Follow {
         /// `host:port` of the primary.
         address: String,
-        /// Its UUID; another server at that address is refused.
+        /// The primary's UUID. Any other server at that address is refused.
         server_uuid: String,
-        /// Acknowledge what is received (semi-sync's replica side), or certainly not.
+        /// Whether to enable or disable replica-side semi-sync.
         acknowledge: bool,
     },
-    /// Look whether anything is held here that the primary does not have (own set read before the primary's); changes nothing.
+    /// Check for errant transactions, reading the local GTID set before the primary's. Changes nothing.
     Compare {
         /// `host:port` of the primary.
         address: String,
-        /// Its UUID; another server at that address is refused.
+        /// The primary's UUID. Any other server at that address is refused.
         server_uuid: String,
     },
-    /// The same as `Follow` towards the named target of a planned switch, ahead of its claim. What it will hold by the time it opens
-    /// (the final set of the switch) counts as being there.
+    /// Like `Follow`, but for a switchover target that has not claimed the role yet. GTIDs in `final_set` are not
+    /// errant, because the target applies them before it enables writes.
     FollowTarget {
         /// `host:port` of the target.
         address: String,
-        /// Its UUID; another server at that address is refused.
+        /// The target's UUID. Any other server at that address is refused.
         server_uuid: String,
-        /// All that the target applies before it claims.
+        /// The GTIDs that the target applies before its claim.
         final_set: GtidSet,
         /// As for `Follow`.
         acknowledge: bool,
     },
-    /// Commit on the primary, under the numbers they have here, the heartbeats that our server alone holds; by that they are nothing of its own
-    /// any more.
+    /// Commit this server's errant heartbeats on the primary under the same GTIDs, so that they are no longer errant.
     GiveHeartbeats {
         /// `host:port` of the primary.
         address: String,
-        /// Its UUID; another server at that address is left alone.
+        /// The primary's UUID. Any other server at that address is refused.
         server_uuid: String,
-        /// These transactions, none with a tag.
+        /// The heartbeats' GTIDs, all untagged.
         set: GtidSet,
     },
     /// Commit an empty transaction on the primary for each GTID of `set` that it lacks ([`super::no_ops`]).
@@ -110,52 +109,51 @@ pub enum MysqlAction {
         /// Errant transactions that change no data.
         set: GtidSet,
     },
-    /// Semi-sync's replica side on or off; takes effect by a restart of the IO thread, which is done where it runs.
+    /// Enable or disable replica-side semi-sync. Restarts a running IO thread, which the change needs to take effect.
     Acknowledge {
-        /// Which.
+        /// The new setting.
         on: bool,
     },
-    /// Semi-sync's source side: on with this count, before every commit and without end, or off for 0.
+    /// Configure source-side semi-sync to wait before every commit, without a timeout.
     AwaitAcknowledgements {
-        /// k.
+        /// The ack count. 0 disables semi-sync.
         count: u32,
     },
-    /// Load those of semi-sync's plugins that are missing, switched off. From then on mysqld loads them at each start.
+    /// Install the missing semi-sync plugins, without enabling them. mysqld then loads them at every start.
     LoadSemiSync {
-        /// Our server is a replica: `super_read_only`, which forbids it, is lifted for that moment, and `read_only` stays.
+        /// Briefly clear a replica's `super_read_only`, which forbids the installation. `read_only` stays on.
         lift: bool,
     },
     /// Commit a marker on a separate connection, without waiting for the result. This releases blocked commits that a
     /// replica received before it enabled semi-sync (`docs/hazards.md#16-stuck-commits`).
     CommitMarker,
-    /// End replication for good on a server that takes writes; refused while a thread that receives runs or something
-    /// received is not executed.
+    /// Remove the replication source of a writable server. Refused while the IO thread runs or the relay log has
+    /// unapplied transactions.
     ForgetSource,
     /// Enable writes: stop replication, then clear read-only with a statement that includes the lease deadline
     /// (`docs/hazards.md#14-late-write-enable`).
     Open {
-        /// The end of the lease less the fencing budget; past it the statement leaves the server read-only.
+        /// The lease expiry minus the fencing budget. After this time, the statement leaves the server read-only.
         not_after: super::time::Moment,
-        /// How many replicas have to acknowledge a commit (`lossless`, semi-sync is switched on before the server is
-        /// opened); 0 leaves semi-sync as it is.
+        /// The ack count for `lossless` mode. Semi-sync is enabled before writes are. 0 leaves semi-sync unchanged.
         acknowledgements: u32,
     },
-    /// Look whether somebody would hold [`MysqlAction::Close`] up; changes nothing.
+    /// Check whether a session would block [`MysqlAction::Close`]. Changes nothing.
     LookBeforeClose,
-    /// Stop taking writes for a planned switch, within `limit`, or leave everything as it was.
+    /// Disable writes for a switchover within `limit`, or leave the server unchanged.
     Close {
-        /// How long read-only may take to come.
+        /// How long to wait for read-only to take effect.
         limit: Duration,
     },
-    /// Make the old primary at `address` read-only over the network, within `limit`; failing is no fault.
+    /// Try to make the old primary read-only over the network. Failure is tolerated.
     FenceRemote {
         /// `host:port`.
         address: String,
-        /// Its UUID; another server at that address is left alone.
+        /// The old primary's UUID. Any other server at that address is left untouched.
         server_uuid: String,
-        /// How long it may take.
+        /// The timeout.
         limit: Duration,
-        /// Its replicas still acknowledge: commits in flight get half of the limit to end by themselves.
+        /// Whether its replicas still acknowledge. If so, commits in flight get half of `limit` to finish.
         acknowledged: bool,
     },
     /// Check that `address` accepts connections, and fail if it does not. This is not a health check: logins can hang
@@ -163,16 +161,16 @@ pub enum MysqlAction {
     Reach {
         /// `host:port`.
         address: String,
-        /// How long that may take.
+        /// The timeout.
         limit: Duration,
     },
-    /// Begin a new binary log file where the present one is long: whoever starts to follow reads it from its start.
+    /// Rotate the binary log if the current file is large, because each connecting replica scans it from the start.
     FlushBinaryLog,
-    /// Persist what makes a restart of mysqld come up read-only and with replication stopped.
+    /// Persist the settings that make mysqld restart read-only and with replication stopped.
     PersistReadOnly,
-    /// Create the heartbeat table where it is missing (primary only).
+    /// Create the heartbeat table on the primary if it is missing.
     CreateHeartbeatTable,
-    /// End the client connections of a server that has become read-only (`fencing.kill_connections`).
+    /// Disconnect the clients of a server that has become read-only (`fencing.kill_connections`).
     EndClientConnections,
     /// Evict a member (`docs/hazards.md#6-incomplete-eviction`): lock its accounts on this server, mark them as locked
     /// for it, and kill all their connections. Nothing is written to the binary log, so nothing waits for an
@@ -180,10 +178,10 @@ pub enum MysqlAction {
     ShutOut {
         /// The member.
         member: String,
-        /// All users by which it may connect, and nobody else.
+        /// Exactly the users that the member can connect as.
         users: BTreeSet<String>,
     },
-    /// Unlock what [`MysqlAction::ShutOut`] has locked here for this member, and nothing else.
+    /// Readmit a member. Unlocks only the accounts that [`MysqlAction::ShutOut`] locked for it on this server.
     LetIn {
         /// The member.
         member: String,
@@ -193,23 +191,23 @@ pub enum MysqlAction {
         /// See [`super::unmanaged::DumpThread::replica`].
         replicas: BTreeSet<String>,
     },
-    /// Look for which members [`MysqlAction::ShutOut`] has locked accounts here, in whichever term; changes nothing.
+    /// Find the members whose accounts [`MysqlAction::ShutOut`] locked here, in any epoch. Changes nothing.
     FindLocked,
-    /// Drop all data of this server and begin to copy another's (`CLONE INSTANCE`). Noted in `state_dir` before the first statement;
-    /// returns as soon as the server says that the copy has begun, which then goes on by itself. Refused where anything is
-    /// received, acknowledged or written here; an attempt that was begun already is not begun twice.
+    /// Replace this server's data with `CLONE INSTANCE`. The attempt is recorded in `state_dir` first, and is never
+    /// started twice. Returns once the clone is running in the background. Refused while this server receives,
+    /// acknowledges or accepts writes.
     Clone(Box<Begin>),
-    /// End a copy that is under way; the server says that it has failed then.
+    /// Cancel a running clone. The server then reports it as failed.
     EndCopy,
-    /// A copy is complete: throw away the replication channels that came with it and the note that it was begun, and follow the
-    /// primary from here on.
+    /// After a clone, remove the cloned replication channels and the in-progress record, so that the server can
+    /// replicate from the primary.
     ForgetCopied {
-        /// The wish's name.
+        /// The id of the `rejoin` request.
         operation: String,
     },
 }
 
-/// Which action on MySQL, without its particulars.
+/// The variant of a MySQL action, without its arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[allow(missing_docs)] // each is documented at its action
 pub enum MysqlKind {
@@ -247,7 +245,7 @@ pub enum MysqlKind {
 }
 
 impl MysqlAction {
-    /// Whether it switches acknowledgements on.
+    /// Returns whether the action enables replica-side semi-sync.
     #[must_use]
     pub fn enables(&self) -> bool {
         matches!(
@@ -258,7 +256,7 @@ impl MysqlAction {
         )
     }
 
-    /// The other server that it talks to, `host:port`; none where it is about our own alone.
+    /// Returns `host:port` of the peer that the action contacts, if any.
     #[must_use]
     pub fn peer(&self) -> Option<&str> {
         match self {
@@ -274,7 +272,7 @@ impl MysqlAction {
         }
     }
 
-    /// Which action this is.
+    /// Returns the variant without its arguments.
     #[must_use]
     pub fn kind(&self) -> MysqlKind {
         match self {
@@ -316,40 +314,40 @@ impl MysqlAction {
 /// A transaction on ZooKeeper.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Write {
-    /// What it is for: names it in logs.
+    /// The purpose, which identifies the write in logs.
     pub purpose: Purpose,
-    /// All or none.
+    /// The operations, applied atomically.
     pub ops: Vec<Op>,
 }
 
-/// What a write to ZooKeeper is for.
+/// The purpose of a ZooKeeper write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Purpose {
-    /// First `topology` of a running replica set.
+    /// Create the first `topology` of a running replica set.
     Adopt,
-    /// Nodes of our own dead predecessor made ours; the lease goes on.
+    /// Take over the znodes and lease of this agent's previous process.
     TakeOver,
-    /// `master` made anew by the primary of the present epoch that has gone on writing without ZooKeeper.
+    /// Recreate `master` in the same epoch, after staying writable without ZooKeeper.
     TakeBack,
-    /// A lock in the race.
+    /// Vote in the election.
     Vote,
-    /// Our lock removed.
+    /// Delete this node's vote.
     Withdraw,
-    /// The transaction that makes us the holder of `master`.
+    /// Claim `master`.
     Claim,
-    /// The open server named in `topology`.
+    /// Name the now writable server as the primary in `topology`.
     Publish,
-    /// The lease given up by a holder proven read-only or dead.
+    /// Release the lease once the server is proven read-only or dead.
     Release,
-    /// A `master` node of ours that we cannot use removed.
+    /// Delete a `master` node that this agent owns but cannot use.
     DropStrayMaster,
-    /// Members or their states changed.
+    /// Update the members or their states.
     Members,
-    /// Progress of a planned switch.
+    /// Report the progress of a switchover.
     Progress,
-    /// An incident.
+    /// Record an incident.
     Incident,
-    /// A finished role change.
+    /// Record a completed role change.
     History,
 }
 
@@ -379,9 +377,9 @@ pub enum Path {
     Agent(String),
     /// `election/lock-<sequence>`
     Lock(i64),
-    /// `election/lock-`, ephemeral sequential: for creating alone
+    /// `election/lock-`, ephemeral sequential. Only valid for creation.
     NewLock,
-    /// `incidents/incident-`, persistent sequential: for creating alone
+    /// `incidents/incident-`, persistent sequential. Only valid for creation.
     NewIncident,
     /// `history/<epoch>`
     History(u64),
@@ -399,7 +397,7 @@ impl Op {
     }
 }
 
-/// What is written.
+/// The content of a znode.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Record {
     /// `topology`

@@ -1,14 +1,15 @@
-//! The first `topology` of a cluster that has none (`bootstrap`), or why there is not to be one.
+//! Builds the first `topology` for `bootstrap`.
 //!
 //! The record says that there is no primary and that this server is the last writer. The last writer needs no other
-//! vote (`docs/hazards.md#13-last-writer-lockout`), so any transaction that it lacks is lost. Hence these rules:
+//! vote (`docs/hazards.md#13-last-writer-lockout`), so any transaction that it lacks is lost. `bootstrap` refuses if:
 //!
-//! | what would be lost or broken | rule |
-//! | --- | --- |
-//! | another server takes writes, or follows one that lives | refused |
-//! | an agent that is there knows of more | refused: there, or rebuild that one |
-//! | the servers that have it are all away, and the `lease` of the last primary still tells what it had acknowledged | refused as well, whether that lease was given up or not (seen: 5,900 acknowledged transactions left behind) |
-//! | this server's data was replaced once (a clone), so that its votes come from another life than "never" | recorded in which (seen: it led its own race for ever, since its vote did not count) |
+//! - Another server is writable, or replicates from another running source.
+//! - A running agent reports transactions that this server lacks.
+//! - This server lacks part of the watermark in the last `lease`, released or not. This covers servers that are
+//!   offline. Without this check, one run lost 5,900 acknowledged transactions.
+//!
+//! The record includes the server's incarnation. Otherwise the vote of a once-cloned server would not count, and its
+//! election would never finish.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ use super::records::{
 use super::time::Wall;
 use super::view::{Ensemble, IoThread, Node, ServerFacts};
 
-/// Who is to be the first primary, as its file says.
+/// The configuration of the intended first primary.
 #[derive(Debug, Clone)]
 pub struct Candidate {
     /// `cluster`.
@@ -37,10 +38,10 @@ pub struct Candidate {
     pub terms: Terms,
 }
 
-/// The first `topology`, or why there is not to be one.
+/// Returns the first `topology`.
 ///
 /// # Errors
-/// Why not, and what to do.
+/// The reason for refusing, usually with a hint.
 pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, since: Wall) -> Result<Topology, String> {
     match &ensemble.topology {
         Node::Absent => {}
@@ -93,7 +94,7 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
     Ok(Topology {
         format: Topology::FORMAT,
         cluster: candidate.cluster.clone(),
-        // The claim makes it one more. No epoch comes twice where the cluster ran before.
+        // Never reuse an epoch if the cluster ran before. The claim increments it again.
         epoch: ensemble.lease.record().map_or(0, |lease| lease.epoch + 1),
         primary: None,
         since,
@@ -110,7 +111,7 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
     })
 }
 
-/// Whether another server takes writes, or holds what this one does not.
+/// Returns why another member prevents the bootstrap, if it does.
 fn stands_in_the_way(agent: &AgentRecord, facts: &ServerFacts) -> Option<String> {
     let Some(server): Option<&ServerRecord> = agent.server.as_ref() else {
         return Some(format!(
@@ -137,7 +138,7 @@ fn stands_in_the_way(agent: &AgentRecord, facts: &ServerFacts) -> Option<String>
     })
 }
 
-/// What the last primary had acknowledged, as its lease tells, and this server does not hold.
+/// Returns an error message if this server lacks part of the last lease's watermark.
 fn left_behind(ensemble: &Ensemble, facts: &ServerFacts) -> Option<String> {
     let lease = ensemble.lease.record()?;
     let lacking = lease.watermark.subtract(&facts.received());
@@ -152,7 +153,7 @@ fn left_behind(ensemble: &Ensemble, facts: &ServerFacts) -> Option<String> {
     })
 }
 
-/// Nobody acknowledges yet: what is acknowledged is here alone, in the life that its agent tells of.
+/// Returns the initial durability record: an empty sync set, and this server's current incarnation.
 fn alone(candidate: &Candidate, own: &AgentRecord, facts: &ServerFacts) -> Durability {
     let lossless = candidate.terms.durability == DurabilityMode::Lossless;
     let mut durability = Durability { degraded: lossless, ..Durability::without_members(candidate.terms) };

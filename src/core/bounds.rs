@@ -1,47 +1,47 @@
-//! Tries within bounds, for what an agent mends by itself: [`TRIES`] in earnest with pauses that double, then now and then without another
-//! word, so that what heals elsewhere heals here.
+//! Backoff for automatic repairs: [`TRIES`] attempts with doubling delays, then infrequent silent retries in case the
+//! cause is fixed elsewhere.
 
 use std::time::Duration;
 
 use super::time::Moment;
 
-/// So often something is tried in earnest.
+/// The number of attempts with exponential backoff.
 pub const TRIES: u32 = 5;
-/// How often it is tried after it has been given up.
+/// The retry interval after giving up.
 const NOW_AND_THEN: Duration = Duration::from_secs(600);
-/// So long all must have been well for a fault to count as a new one.
+/// How long a fault must be absent before a recurrence counts as a new fault.
 const MENDED: Duration = Duration::from_secs(60);
 
-/// How often something was tried, and when it is tried again.
+/// The backoff state of one repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// How often it was tried.
+    /// The number of attempts so far.
     pub tries: u32,
-    /// Not before then is it tried again.
+    /// The earliest time of the next attempt.
     next: Moment,
-    /// When it was last seen to be wrong.
+    /// When the fault was last observed.
     seen: Moment,
 }
 
 impl Bounds {
-    /// Of a fault seen at `now`, which is first to be left alone for `patience`.
+    /// Starts a backoff for a fault seen at `now`. The first attempt is due after `patience`.
     #[must_use]
     pub fn new(now: Moment, patience: Duration) -> Self {
         Self { tries: 0, next: now + patience, seen: now }
     }
 
-    /// It is still wrong.
+    /// Records that the fault persists.
     pub fn see(&mut self, now: Moment) {
         self.seen = now;
     }
 
-    /// How long until the next try; none: it is due.
+    /// Returns the time until the next attempt, or `None` if it is due.
     #[must_use]
     pub fn left(&self, now: Moment) -> Option<Duration> {
         (now < self.next).then(|| self.next.since(now))
     }
 
-    /// A try is made; `first`: from where the pauses double. Returns the number of this try.
+    /// Records an attempt and returns its number. `first` is the base of the exponential delay.
     pub fn count(&mut self, now: Moment, first: Duration) -> u32 {
         self.tries = self.tries.saturating_add(1);
         let pause = if self.given_up() { NOW_AND_THEN } else { first.saturating_mul(1 << self.tries.min(TRIES)) };
@@ -49,14 +49,14 @@ impl Bounds {
         self.tries
     }
 
-    /// It was tried in earnest as often as it is.
+    /// Returns whether the regular attempts are used up.
     #[must_use]
     pub fn given_up(&self) -> bool {
         self.tries > TRIES
     }
 
-    /// It has been right for so long that the next fault is a new one. One that went away before it was tried at all is none of ours: what an
-    /// operator stops right afterwards has its whole patience.
+    /// Returns whether the backoff of a cleared fault can be discarded. If no attempt was made, that is true at once,
+    /// so something an operator stops right afterwards gets the full initial delay.
     #[must_use]
     pub fn is_over(&self, now: Moment) -> bool {
         self.tries == 0 || now.since(self.seen) > MENDED

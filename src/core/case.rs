@@ -1,4 +1,4 @@
-//! What a step derives from a view before it decides: named once, so that the rows read like the rules they are.
+//! The context of a decision: named queries over a view, shared by all rules.
 
 use std::time::Duration;
 
@@ -9,24 +9,24 @@ use super::records::{AgentRecord, Durability, Lease, Master, Member, Topology};
 use super::time::Moment;
 use super::view::{Held, Process, Seen, ServerFacts, Session, View};
 
-/// A view at a moment, with the questions that rows ask.
+/// A view and the time at which the rules evaluate it.
 #[derive(Debug, Clone, Copy)]
 pub struct Case<'a> {
-    /// What was observed.
+    /// The observed state.
     pub view: &'a View,
-    /// Now.
+    /// The current time.
     pub now: Moment,
 }
 
 impl<'a> Case<'a> {
-    /// Our name.
+    /// Returns this agent's name.
     #[must_use]
     pub fn me(&self) -> &'a str {
         &self.view.own.name
     }
 
-    /// Since when we are connected, with everything read and our name taken in this session, and the granted T. Before
-    /// the name is taken another agent may be acting under it.
+    /// Returns when ZooKeeper connected, and the granted session timeout. `None` until all nodes are read and this
+    /// session has registered our name, because another agent may be using the name until then.
     #[must_use]
     pub fn connected(&self) -> Option<(Moment, Duration)> {
         let ensemble = &self.view.ensemble;
@@ -45,13 +45,13 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// `topology`.
+    /// Returns the `topology` node.
     #[must_use]
     pub fn topology(&self) -> Option<&'a Seen<Topology>> {
         self.view.ensemble.topology.here()
     }
 
-    /// Our entry in `topology`: same name *and* same server.
+    /// Returns our entry in `topology`, unless its UUID differs from the local server's.
     #[must_use]
     pub fn member(&self) -> Option<&'a Member> {
         let member = self.topology()?.record.members.get(self.me())?;
@@ -61,20 +61,20 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// The last reading of our server.
+    /// Returns the latest reading of the local server.
     #[must_use]
     pub fn facts(&self) -> Option<&'a ServerFacts> {
         self.view.server.facts.as_ref().map(|(facts, _)| facts)
     }
 
-    /// When that reading was asked for.
+    /// Returns when the latest reading started.
     #[must_use]
     pub fn facts_at(&self) -> Option<Moment> {
         self.view.server.facts.as_ref().map(|(_, at)| *at)
     }
 
-    /// The last reading was asked for after the last fence had returned: it shows every commit that ended meanwhile. What
-    /// is handed over or voted with must be read then.
+    /// Returns whether the latest reading started after the last fence completed. Only such a reading includes the
+    /// commits that the fence waited for, so votes and handovers require one.
     #[must_use]
     pub fn read_since_fence(&self) -> bool {
         self.facts_at() >= self.view.server.fenced_at
@@ -88,45 +88,45 @@ impl<'a> Case<'a> {
         held.opened && self.view.server.opening.is_none_or(|until| self.facts_at() > Some(until))
     }
 
-    /// Our server is in the life in which we opened it, and no fence is known to have returned since: its commits may still
-    /// end, whatever the variable reads.
+    /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then
+    /// still succeed, even if `super_read_only` reads ON.
     #[must_use]
     pub fn may_still_commit(&self, memory: &Memory) -> bool {
         let life = self.facts().map(|facts| facts.incarnation.as_str());
         life.is_some() && memory.opened_incarnation.as_deref() == life && self.view.server.fenced.is_none()
     }
 
-    /// The process behind the socket has certainly exited.
+    /// Returns whether mysqld is known to have exited.
     #[must_use]
     pub fn exited(&self) -> bool {
         matches!(self.view.server.process, Process::Exited { .. })
     }
 
-    /// Nothing that was read of our server holds any more: its process has exited, or another one is there that has not answered yet.
+    /// Returns whether the latest reading is obsolete: mysqld has exited, or has restarted and not answered yet.
     #[must_use]
     pub fn unread(&self) -> bool {
         matches!(self.view.server.process, Process::Exited { .. } | Process::Started)
     }
 
-    /// Clients can write to our server, as far as is known.
+    /// Returns whether any client can write to the local server, as of the latest reading.
     #[must_use]
     pub fn writable(&self) -> bool {
         !self.unread() && self.facts().is_some_and(ServerFacts::writable)
     }
 
-    /// The same of applications, which `read_only` alone refuses already.
+    /// Returns whether unprivileged clients can write. `read_only` is enough to stop them.
     #[must_use]
     pub fn takes_writes(&self) -> bool {
         !self.unread() && self.facts().is_some_and(ServerFacts::takes_writes)
     }
 
-    /// Our server answers.
+    /// Returns whether the local server is up and has a valid reading.
     #[must_use]
     pub fn healthy(&self) -> bool {
         self.view.server.health.is_up() && self.facts().is_some() && !self.unread()
     }
 
-    /// Our lease, while it can still be used: from `until − fencing.budget` on the server is being fenced.
+    /// Returns our lease while it is usable. Fencing starts `fencing.budget` before it expires.
     #[must_use]
     pub fn lease(&self) -> Option<&'a Held> {
         self.view.held.as_ref().filter(|held| self.now + self.view.own.fencing_budget < held.until)
@@ -138,11 +138,11 @@ impl<'a> Case<'a> {
         self.leased() || failsafe::until(self).is_some_and(|until| self.now + self.view.own.fencing_budget < until)
     }
 
-    /// Whether it may do so under its lease alone.
+    /// Returns whether the lease allows writes, without relying on the failsafe.
     #[must_use]
     pub fn leased(&self) -> bool {
         self.lease().is_some_and(|held| {
-            // An inherited lease does not know its epoch; that nobody else holds `master` is asked instead.
+            // An inherited lease has no epoch, so check instead that no other agent holds `master`.
             let epoch_ours = |epoch: u64| {
                 if held.inherited { self.others_master().is_none() } else { epoch == held.epoch }
             };
@@ -150,14 +150,14 @@ impl<'a> Case<'a> {
         })
     }
 
-    /// `master`, where it belongs to our own session.
+    /// Returns `master` if our session owns it.
     #[must_use]
     pub fn own_master(&self) -> Option<&'a Seen<Master>> {
         let master = self.view.ensemble.master.here()?;
         (master.record.name == self.me() && Some(master.owner) == self.session_id()).then_some(master)
     }
 
-    /// `master`, where a dead predecessor of ours on this boot of this host left it.
+    /// Returns `master` if an earlier session of this agent left it during the current boot.
     #[must_use]
     pub fn predecessors_master(&self) -> Option<&'a Seen<Master>> {
         let own = &self.view.own;
@@ -167,26 +167,26 @@ impl<'a> Case<'a> {
         ours.then_some(master)
     }
 
-    /// `master`, where another agent holds it.
+    /// Returns `master` if another agent holds it.
     #[must_use]
     pub fn others_master(&self) -> Option<&'a Seen<Master>> {
         self.view.ensemble.master.here().filter(|master| master.record.name != self.me())
     }
 
-    /// `lease`.
+    /// Returns the `lease` node.
     #[must_use]
     pub fn lease_node(&self) -> Option<&'a Seen<Lease>> {
         self.view.ensemble.lease.here()
     }
 
-    /// [`super::view::Ensemble::last_writer`].
+    /// See [`super::view::Ensemble::last_writer`].
     #[must_use]
     pub fn last_writer(&self) -> Option<&'a str> {
         self.view.ensemble.last_writer()
     }
 
-    /// Whether the present epoch was claimed and never opened: nothing can have been written in it, and all that was acknowledged
-    /// before stands in its floor, or was given up in so many words.
+    /// Returns whether the current epoch was claimed but never enabled writes. If so, every acknowledged write is in
+    /// its floor, or was explicitly abandoned.
     fn was_never_opened(&self) -> bool {
         let Some(topology) = self.topology().map(|topology| &topology.record) else { return false };
         let lease = self.lease_node().map(|lease| &lease.record);
@@ -197,8 +197,9 @@ impl<'a> Case<'a> {
     /// members' incarnations do not matter (`docs/hazards.md#7-relay-log-loss`). Otherwise the election could wait
     /// forever for a last writer that has diverged from the claimer's set.
     ///
-    /// A holder that died after it had opened and before it was published still stands in S as a replica. Its own commits waited for the
-    /// others, and all that was acknowledged before stands in the floor: waited for, it would keep two that have everything from going on.
+    /// A winner that died between enabling writes and publishing itself is still listed in the sync set. It is excluded
+    /// here so that it cannot block the quorum. That is safe, because the others acknowledged its commits and the floor
+    /// covers all earlier ones.
     #[must_use]
     pub fn counted_by(&self) -> Option<Durability> {
         let topology = &self.topology()?.record;
@@ -212,11 +213,12 @@ impl<'a> Case<'a> {
         Some(durability)
     }
 
-    /// What of `errant` speaks against a part in the race. A claim with `--allow-data-loss` gives up what the last writer numbered
-    /// beyond the claimer's set; where it never opened, nobody has gone on from there, and who was told apart from it holds
-    /// what everybody may still go on with. Kept out, they would be waited for until a person forces again (found by
-    /// simulation, seed 304978). And what the last claimer held is nobody's own any more, though its holder was told apart from a claimer before that one
-    /// (seed 21001246).
+    /// Returns the errant GTIDs that disqualify this node from the election. Two kinds are exempt:
+    ///
+    /// - The last writer's GTIDs, if this epoch never enabled writes. A claim with `--allow-data-loss` abandoned them,
+    ///   but nothing conflicts with them yet. Excluding their holders would block the election until an operator forces
+    ///   it again (simulation seed 304978).
+    /// - GTIDs in the floor. The last claimer had them, even if an earlier claimer did not (seed 21001246).
     #[must_use]
     pub fn counting_against(&self, errant: &GtidSet) -> GtidSet {
         let floor = self.topology().map(|topology| &topology.record.durability.floor);
@@ -228,8 +230,8 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// When the lease as it stands in ZooKeeper cannot be in use any more: T since this version was first seen here,
-    /// and at once where it was released in so many words.
+    /// Returns when the lease in ZooKeeper is certainly over: one TTL after we first saw this version, or immediately
+    /// if it was released.
     #[must_use]
     pub fn lease_over_at(&self) -> Moment {
         match self.lease_node() {
@@ -239,26 +241,26 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// The other agents that are present.
+    /// Returns the records of the other registered agents.
     pub fn others(&self) -> impl Iterator<Item = &'a AgentRecord> {
         let me = self.me();
         self.view.ensemble.agents.values().map(|seen| &seen.record).filter(move |agent| agent.name != me)
     }
 
-    /// The record of one agent.
+    /// Returns the record of one agent.
     #[must_use]
     pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
         self.view.ensemble.agents.get(name).map(|seen| &seen.record)
     }
 
-    /// Whether a member certainly stands in our room (`zone`).
+    /// Returns whether a member is known to be in our zone.
     #[must_use]
     pub fn in_our_room(&self, name: &str) -> bool {
         let ours = self.view.own.zone.as_ref();
         ours.is_some() && self.agent(name).is_some_and(|agent| agent.zone.as_ref() == ours)
     }
 
-    /// Whether a member certainly stands in another room.
+    /// Returns whether a member is known to be in another zone.
     #[must_use]
     pub fn in_another_room(&self, name: &str) -> bool {
         let ours = self.view.own.zone.as_ref();
@@ -266,7 +268,7 @@ impl<'a> Case<'a> {
         ours.is_some() && theirs.is_some() && theirs != ours
     }
 
-    /// Our locks in the race, lowest first, with their versions.
+    /// Returns our election locks with their sequence numbers, lowest first.
     pub fn own_locks(&self) -> impl Iterator<Item = (i64, &'a Seen<super::records::Vote>)> {
         let me = self.me();
         self.view

@@ -1,4 +1,4 @@
-//! How `topology` changes: each function gives the whole next record. Nothing else builds one.
+//! Transitions of `topology`. Each returns the complete next record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::no_ops;
 use super::reason::Reason;
 use super::records::{AgentRecord, Durability, DurabilityMode, Handover, Member, MemberState, Mode, Topology};
 
-/// The first record of a running replica set: we are the primary, the agents that follow us are its replicas.
+/// Returns the first topology of a running replica set, with this server as the primary.
 #[must_use]
 pub fn adopted(case: &Case<'_>, reason: Reason) -> Option<Topology> {
     let own = &case.view.own;
@@ -26,7 +26,7 @@ pub fn adopted(case: &Case<'_>, reason: Reason) -> Option<Topology> {
     let mut topology = Topology {
         format: Topology::FORMAT,
         cluster: own.cluster.clone(),
-        // 1; more where the cluster ran before and its `topology` was deleted: no epoch, and no node of `history`, comes twice.
+        // If an earlier `topology` was deleted, continue from its lease. Epochs and `history` nodes must be unique.
         epoch: case.lease_node().map_or(1, |lease| lease.record.epoch + 1),
         primary: Some(own.name.clone()),
         since: case.view.wall.clone(),
@@ -34,7 +34,7 @@ pub fn adopted(case: &Case<'_>, reason: Reason) -> Option<Topology> {
         members,
         last_writer: Some(own.name.clone()),
         durability: Durability {
-            // Until commits wait for acknowledgements, what is acknowledged may be here alone.
+            // Until semi-sync is enforced, acknowledged writes may exist only on this server.
             degraded: own.durability == DurabilityMode::Lossless
                 && !facts.semi_sync.waits_for(own.sync_replicas.max(1)),
             ..Durability::without_members(own.terms())
@@ -47,7 +47,7 @@ pub fn adopted(case: &Case<'_>, reason: Reason) -> Option<Topology> {
         lost: GtidSet::new(),
     };
     topology.filters = filters::to_record(&topology, case);
-    // Every replica may acknowledge: an operator may have set it so.
+    // An operator may have enabled semi-sync on any replica.
     if own.durability == DurabilityMode::Lossless {
         topology.durability.sync = topology.members.keys().filter(|name| **name != own.name).cloned().collect();
         note_incarnations(&mut topology.durability, case);
@@ -55,12 +55,12 @@ pub fn adopted(case: &Case<'_>, reason: Reason) -> Option<Topology> {
     Some(topology)
 }
 
-/// The primary is lost or has given up: nobody takes writes. S, floor and last writer stay as they are.
+/// Returns the topology after the primary fails or steps down. Keeps the sync set, floor and last writer.
 #[must_use]
 pub fn without_primary(topology: &Topology, case: &Case<'_>, reason: Reason) -> Topology {
     let mut next = topology.clone();
     if let Some(primary) = next.primary.take() {
-        // It was named, so the history of its epoch tells what had been lost.
+        // The primary was published, so its `history` record already lists the lost transactions.
         next.lost = GtidSet::new();
         if let Some(lost) = next.members.get_mut(&primary) {
             lost.state = MemberState::Na;
@@ -73,15 +73,15 @@ pub fn without_primary(topology: &Topology, case: &Case<'_>, reason: Reason) -> 
     next
 }
 
-/// The primary has become read-only for a planned switch and hands over.
+/// Returns the topology after the primary has disabled writes for a switchover.
 #[must_use]
 pub fn handed_over(topology: &Topology, case: &Case<'_>, handover: Handover) -> Topology {
     let mut next = without_primary(topology, case, Reason::Switchover);
     if let Some(own) = next.members.get_mut(case.me()) {
         own.state = MemberState::Read;
     }
-    // Where too few are left to acknowledge to the target, it is to be us. Nothing of ours can be missing from its quorum
-    // then: the target takes over with the whole final set.
+    // Join the sync set if the target would otherwise have too few replicas to acknowledge. This is safe for the
+    // quorum, because the target takes over with the whole final set.
     let durability = &mut next.durability;
     let others = durability.sync.iter().filter(|name| **name != handover.to).count();
     if durability.mode == DurabilityMode::Lossless && !durability.is_enough(others) {
@@ -92,7 +92,8 @@ pub fn handed_over(topology: &Topology, case: &Case<'_>, handover: Handover) -> 
     next
 }
 
-/// The primary of the present epoch holds `master` again; members, S and floor stay as they are until its lease holds.
+/// Returns the topology after the primary reclaims `master` in the same epoch. Membership, sync set and floor stay
+/// unchanged until its lease is valid again.
 #[must_use]
 pub fn taken_back(topology: &Topology, case: &Case<'_>) -> Topology {
     let mut next = topology.clone();
@@ -122,7 +123,7 @@ pub fn claimed(topology: &Topology, case: &Case<'_>, reason: Reason) -> Topology
     next.reason = reason;
     next.handover = None;
     next.last_writer = case.last_writer().map(str::to_owned);
-    // `mark_forced` takes it back.
+    // `mark_forced` clears this for a forced promotion.
     next.kept_since = match topology.durability.mode {
         DurabilityMode::Lossless => topology.kept_since.or(Some(topology.epoch)),
         DurabilityMode::Async => None,
@@ -137,9 +138,9 @@ pub fn claimed(topology: &Topology, case: &Case<'_>, reason: Reason) -> Topology
     next
 }
 
-/// Members that an earlier primary has shut out, and whose agents are not back. They are locked on that one's server alone: a member
-/// that stands still may be pointed at ours, and acknowledges to us when it thaws (found by simulation). So they count again, from
-/// before we open, until we have shut them out ourselves.
+/// Returns the members that an earlier primary evicted and that may still acknowledge. Their accounts are locked only
+/// on that primary, so a stalled member may resume and acknowledge to us (found by simulation). They rejoin the sync
+/// set before we enable writes, and stay until we evict them ourselves.
 fn shut_out_by_others(topology: &Topology, case: &Case<'_>) -> Vec<String> {
     let durability = &topology.durability;
     let silent = |name: &String| {
@@ -155,26 +156,26 @@ fn shut_out_by_others(topology: &Topology, case: &Case<'_>) -> Vec<String> {
     }
 }
 
-/// What the last primary had acknowledged as far as is known.
+/// Returns the GTIDs known to be acknowledged: the watermark and the floor.
 #[must_use]
 pub fn acknowledged(topology: &Topology, case: &Case<'_>) -> GtidSet {
     let watermark = case.lease_node().map(|lease| lease.record.watermark.clone()).unwrap_or_default();
     watermark.union(&topology.durability.floor)
 }
 
-/// The same, and what had been lost before it was named.
+/// Returns the acknowledged GTIDs, plus those that `topology` records as lost.
 #[must_use]
 pub fn expected(topology: &Topology, case: &Case<'_>) -> GtidSet {
     acknowledged(topology, case).union(&topology.lost)
 }
 
-/// What our server, a replica, holds and the primary had not executed when it published last; none where that is not known. What the primary has
-/// numbered is left out: a replica has it first.
+/// Returns the GTIDs on this replica that the primary has not published, or `None` if unknown. Excludes no-ops, and the
+/// primary's own GTIDs, which reach a replica before they are published.
 #[must_use]
 pub fn held_beyond_published(case: &Case<'_>) -> Option<GtidSet> {
     let topology = &case.topology()?.record;
     let primary = &case.others_master()?.record;
-    // The lease that stands there still may be the last holder's.
+    // The lease may still be the previous primary's.
     let current = primary.epoch == topology.epoch && case.lease_node()?.record.epoch == topology.epoch;
     let facts = case.facts().filter(|_| current && topology.primary.is_some())?;
     Some(
@@ -186,27 +187,28 @@ pub fn held_beyond_published(case: &Case<'_>) -> Option<GtidSet> {
     )
 }
 
-/// What a replica holds, as its agent tells, and our server does not, which takes writes; none where that was told after our server was read: it
-/// may have been committed here since. What we have numbered ourselves is left out: a replica has it before our commit has ended.
+/// Returns the GTIDs that a replica reports and this primary lacks. Returns `None` if the report is newer than our
+/// reading, because they may have committed here since. Excludes our own GTIDs, which reach replicas before they
+/// commit.
 #[must_use]
 pub fn held_beyond_ours(case: &Case<'_>, name: &str) -> Option<GtidSet> {
     let (own, asked) = case.view.server.facts.as_ref()?;
     let told = case.view.ensemble.agents.get(name)?;
-    // Also what waits here for the acknowledgement of this very replica.
+    // Include commits that still wait for an acknowledgement, possibly from this replica.
     let ours = own.executed.union(&own.committing);
     let replica = told.record.server.as_ref()?;
     let extra = replica.received().subtract(&ours).subtract(&replica.no_ops).of_others(&own.server_uuid);
     (extra.is_empty() || told.first_seen <= *asked).then_some(extra)
 }
 
-/// Whether a replica is known to hold nothing that our server, which takes writes, does not. Its agent may have been started just now and not
-/// have compared yet: with transactions of its own it would vote for nobody.
+/// Returns whether a replica is known to have no errant transactions, which would keep it from voting. The primary
+/// checks this itself, because a newly started agent may not have compared its GTIDs yet.
 #[must_use]
 pub fn holds_only_ours(case: &Case<'_>, name: &str) -> bool {
     held_beyond_ours(case, name).is_some_and(|extra| extra.is_empty())
 }
 
-/// The epoch that this transaction begins was forced: acknowledged writes may be missing in it.
+/// Marks the epoch that `ops` starts as forced, meaning that it may lack acknowledged writes.
 pub fn mark_forced(ops: &mut [Op], epoch: u64) {
     for op in ops {
         if let Op::Set(Path::Topology, Record::Topology(topology), _) = op {
@@ -216,7 +218,7 @@ pub fn mark_forced(ops: &mut [Op], epoch: u64) {
     }
 }
 
-/// Our server takes writes.
+/// Returns the topology that names this now writable server as the primary.
 #[must_use]
 pub fn published(topology: &Topology, case: &Case<'_>) -> Topology {
     let mut next = topology.clone();
@@ -224,7 +226,7 @@ pub fn published(topology: &Topology, case: &Case<'_>) -> Topology {
     next.last_writer = next.primary.clone();
     next.since = case.view.wall.clone();
     next.members = members_now(topology, case, &BTreeSet::new());
-    // S as it was carried over: whoever else follows is recorded before it may acknowledge.
+    // Keep the inherited sync set. Any other replica is recorded before it may acknowledge.
     next.durability.forget(case.me());
     next.durability.retiring.clear();
     note_incarnations(&mut next.durability, case);
@@ -244,7 +246,7 @@ pub fn note_incarnations(durability: &mut Durability, case: &Case<'_>) {
     for name in sync.iter().filter(|name| *name != case.me()) {
         match case.agent(name).and_then(|agent| agent.server.as_ref()).map(|server| &server.incarnation) {
             Some(Some(life)) => drop(incarnations.entry(name.clone()).or_insert_with(|| life.clone())),
-            // An agent of an earlier version has come instead: counted as it always was.
+            // An older agent reports no incarnation, so its vote always counts.
             Some(None) => drop(incarnations.remove(name)),
             None => {}
         }
@@ -254,10 +256,13 @@ pub fn note_incarnations(durability: &mut Durability, case: &Case<'_>) {
     }
 }
 
-/// At a claim: nobody has acknowledged anything to the claimer yet. A member without an entry is the old primary of a planned
-/// switch, which is to acknowledge from now on: until here it was the last writer, in whichever life (had it been recorded when it
-/// handed over, a loss of power everywhere left nobody whose vote counted; found by simulation). One whose agent is gone
-/// may be back before anybody looks again, acknowledge, and crash: it counts once it has caught up (row D12).
+/// Records incarnations at a claim, before any member has acknowledged to the claimer.
+///
+/// The old primary of a switchover gets its entry only now. Until the claim it counts as the last writer in any
+/// incarnation. With an entry from the handover, a cluster-wide power loss left no valid vote (found by simulation).
+///
+/// A member without an entry or an agent gets an empty entry, because it could return, acknowledge and crash unnoticed.
+/// Its vote counts once it has caught up (rule D12).
 fn note_lives_at_claim(durability: &mut Durability, case: &Case<'_>) {
     note_incarnations(durability, case);
     if durability.mode == DurabilityMode::Async {
@@ -269,31 +274,31 @@ fn note_lives_at_claim(durability: &mut Durability, case: &Case<'_>) {
     }
 }
 
-/// Members and their states as the primary sees them; none where nothing changed. `elsewhere`: enough members of S in other
-/// rooms acknowledge, so that nobody in ours is to join it.
+/// Returns the topology with the primary's current view of the members, or `None` if nothing changed. `elsewhere` means
+/// that enough sync set members in other zones acknowledge, so that none from our zone should join.
 #[must_use]
 pub fn members_changed(topology: &Topology, case: &Case<'_>, memory: &mut Memory, elsewhere: bool) -> Option<Topology> {
     let mut next = topology.clone();
-    // The switch that was about to come has not.
+    // The announced switchover did not happen.
     next.closing = false;
     next.members = members_now(topology, case, &quiet(topology, case, memory));
     next.filters = filters::to_record(&next, case);
     let own = next.members.get(case.me()).map(|member| member.server_uuid.clone());
     let durability = &mut next.durability;
     if durability.mode == DurabilityMode::Lossless {
-        // More members in S need more votes; nothing acknowledged before can be missing from those.
+        // Adding members is safe: the quorum grows with the sync set, so it still covers every earlier write.
         let joins = |(name, member): (&String, &Member)| {
             let knows = case.agent(name).is_some_and(|agent| {
                 let acknowledges = agent.server.as_ref().and_then(|server| server.acknowledges);
-                // Nobody switches an observed server on: it counts where its operator has.
+                // An observing agent never enables semi-sync, so its server joins only if an operator did.
                 if agent.mode == Mode::Observe { acknowledges == Some(true) } else { acknowledges.is_some() }
             });
-            // Who receives nothing (what it lacks is purged here) acknowledges nothing, and its vote would be waited for.
+            // A replica that cannot receive (purged logs) never acknowledges, yet elections would wait for its vote.
             let receives = case.agent(name).is_some_and(receives);
             let left_out = elsewhere && case.in_our_room(name);
             let whole = !case.agent(name).is_some_and(fitness::lacks_data);
             let wanted = knows && receives && whole && !left_out;
-            // Readable alone is not enough: right after a claim one may be that follows nobody yet.
+            // Right after a claim, a member can be readable without replicating from us yet.
             let follows = case.agent(name).zip(own.as_ref()).is_some_and(|(agent, own)| follows(agent, own));
             let joins = member.state == MemberState::Read && follows && wanted && !durability.sync.contains(name);
             (name != case.me() && joins && holds_only_ours(case, name)).then(|| name.clone())
@@ -305,15 +310,15 @@ pub fn members_changed(topology: &Topology, case: &Case<'_>, memory: &mut Memory
     (next != *topology).then_some(next)
 }
 
-/// For so long after a claim a replica that was readable stays so, though it does not follow yet: all are pointed at the new primary within
-/// tenths of a second, and their readers' connections would be cut for that.
+/// How long after a claim a replica stays readable without replicating from the new primary. Changing the source takes
+/// tenths of a second, which does not justify disconnecting its readers.
 const POINTED_WITHIN: Duration = Duration::from_secs(5);
 
-/// How long an agent may be away, or have said nothing of its server yet, until that counts as not readable. One that is restarted or upgraded is
-/// back within tenths of a second, and whoever reads there would be cut off for it.
+/// How long a member stays readable without a report from its agent. A restart or upgrade of the agent takes tenths of
+/// a second, which does not justify disconnecting readers.
 const RESTARTS_WITHIN: Duration = Duration::from_secs(3);
 
-/// Members whose agents have said nothing of their servers for no longer than that.
+/// Returns the members whose server report has been missing for less than `RESTARTS_WITHIN`.
 fn quiet(topology: &Topology, case: &Case<'_>, memory: &mut Memory) -> BTreeSet<String> {
     let tells = |name: &String| case.agent(name).is_some_and(|agent| agent.server.is_some());
     memory.quiet.retain(|name, _| topology.members.contains_key(name) && !tells(name));
@@ -331,7 +336,7 @@ fn members_now(topology: &Topology, case: &Case<'_>, quiet: &BTreeSet<String>) -
     let claimed = case.own_master().is_some_and(|master| case.now.since(master.first_seen) < POINTED_WITHIN);
     for (name, member) in &mut members {
         let stays = claimed && member.state == MemberState::Read;
-        // An agent that is gone says nothing of its server any more.
+        // Without an agent, the server's state is unknown.
         member.state = match case.agent(name) {
             _ if quiet.contains(name) => member.state,
             Some(agent) if follows(agent, &own_uuid) || (stays && is_readable(agent)) => MemberState::Read,
@@ -340,8 +345,8 @@ fn members_now(topology: &Topology, case: &Case<'_>, quiet: &BTreeSet<String>) -
     }
     for agent in case.others().filter(|agent| follows(agent, &own_uuid)) {
         let Some(member) = replica_member(agent, &own_uuid) else { continue };
-        // A second agent of one server, or a copied server, is refused (row S2), and its short presence must leave
-        // nothing behind: recorded, it would keep out the member whose UUID it has, and be waited for in every race.
+        // Rule S2 refuses an agent with a duplicate server UUID, so never record one. Its entry would lock out the real
+        // member, and every election would wait for it.
         let twin = members.iter().any(|(name, known)| *name != agent.name && known.server_uuid == member.server_uuid);
         if !twin {
             members.insert(agent.name.clone(), member);
@@ -359,12 +364,12 @@ pub fn follows(agent: &AgentRecord, primary_uuid: &str) -> bool {
         && source.is_some_and(|source| source.server_uuid.as_deref() == Some(primary_uuid) && source.sql_running)
 }
 
-/// Whether it answers, takes no writes, and has nothing of its own.
+/// Returns whether the server is healthy, read-only and free of errant transactions.
 fn is_readable(agent: &AgentRecord) -> bool {
     agent.server.as_ref().is_some_and(|server| server.healthy && server.errant.is_empty() && !server.writable)
 }
 
-/// Whether its IO thread runs.
+/// Returns whether the IO thread of an agent's server is running.
 #[must_use]
 pub fn receives(agent: &AgentRecord) -> bool {
     agent.server.as_ref().and_then(|server| server.source.as_ref()).is_some_and(|source| source.io_running)

@@ -1,5 +1,5 @@
-//! Whether this agent may promote its server now: what the operator has said about it (`failover.mode`, `fence`, `pause`,
-//! `promote`), and `failover.cooldown`.
+//! Promotion policy: whether `failover.mode`, `failover.cooldown`, `fence`, `pause` and `promote` allow this agent to
+//! promote its server now.
 //!
 //! **An ineligible member still votes, with priority 0,** because the leader may need the vote of every sync set member
 //! (`docs/hazards.md#4-ack-after-vote`). The failover mode and the cooldown do not stop the last writer from resuming
@@ -12,28 +12,34 @@
 //! (`docs/hazards.md#4-ack-after-vote`). A voter that finds no leader removes its lock, and restarts its IO thread only
 //! to replicate from a primary.
 //!
-//! **Cooldown** counts on this agent's own monotonic clock, from when it first saw the present epoch opened; wall clocks,
-//! `topology.since` among them, may jump. A restart of the agent finds the moment again in `state_dir` if it is of the same boot;
-//! else it counts from its first look, which is later: it may wait too long, by one cooldown at most, and never too short.
+//! **The cooldown** starts when this agent first sees the epoch become writable. It uses the monotonic clock, because
+//! wall times such as `topology.since` can jump. The start is persisted in `state_dir` for the current boot. If it is
+//! lost, the agent starts counting again, so it may wait up to one cooldown too long but never too short.
 //!
-//! **Pause** is in force when the primary's *lease* carries it: such a lease is as long as the pause (`ttl_ms`), so
-//! neither its holder fences nor do the others race for want of renewals, also when sessions expire. What was thought
-//! through before the code:
+//! **A pause** takes effect once the primary's *lease* records it. That lease lasts as long as the pause (`ttl_ms`), so
+//! missed renewals and expired sessions cause neither a fence nor an election. Edge cases:
 //!
-//! | hazard | rule |
-//! | --- | --- |
-//! | pause set while the primary is cut off from ZooKeeper | its lease does not carry it: it fences itself at the end of T, the others race; the verb says that the pause is not in force |
-//! | the answer to the renewal that acknowledges is lost | the holder counts on the old end until it knows; the others wait the long one |
-//! | resumed, or its time is up, while the primary is cut off | the others wait until a renewal without the pause is seen and T after *that*; or the lease is released; or its own `ttl_ms` is over; or (by hand) the old server is proven read-only over the network before the claim |
-//! | the first renewal after `resume` shortens the lease, its answer is lost | the holder counts on the shorter end from sending it (`LeaseKeeper`) |
-//! | the agent is restarted, or its session expires, during the pause | row O1: whoever is named in the unexpired paused lease makes `master` anew in the same epoch; the version of `topology` shows that nobody else has begun one |
-//! | the host reboots during the pause | the same; its server came up read-only and is opened again |
-//! | a second pause, longer or shorter | a new operation id: acknowledged by a new renewal; a shorter one shortens the lease as a resume does |
-//! | mysqld of the primary is restarted during the pause | the role stays (rows P2, P3), and the server is opened again when it is back |
-//! | `fence` on the primary during the pause | the lease is released and nobody races until `resume` or `promote`, or its time is over |
-//! | by hand past a paused lease, and commits of the old primary wait for an acknowledgement when it is to become read-only | nobody freezes before the named candidate has proven it read-only (rows O6, O8) |
-//! | the old primary's agent comes back to ZooKeeper after the proof, before the claim | it renews, or makes `master` anew: the claim names the version of `lease` it replaces, and fails |
-//! | the old primary's agent has an open statement on its way while it is proven read-only for a claim | an open statement lasts only [`OPEN_WITHIN`], and row O8 looks again after that |
+//! - The primary has lost ZooKeeper when the pause is requested. Its lease expires normally, it fences itself, and the
+//!   others hold an election. `pause` reports that it did not take effect.
+//! - The reply to the renewal that records the pause is lost. The holder assumes the old expiry, the others the new
+//!   one.
+//! - The pause ends while the primary has lost ZooKeeper. The others wait for a release, the end of `ttl_ms`, or one
+//!   TTL after a renewal without the pause. A manual promotion can instead fence the primary remotely before its claim.
+//! - The reply to the first renewal after `resume` is lost. The holder assumes the shorter lease from the moment it
+//!   sends the renewal (`LeaseKeeper`).
+//! - The agent restarts or its session expires. The holder of the unexpired paused lease recreates `master` in the same
+//!   epoch (rule O1). The `topology` version proves that no other epoch has started.
+//! - The host reboots. Rule O1 applies again, and the agent re-enables writes on the restarted server.
+//! - A second pause is requested. It has a new operation id and needs a new renewal. A shorter one shortens the lease
+//!   as `resume` does.
+//! - The primary's mysqld restarts. It keeps its role (rules P2, P3) and becomes writable again.
+//! - `fence` runs on the primary. The lease is released, but elections wait for `resume`, `promote` or the pause's end.
+//! - A manual promotion overrides the pause while commits wait for acknowledgements. No member stops its IO thread
+//!   until the target has proven the old primary read-only (rules O6, O8).
+//! - The old primary's agent reconnects between that proof and the claim. It renews or recreates `master`, so the claim
+//!   fails its version check on `lease`.
+//! - A statement that enables writes is in flight during that proof. It expires after [`OPEN_WITHIN`], and rule O8
+//!   checks again after that.
 
 use std::time::Duration;
 
@@ -45,13 +51,13 @@ use super::records::{AgentRecord, Lease, Mode, Pause, Progress, SwitchoverReques
 use super::time::Moment;
 use super::view::Seen;
 
-/// The longest that a statement which opens the server may be on its way, however long the lease is.
+/// The maximum validity of a statement that enables writes, however long the lease is.
 pub const OPEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// Why this agent is not to promote its server now.
+/// Why this agent must not promote its server now.
 pub type Bar = (Reason, String);
 
-/// A promotion by hand that waits to be carried out by a race: there is no primary, or none that could hand over.
+/// Returns the pending manual promotion that needs an election, because no primary can hand over.
 #[must_use]
 pub fn by_hand<'a>(case: &Case<'a>) -> Option<&'a Seen<SwitchoverRequest>> {
     let request = case.view.ensemble.switchover.here()?;
@@ -62,45 +68,45 @@ pub fn by_hand<'a>(case: &Case<'a>) -> Option<&'a Seen<SwitchoverRequest>> {
     pending.then_some(request)
 }
 
-/// The same, where it names this server.
+/// Returns the pending manual promotion if it targets this server.
 #[must_use]
 pub fn told<'a>(case: &Case<'a>) -> Option<&'a Seen<SwitchoverRequest>> {
     by_hand(case).filter(|request| request.record.to == case.me())
 }
 
-/// The lease as it stands carries a pause, and its holder may still rely on it.
+/// Returns whether the lease records a pause and its holder may still rely on it.
 #[must_use]
 pub fn paused_lease(case: &Case<'_>) -> bool {
     case.lease_node()
         .is_some_and(|lease| lease.record.paused.is_some() && !lease.record.released && case.now < case.lease_over_at())
 }
 
-/// When the time for which a pause was asked is over. Counted from our first look: never too early.
+/// Returns when a pause expires. Counts from when we first saw it, so the result is never too early.
 fn end_of(pause: &Seen<Pause>) -> Moment {
     let ms = pause.record.for_ms.map_or(Lease::FOREVER_MS, |ms| ms.min(Lease::FOREVER_MS));
     pause.first_seen + Duration::from_millis(ms)
 }
 
-/// The time for which a pause was asked is over.
+/// Returns whether the requested duration of a pause has elapsed.
 #[must_use]
 pub fn is_over(case: &Case<'_>, pause: &Seen<Pause>) -> bool {
     case.now >= end_of(pause)
 }
 
-/// A pause is asked for, whether it is in force or not, and its time is not over.
+/// Returns whether an unexpired pause request exists, even if it has not taken effect.
 #[must_use]
 pub fn asked_to_pause(case: &Case<'_>) -> bool {
     case.view.ensemble.pause.here().is_some_and(|pause| !is_over(case, pause))
 }
 
-/// A pause is in force, in words.
+/// Returns a description of the pause that is in effect, if any.
 #[must_use]
 pub fn paused(case: &Case<'_>) -> Option<String> {
     let lease = &case.lease_node()?.record;
     let operation = lease.paused.as_ref()?;
     let asked = case.view.ensemble.pause.here().filter(|pause| pause.record.operation == *operation);
     match asked {
-        // Given up in the pause, the lease has no end of its own: nobody would race for ever.
+        // A lease released during a pause has no expiry. Use the pause's, or elections would be blocked forever.
         Some(pause) if paused_lease(case) || (lease.released && !is_over(case, pause)) => {
             Some(in_words(lease, Some(&pause.record)))
         }
@@ -109,7 +115,7 @@ pub fn paused(case: &Case<'_>) -> Option<String> {
     }
 }
 
-/// What a lease means that carries a pause. `pause`: as it was asked for; none: it was ended since.
+/// Describes a paused lease. `pause` is the request, or `None` if it has been withdrawn.
 #[must_use]
 pub fn in_words(lease: &Lease, pause: Option<&Pause>) -> String {
     let Some(pause) = pause else {
@@ -125,7 +131,7 @@ pub fn in_words(lease: &Lease, pause: Option<&Pause>) -> String {
     format!("failover paused since {}{why}{end}; hint: mysql-ha-agent resume", pause.at.0)
 }
 
-/// What keeps this agent from promoting its server by itself; none where nothing does. A promotion by hand asks nobody.
+/// Returns what prevents an automatic promotion of this server, if anything. Manual promotions ignore it.
 #[must_use]
 pub fn barred(case: &Case<'_>, memory: &Memory) -> Option<Bar> {
     let own = &case.view.own;
@@ -136,7 +142,7 @@ pub fn barred(case: &Case<'_>, memory: &Memory) -> Option<Bar> {
         return Some((Reason::FencedByHand, "the server is manually fenced; hint: mysql-ha-agent unfence".to_owned()));
     }
     if case.last_writer() == Some(case.me()) {
-        // Where another has had the role since it was promoted as that was meant.
+        // This applies only until another member takes over and becomes the last writer.
         return (case.view.server.fenced == Some(Reason::ReadOnlyByHand)).then(|| {
             let text = format!(
                 "the server was manually set read-only and no other member took over; \
@@ -158,13 +164,13 @@ pub fn barred(case: &Case<'_>, memory: &Memory) -> Option<Bar> {
     Some((Reason::NotAutomatic, text))
 }
 
-/// What is left of `failover.cooldown`.
+/// Returns the remaining `failover.cooldown`, if any.
 #[must_use]
 pub fn cooldown_left(case: &Case<'_>, memory: &Memory) -> Option<Duration> {
     let topology = &case.topology()?.record;
     let opened = memory.opened_epoch.as_ref()?;
-    // What an operator has fenced is to be taken over: it is no fault that travels with the role. One that could not be
-    // opened has not taken writes in this epoch, and one that was lost before it was named hardly any.
+    // The cooldown guards against faults that move with the primary role. Skip it after a manual fence, and if the
+    // primary served few or no writes: it could not enable them, or failed before it was published.
     let unnamed = case.last_writer() != topology.last_writer.as_deref();
     let given_up = matches!(topology.reason, Reason::FencedByHand | Reason::CannotOpen);
     let at_once = topology.primary.is_none() && (unnamed || given_up);
@@ -172,19 +178,19 @@ pub fn cooldown_left(case: &Case<'_>, memory: &Memory) -> Option<Duration> {
     (opened.failover && !at_once && !left.is_zero()).then_some(left)
 }
 
-/// Takes note of the first sight of an epoch in which a server takes writes.
+/// Records when this agent first sees that an epoch has enabled writes.
 pub fn note_opened(case: &Case<'_>, memory: &mut Memory) {
     let Some(topology) = case.connected().and_then(|_| case.topology()) else { return };
     let topology = &topology.record;
     let known = memory.opened_epoch.as_ref();
-    // One that died before it was named had recorded in its lease that it opens.
+    // A winner that died before it was published still recorded `opened` in its lease.
     let lease = case.lease_node().map(|lease| &lease.record);
     let unnamed = lease.filter(|lease| lease.opened && lease.epoch == topology.epoch).map(|lease| &lease.name);
     let who = topology.primary.as_ref().or(unnamed);
     if known.is_some_and(|known| known.epoch >= topology.epoch || who.is_none()) {
         return;
     }
-    // Lost by now, `reason` says why it was lost: how the epoch began is not known, so it may have been a failover.
+    // If the primary is already lost, `reason` describes that loss. The epoch may then have begun with a failover.
     let failover = topology.reason.is_failover();
     let same = who.is_some() && known.is_some_and(|known| who == Some(&known.primary));
     memory.opened_epoch = Some(OpenedEpoch {
@@ -195,12 +201,12 @@ pub fn note_opened(case: &Case<'_>, memory: &mut Memory) {
     });
 }
 
-/// The newest epoch that this agent had seen opened before it last read its server.
+/// Returns the newest writable epoch, if this agent saw it before the latest reading of its server.
 pub fn read_in(case: &Case<'_>, memory: &Memory) -> Option<u64> {
     memory.opened_epoch.as_ref().filter(|opened| case.facts_at() >= Some(opened.at)).map(|opened| opened.epoch)
 }
 
-/// Notes that our server was read as the primary of the newest epoch.
+/// Records that the local server was read while it was the primary of the newest epoch.
 pub fn note_led(case: &Case<'_>, memory: &mut Memory) {
     let led = memory.opened_epoch.as_ref().is_some_and(|opened| opened.primary == *case.me());
     if let Some(epoch) = read_in(case, memory).filter(|_| led) {
@@ -208,7 +214,7 @@ pub fn note_led(case: &Case<'_>, memory: &mut Memory) {
     }
 }
 
-/// The priority with which this agent votes: 0 where it may not lead now.
+/// Returns the priority for this agent's vote, or 0 if it must not lead now.
 #[must_use]
 pub fn priority(case: &Case<'_>, memory: &Memory) -> u32 {
     let own = case.view.own.priority;
@@ -220,7 +226,7 @@ pub fn priority(case: &Case<'_>, memory: &Memory) -> u32 {
     }
 }
 
-/// A primary whose server fails keeps its role, in words why: nobody would be promoted without being told.
+/// Returns why a failed primary keeps its role: a pause or manual mode rules out an automatic replacement.
 #[must_use]
 pub fn role_stays(case: &Case<'_>) -> Option<Bar> {
     if by_hand(case).is_some() || case.view.server.fenced_by_hand {
@@ -235,8 +241,8 @@ pub fn role_stays(case: &Case<'_>) -> Option<Bar> {
     manual.then(|| (Reason::NotAutomatic, text.to_owned()))
 }
 
-/// The pause that our lease is to carry: what stands in `control/pause`, while it lasts. Only a complete view changes it: a
-/// break of the connection must not take a pause back.
+/// Returns the unexpired pause from `control/pause` that our lease should record. Only a complete view changes the
+/// result, so that a ZooKeeper disconnect does not cancel a pause.
 pub fn acknowledge(case: &Case<'_>, memory: &mut Memory) -> Option<PauseTerm> {
     if case.connected().is_none() {
         return memory.pause.clone();
@@ -245,7 +251,7 @@ pub fn acknowledge(case: &Case<'_>, memory: &mut Memory) -> Option<PauseTerm> {
     memory.pause = lease.and_then(|lease| {
         let pause = case.view.ensemble.pause.here()?;
         let asked = end_of(pause);
-        // Acknowledged by our predecessor: what it left of it counts, not the whole anew.
+        // If the previous agent process recorded this pause, continue with the remaining time.
         let carried = lease.record.paused.as_ref() == Some(&pause.record.operation);
         let until = if carried { asked.min(case.lease_over_at()) } else { asked };
         let known = memory.pause.as_ref().filter(|known| known.operation == pause.record.operation);
@@ -255,7 +261,7 @@ pub fn acknowledge(case: &Case<'_>, memory: &mut Memory) -> Option<PauseTerm> {
     memory.pause.clone()
 }
 
-/// Whether an agent could be promoted by itself, as far as the operator is concerned.
+/// Returns whether an agent's priority, mode and manual fence state allow it to be promoted.
 #[must_use]
 pub fn is_candidate(agent: &AgentRecord) -> bool {
     agent.priority > 0 && agent.mode != Mode::Observe && !agent.fenced_by_hand

@@ -1,10 +1,10 @@
 //! Counts successful and missing acknowledgements to decide when `lossless` degrades to asynchronous replication and
 //! when it is restored (`docs/protocol.md#degrading`).
 //!
-//! One count for each period at the most, whatever the number of commits that wait. A success clears the failures below the
-//! threshold, a failure clears the successes: what flaps does neither. An acknowledgement is a success however late it comes: `lossless`
-//! is given up where one is missing for all these periods, and not because replicas are slow. While degraded nothing is
-//! acknowledged, so a success is that enough members have *received* what had been executed so long ago that word of it must be here.
+//! Each period counts at most once, however many commits wait. A success resets the failures and a failure resets the
+//! successes, so flapping causes no transition. A late acknowledgement is still a success, so slow replicas do not
+//! cause degrading. While degraded there are no acknowledgements. A success then means that enough members have
+//! *received* a GTID set that is old enough to appear in their reports.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,49 +15,49 @@ use super::time::Moment;
 /// `degrade.*`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Policy {
-    /// `degrade.check_period`, or twice the heartbeat's interval where that is off.
+    /// `degrade.check_period`, or twice `heartbeat.interval` if that is 0.
     pub period: Duration,
-    /// How old what a healthy replica has received may be when its agent's record tells us of it.
+    /// The maximum age of the received set in a healthy replica's report.
     pub news: Duration,
-    /// `degrade.allow_times`; none: never degrade.
+    /// `degrade.allow_times`. `None` means never degrade.
     pub times: Option<u32>,
 }
 
-/// What has been counted. A process that finds itself the primary does not know what the last one had counted, and begins with nothing.
+/// Consecutive failures and successes. Not persisted, so a restarted agent starts from zero.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Counters {
     failures: u32,
     successes: u32,
-    /// See [`Counters::unfailed`]; until the first failure.
+    /// Set by [`Counters::unfailed`], and cleared by the first failure.
     unfailed: bool,
-    /// When the present period began.
+    /// When the current period began.
     since: Option<Moment>,
-    /// When the heartbeat was sent that had come back last by then. Whichever comes back after it is a success of this period.
+    /// The send time of the last heartbeat acknowledged before this period. Any later one counts as a success.
     counted: Option<Moment>,
-    /// What had been executed at the ends of the last periods, oldest first; the first alone is old enough to be judged by.
+    /// The executed set at the end of recent periods, oldest first. Replicas are compared with the first.
     executed: VecDeque<(Moment, GtidSet)>,
 }
 
-/// What is known of the acknowledgements at one moment.
+/// The acknowledgement state at one moment.
 #[derive(Debug, Clone, Copy)]
 pub struct Seen<'a> {
-    /// When the heartbeat was sent that came back last.
+    /// The send time of the last acknowledged heartbeat.
     pub acknowledged: Option<Moment>,
-    /// Since when a heartbeat waits for its acknowledgement.
+    /// The send time of the heartbeat that is still waiting, if any.
     pub missing: Option<Moment>,
-    /// What has been executed.
+    /// The primary's executed set.
     pub executed: &'a GtidSet,
 }
 
 impl Counters {
-    /// Of a primary that this process has just adopted or promoted, or made `lossless`: nobody has failed to acknowledge to it, so no
-    /// successes have to be waited for.
+    /// Returns counters for a primary that this process has just adopted, promoted or switched to `lossless`. Nothing
+    /// has failed yet, so semi-sync can be enabled without waiting for successes.
     #[must_use]
     pub fn unfailed() -> Self {
         Self { unfailed: true, ..Self::default() }
     }
 
-    /// Lets time pass. `received`: how many members of S that acknowledge have received a set. `enough`: how many it takes.
+    /// Updates the counters. `received` returns whether enough sync set members have received a GTID set.
     pub fn observe(
         &mut self,
         policy: Policy,
@@ -67,8 +67,7 @@ impl Counters {
         now: Moment,
     ) {
         let since = *self.since.get_or_insert(now);
-        // An acknowledgement ends the row of failures at once, not only at the period's end. One that takes longer than a period was sent
-        // in an earlier one.
+        // An acknowledgement resets the failures immediately, even if its heartbeat was sent in an earlier period.
         let came = seen.acknowledged > self.counted;
         if !degraded && came {
             self.failures = 0;
@@ -77,7 +76,7 @@ impl Counters {
             return;
         }
         let failed = seen.missing.is_some_and(|sent| now.since(sent) >= policy.period);
-        // Under steady writes nobody is ever seen to have what was executed just now: a busy cluster would stay degraded for ever.
+        // Compare with an older set. Reports always trail a busy primary, which would otherwise stay degraded forever.
         while self.executed.get(1).is_some_and(|(at, _)| now.since(*at) >= policy.news) {
             self.executed.pop_front();
         }
@@ -93,19 +92,19 @@ impl Counters {
         self.executed.push_back((now, seen.executed.clone()));
     }
 
-    /// Enough failures in a row to degrade.
+    /// Returns whether there were enough consecutive failures to degrade.
     #[must_use]
     pub fn too_many_failures(&self, policy: Policy) -> bool {
         policy.times.is_some_and(|times| self.failures >= times)
     }
 
-    /// Enough successes in a row to let commits wait again.
+    /// Returns whether there were enough consecutive successes to re-enable semi-sync.
     #[must_use]
     pub fn may_restore(&self, policy: Policy) -> bool {
         self.unfailed || self.successes >= policy.times.unwrap_or(0)
     }
 
-    /// For people: failures, successes in a row.
+    /// Returns the consecutive `(failures, successes)`, for messages.
     #[must_use]
     pub fn in_a_row(&self) -> (u32, u32) {
         (self.failures, self.successes)
@@ -122,7 +121,7 @@ mod tests {
         Moment(0) + Duration::from_millis(ms)
     }
 
-    /// Periods one after another: `true` an acknowledgement came, `false` it is missing since the period's beginning.
+    /// Simulates consecutive periods. `true` is a period with an acknowledgement.
     fn run(counters: &mut Counters, degraded: bool, from: u64, periods: &[bool]) -> u64 {
         let mut now = from;
         for ok in periods {
@@ -159,7 +158,7 @@ mod tests {
         assert!(counters.may_restore(POLICY), "{counters:?}");
     }
 
-    /// Agents tell what their servers had received some seconds ago; the primary never rests.
+    /// The primary writes continuously, and the replicas' reports are a few seconds old.
     #[test]
     fn a_busy_cluster_is_restored_though_word_of_it_comes_late() {
         let upto = |count: u64| format!("3E11FA47-71CA-11E1-9E33-C80AA9429562:1-{count}").parse::<GtidSet>().unwrap();
@@ -188,7 +187,7 @@ mod tests {
         assert_eq!(counters.in_a_row().0, 1);
     }
 
-    /// Whether the set degrades where one heartbeat is sent after the other and each is acknowledged after so many milliseconds.
+    /// Returns whether the cluster degrades if each heartbeat is acknowledged after `takes` milliseconds.
     fn degrades(takes: u64) -> bool {
         let (mut counters, round) = (Counters::default(), takes + 500);
         (0..60_000).step_by(500).any(|now| {

@@ -1,27 +1,33 @@
-//! Transactions that this server alone holds: whether a client can have been told that they are committed.
+//! Decides whether errant transactions may have been acknowledged to a client.
 //!
-//! **They cannot, where all of this is shown; else they may have been.** A transaction is answered when k members of S have acknowledged it, or
-//! when nothing waits for that. So it is to be shown that each commit of that life waited until the process died, and that what is acknowledged
-//! is on the present primary:
+//! A client gets its OK once k (the ack count) sync set members have acknowledged, or when the commit stops waiting. A
+//! transaction therefore counts as unacknowledged only if every commit waited until mysqld died, and all acknowledged
+//! commits are on the current primary. That needs **all** of this evidence:
 //!
-//! | shown by | what |
-//! | --- | --- |
-//! | the binary log | it stands at the very end of the last file of a life: whatever comes behind it in that file is not on the primary either. Acknowledgements come in the file's order, and the next file is begun only when all in the one before is committed, that is answered |
-//! | the binary log | that file was not closed: an orderly end of mysqld answers what waits, without an acknowledgement |
-//! | the GTID | this server numbered it: what it had applied of another it committed without waiting |
-//! | the agent's note | that life is one in which this server took writes as the primary ([`Former::log`] is one of the files of it: a life that nobody saw, in which somebody wrote by hand, has files of its own) |
-//! | the agent's note | `lossless`, not degraded; each commit waited without end when it was read last; no replica that is no member could acknowledge |
-//! | the agent's note | mysqld had not failed to answer while its process lived: an orderly end that a SIGKILL cuts short leaves the file open, and has answered what waited. (Where both come between two probes this is missed; `prestop` ahead of each orderly end cuts the clients first) |
-//! | `topology` | an epoch after that one has begun, and each began with all that had been acknowledged ([`Topology::kept_since`], [`Topology::forced`]): so what is missing on the present primary was acknowledged by no quorum |
+//! - The transaction is in the errant tail of the last binary log file of a mysqld process. Acknowledgements arrive in
+//!   log order, and MySQL rotates the log only after everything in it has committed.
+//! - That file was not closed. A clean shutdown releases waiting commits without an acknowledgement.
+//! - The GTID has this server's UUID. Replicated transactions commit without waiting.
+//! - The state file shows that this process was the primary: [`Former::log`] is one of its files. An unobserved process
+//!   with manual writes has other files.
+//! - The state file shows undegraded `lossless` mode, semi-sync without a timeout at the last reading, and no unmanaged
+//!   replica that could acknowledge.
+//! - The state file shows that mysqld responded until it exited. A shutdown cut short by SIGKILL releases commits but
+//!   leaves the file open. That is missed if it happens between two probes, but `prestop` disconnects clients first.
+//! - `topology` shows a later epoch, and every epoch since started with all acknowledged writes
+//!   ([`Topology::kept_since`], [`Topology::forced`]). The number of epochs does not matter.
 //!
-//! **Degraded.** Degrading is recorded before commits stop waiting, and nobody is promoted while that stands but the last writer, which lacks
-//! nothing, or by force, which clears `kept_since`. What was answered while degraded and is restored from lies in the floor, which each candidate
-//! must hold. **`async`.** An epoch that begins in it clears `kept_since`. **`sync_replicas`.** However many acknowledgements there were:
-//! with fewer than k a client has no answer, with k one of any quorum has it. **Failsafe.** A primary that goes on
-//! without ZooKeeper goes on in the recorded terms: it can neither degrade nor change them. **An earlier epoch.** How many epochs lie between
-//! does not matter, if each began with everything of the one before.
+//! The argument also holds in these cases:
 //!
-//! What is in the same life still (a primary that was fenced and not ended) is *may have been*: nothing shows when it was committed.
+//! - **Degraded.** Degrading is recorded before commits stop waiting. Only the last writer, which has everything, can
+//!   then be promoted without force, and force clears `kept_since`. Once semi-sync is restored, those writes are in the
+//!   floor, which every candidate must have.
+//! - **`async`.** An epoch that starts in this mode clears `kept_since`.
+//! - **`sync_replicas`.** With fewer than k acknowledgements the client has no OK. With k, every quorum has the write.
+//! - **Failsafe.** A primary without ZooKeeper can neither degrade nor change its durability settings.
+//!
+//! If a fenced primary is still running, its transactions count as possibly acknowledged, because nothing shows when
+//! they committed.
 
 use serde::{Deserialize, Serialize};
 
@@ -29,28 +35,28 @@ use super::gtid::GtidSet;
 use super::records::Topology;
 use super::rewind::Former;
 
-/// The binary log files of a life that is over.
+/// The binary log files of a mysqld process that has exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trace {
-    /// Their names, in order.
+    /// The file names, in order.
     pub files: Vec<String>,
-    /// The last one was closed.
+    /// Whether the last file was closed cleanly.
     pub closed: bool,
-    /// What the last one ends with that only this server holds.
+    /// The errant transactions at the end of the last file.
     pub suffix: GtidSet,
 }
 
-/// What can be said of transactions that only this server holds.
+/// The classification of a set of errant transactions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// These cannot have been acknowledged; all others may have been.
+    /// The GTIDs that cannot have been acknowledged to a client.
     pub unacknowledged: GtidSet,
-    /// Why the others may have been, in words; empty where there are none.
+    /// Why the others may have been acknowledged. Empty if there are no others.
     pub why: String,
 }
 
-/// Judges `extra`, which the primary of `topology` had not executed when it was read after our own set. `formers`: earlier lives as the agent
-/// noted them.
+/// Classifies the errant set `extra`, which must come from reading the local GTIDs before the primary's. `formers` are
+/// the agent's records of earlier mysqld processes.
 #[must_use]
 pub fn judge(
     extra: &GtidSet,
@@ -63,7 +69,7 @@ pub fn judge(
     for trace in traces {
         match died_unanswered(trace, topology, formers) {
             Ok(()) => {
-                // What others numbered was applied, and committed without waiting: it ends what can be shown.
+                // A replicated transaction commits without waiting, so one in the tail invalidates the proof.
                 let suffix = &trace.suffix;
                 if suffix.of_others(server_uuid).is_empty() {
                     unacknowledged = unacknowledged.union(suffix);
@@ -72,7 +78,7 @@ pub fn judge(
             Err(because) => why = why.or(Some(because)),
         }
     }
-    // In release builds too: nothing is said of what was not asked for.
+    // Deliberately checked in release builds too.
     assert!(extra.contains(&unacknowledged), "the unacknowledged set includes non-errant transactions");
     let why = match unacknowledged == *extra {
         true => String::new(),
@@ -81,7 +87,7 @@ pub fn judge(
     Verdict { unacknowledged, why }
 }
 
-/// Whether what this life ended with was answered to nobody; why not.
+/// Checks that no client got an OK for the last transactions of this process. The error says why one may have.
 fn died_unanswered(trace: &Trace, topology: Option<&Topology>, formers: &[Former]) -> Result<(), &'static str> {
     if trace.closed {
         return Err("mysqld shut down cleanly, which releases commits waiting for semi-sync");
@@ -108,55 +114,55 @@ fn died_unanswered(trace: &Trace, topology: Option<&Topology>, formers: &[Former
     }
 }
 
-/// What the agent has found out about them.
+/// The result of examining and saving errant transactions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Examined {
-    /// Of which this is told.
+    /// The errant GTIDs.
     pub extra: GtidSet,
-    /// What can be said.
+    /// Whether clients may have seen them commit.
     pub verdict: Verdict,
-    /// The folder with the copy.
+    /// The directory of the saved copy.
     pub copy: Option<String>,
-    /// All of them are in it.
+    /// Whether the copy contains all of the transactions.
     pub whole: bool,
-    /// What is wrong with the copy, or why there is none, and what to do.
+    /// Why the copy is incomplete or missing, with a hint.
     pub fault: Option<String>,
-    /// All of them are heartbeats of an agent: no client has written anything of it, and no copy is needed ([`super::rows::heartbeats`]).
+    /// Whether all are agent heartbeats, which contain no client writes and need no copy ([`super::rows::heartbeats`]).
     pub heartbeats: bool,
 }
 
-/// The same as it is published in `agents/<name>`.
+/// The report on errant transactions that is published in `agents/<name>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DivergenceRecord {
-    /// Those of `errant` that cannot have been acknowledged to a client. All others may have been.
+    /// The errant GTIDs that cannot have been acknowledged to a client.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub unacknowledged: GtidSet,
-    /// Why the others may have been.
+    /// Why the others may have been acknowledged.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
-    /// The folder with the copy, on that host.
+    /// The directory of the saved copy on that host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,
-    /// What is wrong with the copy, or why there is none.
+    /// Why the copy is incomplete or missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<String>,
 }
 
 impl Examined {
-    /// Whether nothing that a client was told of goes with this server's data.
+    /// Returns whether this server's data can be dropped without destroying an acknowledged write.
     #[must_use]
     pub fn can_be_spared(&self) -> bool {
         self.whole || self.verdict.unacknowledged == self.extra
     }
 
-    /// For `agents/<name>`.
+    /// Returns the record for `agents/<name>`.
     #[must_use]
     pub fn record(&self) -> DivergenceRecord {
         let Self { verdict, copy, fault, .. } = self.clone();
         DivergenceRecord { unacknowledged: verdict.unacknowledged, why: verdict.why, copy, fault }
     }
 
-    /// In words, for whoever has to decide what becomes of them.
+    /// Returns a summary for the operator.
     #[must_use]
     pub fn text(&self) -> String {
         if self.heartbeats {

@@ -1,11 +1,11 @@
-//! Durations as they are written in the file and on the command line: a whole number and one unit.
+//! Parses and formats durations in the configuration and on the command line: an integer and one unit.
 
 use std::time::Duration;
 
 /// The units, the longest first, each with its length in milliseconds.
 const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
 
-/// Text that is no duration.
+/// An invalid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what}; hint: {mend}")]
 pub struct DurationFault {
@@ -42,14 +42,14 @@ pub fn parse(text: &str) -> Result<Duration, DurationFault> {
     }
 }
 
-/// Writes a duration as [`parse`] reads it; fractions of a millisecond are dropped.
+/// Formats a duration in the syntax of [`parse`], truncated to milliseconds.
 #[must_use]
 pub fn written(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     if ms == 0 {
         return "0s".to_owned();
     }
-    // `60s` reads better than `1m`: minutes and hours only from two of them on.
+    // `60s` reads better than `1m`, so use minutes and hours only for two or more.
     match UNITS.iter().find(|(_, length)| ms.is_multiple_of(*length) && (*length <= 1000 || ms / length >= 2)) {
         Some((unit, length)) => format!("{}{unit}", ms / length),
         None => format!("{ms}ms"),

@@ -1,9 +1,8 @@
-//! The race: who leads, who has received what, and whether the votes are enough.
+//! Counts election votes: the leader, the received GTIDs and the quorum.
 //!
-//! Locks are `election/lock-<sequence>`, each carrying its owner's vote. The lowest sequence *that can lead* leads:
-//! frozen, under the present version of `topology`, priority above 0. Every agent computes the same from the same
-//! locks; the transaction that claims `master` checks each lock that was counted, so a leader that was wrong about
-//! them fails instead of winning.
+//! Each vote is stored in a lock, `election/lock-<sequence>`. The leader is the lowest lock with a stopped IO thread,
+//! the current `topology` version and a priority above 0. Every agent computes the same result from the same locks. The
+//! transaction that claims `master` checks every counted lock, so a leader with a stale view fails.
 //!
 //! **Only a member's own agent casts its vote.** The leader does not stop the IO thread of an agentless member remotely
 //! and count its GTIDs. That agent may merely be stalled, and could restart the thread after the count, for a primary
@@ -18,11 +17,11 @@ use super::gtid::GtidSet;
 use super::records::{Durability, DurabilityMode, Vote};
 use super::view::Seen;
 
-/// A counted lock.
+/// A vote and the sequence number of its lock.
 pub type Lock<'a> = (i64, &'a Seen<Vote>);
 
-/// The locks that count under this version of `topology`, lowest sequence first; of a candidate's several locks the
-/// highest (a candidate that went to the end of the queue).
+/// Returns the valid votes for this `topology` version, lowest sequence first. If a candidate has requeued and has
+/// several locks, only the highest counts.
 #[must_use]
 pub fn counted<'a>(locks: impl DoubleEndedIterator<Item = Lock<'a>>, topology_version: i32) -> Vec<Lock<'a>> {
     let mut seen = BTreeSet::new();
@@ -37,19 +36,19 @@ pub fn counted<'a>(locks: impl DoubleEndedIterator<Item = Lock<'a>>, topology_ve
     counted
 }
 
-/// Who leads.
+/// Returns the first voter with a priority above 0.
 #[must_use]
 pub fn leader<'a>(counted: &[Lock<'a>]) -> Option<Lock<'a>> {
     counted.iter().find(|(_, lock)| lock.record.priority > 0).copied()
 }
 
-/// All that the candidates have received together.
+/// Returns the union of the voters' received sets.
 #[must_use]
 pub fn received(counted: &[Lock<'_>]) -> GtidSet {
     counted.iter().fold(GtidSet::new(), |all, (_, lock)| all.union(&lock.record.received))
 }
 
-/// The candidate (not `me`) that has most of `missing`.
+/// Returns the voter other than `me` that has the largest part of `missing`.
 #[must_use]
 pub fn best_source<'a>(counted: &[Lock<'a>], me: &str, missing: &GtidSet) -> Option<Lock<'a>> {
     let lacks = |lock: &Lock<'_>| missing.subtract(&lock.1.record.received).count();
@@ -61,7 +60,7 @@ pub fn best_source<'a>(counted: &[Lock<'a>], me: &str, missing: &GtidSet) -> Opt
         .copied()
 }
 
-/// What is missing for a promotion without loss, in words; none where the votes are enough.
+/// Returns why the votes are not enough for a lossless promotion, or `None` if they are.
 ///
 /// At least k members of the sync set S have each acknowledged commit, so any |S| − k + 1 members include one that has
 /// it. Voters have stopped acknowledging, so the union of their received sets contains every acknowledged commit. The
@@ -99,7 +98,7 @@ pub fn quorum_missing(counted: &[Lock<'_>], durability: &Durability, last_writer
     Some(text)
 }
 
-/// Whose votes do not count for the life they are from, why, and what helps.
+/// Describes the votes that were rejected because of their incarnation, with a hint.
 fn not_counted(counted: &[Lock<'_>], durability: &Durability, last_writer: Option<&str>) -> Option<String> {
     let asked = |name: &String| durability.sync.contains(name) || last_writer == Some(name);
     let all: Vec<&str> = counted
@@ -124,22 +123,22 @@ fn not_counted(counted: &[Lock<'_>], durability: &Durability, last_writer: Optio
     ))
 }
 
-/// How many candidates are likely ahead of us: by what was last published, received set first, then priority, then
-/// name. Each place costs a short delay, so that the best replica usually comes first and nothing has to be fetched.
+/// Returns how many candidates rank ahead of us by published received set, then priority, then name. Each rank delays
+/// the vote slightly, so that the best replica usually votes first and needs no fetch.
 #[must_use]
 pub fn rank(me: &Standing<'_>, others: &[Standing<'_>]) -> u32 {
     let ahead = others.iter().filter(|other| other.is_ahead_of(me)).count();
     u32::try_from(ahead).unwrap_or(u32::MAX)
 }
 
-/// A replica as the others know it before the race.
+/// A replica's published state before the election.
 #[derive(Debug, Clone)]
 pub struct Standing<'a> {
     /// Its agent's name.
     pub name: &'a str,
     /// `failover.priority`.
     pub priority: u32,
-    /// Executed and retrieved.
+    /// The executed and retrieved GTIDs.
     pub received: GtidSet,
 }
 

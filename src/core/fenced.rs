@@ -1,43 +1,43 @@
-//! Whether our server's read-only is ours: what the agent itself knows, and what the guard beside it says.
+//! Tracks whether the local server is read-only because the agent or the guard fenced it.
 //!
 //! [`Server::fenced`] has two purposes. First, the agent re-enables writes on a primary that it fenced, but not on one
 //! that an operator made read-only (`docs/hazards.md#13-last-writer-lockout`). Second, it proves that the fence has
 //! *returned*: the variable already reads ON while the statement waits for commits that may still succeed (cases 2 and
 //! 4 below). It must therefore not be set early, or stay set on a writable server.
 //!
-//! The truth is in memory and changes in one place, under the lock of the view ([`Server::take_reading`] and the ends of fences and
-//! actions). Files only tell the next process, or the neighbour; nobody waits for them. The guard says what it did in a
-//! file of its own ([`Told`]), which nobody else writes: a [`Word`] with a moment, so that an old one can be told from a new one.
+//! The in-memory state is authoritative. It changes only under the view's lock, in [`Server::take_reading`] and when a
+//! fence or action ends. Files merely inform other processes, and nothing waits for them. The guard is the only writer
+//! of its file ([`Told`]), which holds a timestamped fence report ([`Word`]).
 //!
 //! # Race conditions, case by case
 //!
-//! 1. **The agent reads the guard's word; its own `Open` (or `Follow`) returns; then it uses what it has read.** The word would
-//!    make the open server count as fenced. → A word counts only if it is younger than the beginning of the last action that
-//!    lifted a fence ([`Server::lifted`]), compared when it is used and not when it is read.
-//! 2. **The word stands there still when somebody sets an open server read-only by hand** (the guard takes it back only at its next
-//!    look, a dead one never). → Nor does a word count that is older than a reading which showed the server writable.
-//! 3. **A reading shows a server writable that counts as fenced** (opened by hand; a predecessor died between opening it and noting
-//!    that). → It is fenced no more; the next read-only needs a proof of its own.
-//! 4. **The guard's fence is under way**: the variable reads ON, and commits may still end. Taken as fenced, a vote or a handover could
-//!    lack them; taken as set by hand, `topology` would lose its primary for a moment. → Before its fence the guard says until
-//!    when it will take; a read-only reading waits for the end of that.
-//! 5. **The guard is killed in the middle of a fence.** → Its word is void at the moment it named. The next guard asks the server
-//!    with a query that sees a waiting statement, and then says that the fence has returned.
-//! 6. **The server was read-only before the guard's fence** (by hand, by its agent). → The guard did nothing, and says nothing.
-//! 7. **An older reading arrives after a fence or an action** that has put its result into the view. → It changes nothing.
-//! 8. **A reading that was asked for before a fence returned is used after it.** It lacks the commits that the fence waited for; handed
-//!    over, or voted with, they would be lost (found by simulation). → [`Server::fenced_at`] says from when on a reading has
-//!    them ([`super::case::Case::read_since_fence`]); that such a reading still shows the server writable changes nothing.
-//! 9. **A fence is given up half way, or dies half way** (a lease that holds again; a guard or an agent that is killed): the server may
-//!    be read-only, and nobody says that the fence has returned. Taken as set by hand it would stay closed for ever (found by
-//!    simulation). → [`Server::fence_begun`] stands until the server is opened or seen to take writes.
-//! 10. **An `Open` returns after a fence that overtook it.** → It lifts only what was there before it began.
-//! 11. **The agent's own note reaches the disk late, or in the wrong order.** → It is handed over under the same lock that changes
-//!     the truth, one writer takes the last; a process that dies before it was written has left a server that its
-//!     successor reads first (3), or one that an operator has to open.
-//! 12. **A fence returns while an `Open` is on its way**, and has found the server closed. Were the lease given up as proven, another would take
-//!     writes by the time that statement opens this one. → [`Server::opening`] says until when it may; until a later reading the lease is left to run
-//!     out ([`super::case::Case::stays_closed`]).
+//! 1. **`Open` or `Follow` returns between reading the guard's report and using it.** A report counts only if it is
+//!    newer than the start of the last action that lifted a fence ([`Server::lifted`]). This is checked at the time of
+//!    use.
+//! 2. **An operator sets read-only while an old report remains.** The guard clears it only at its next check, and a
+//!    dead guard never does. A report is therefore ignored if a later reading showed the server writable.
+//! 3. **A fenced server is found writable**, because an operator enabled writes, or the previous agent did and died
+//!    before recording it. The server no longer counts as fenced, and the next read-only needs new proof.
+//! 4. **The guard's fence is in progress**, so the variable reads ON but commits may still succeed. If this counted as
+//!    fenced, a vote or handover could miss them. If it counted as manual, `topology` would briefly lose its primary.
+//!    The guard announces a deadline first, and read-only readings are ignored until the fence ends.
+//! 5. **The guard is killed during a fence.** Its report expires at the deadline. The next guard uses a query that
+//!    detects a waiting statement, and then reports that the fence has returned.
+//! 6. **The server was read-only before the guard's fence.** The guard changed nothing and reports nothing.
+//! 7. **An older reading arrives after a fence or action has updated the view.** It is ignored.
+//! 8. **A reading starts before a fence returns, and is used afterwards.** It lacks the commits that the fence waited
+//!    for, so a vote or handover would lose them (found by simulation). Only readings after [`Server::fenced_at`] are
+//!    complete ([`super::case::Case::read_since_fence`]). An earlier one cannot mark the server writable.
+//! 9. **A fence is interrupted**, because the lease is valid again or the process is killed. The server may be
+//!    read-only without a report. If that counted as manual, it would stay read-only forever (found by simulation). So
+//!    [`Server::fence_begun`] stays set until the server is made or seen writable.
+//! 10. **An `Open` returns after a fence that overtook it.** It lifts only fences that returned before it started.
+//! 11. **The agent's state file is written late or out of order.** Updates are queued under the view's lock, and a
+//!     single writer persists the latest. If the agent dies first, either case 3 applies or an operator must enable
+//!     writes.
+//! 12. **A fence finds the server read-only while an `Open` is in flight.** Releasing the lease could then produce two
+//!     writers. [`Server::opening`] holds that statement's deadline. Without a later reading, the lease is left to
+//!     expire ([`super::case::Case::stays_closed`]).
 
 use super::guard::LeaseId;
 use super::left_out::LeftOut;
@@ -45,31 +45,31 @@ use super::reason::Reason;
 use super::time::Moment;
 use super::view::{Enabling, Server, ServerFacts};
 
-/// What the guard says of its last fence, until it sees the server take writes again.
+/// The guard's report of its last fence. Cleared when the guard sees the server writable again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Word {
-    /// Why it fenced.
+    /// The reason for the fence.
     pub reason: Reason,
-    /// How far it is.
+    /// The progress of the fence.
     pub state: WordState,
 }
 
-/// How far the guard's fence is.
+/// The progress of the guard's fence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WordState {
-    /// Begun; it will have ended by then.
+    /// In progress, with this deadline.
     UnderWay(Moment),
-    /// It had returned by then, or was given up: no statement of it waits any more.
+    /// Completed or cancelled at this time. None of its statements is still waiting.
     Returned(Moment),
 }
 
-/// What a word means for a read-only server.
+/// What a fence report implies for a read-only server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Meaning {
     Nothing,
-    /// Why, and since when.
+    /// Fenced for this reason, at this time.
     Fenced(Reason, Moment),
-    /// Only its end will tell.
+    /// Unknown until the fence ends.
     Wait,
 }
 
@@ -84,7 +84,7 @@ impl Word {
 }
 
 impl Server {
-    /// A reading of the server that was asked for at `asked`, with the guard's word as read after that.
+    /// Applies a reading that started at `asked`. `word` is the guard's report, which must be read after the server.
     pub fn take_reading(&mut self, mut facts: ServerFacts, asked: Moment, word: Option<&Word>, now: Moment) {
         if matches!(self.enabling, Enabling::Returned(at) if asked >= at) {
             self.enabling = Enabling::No;
@@ -119,20 +119,20 @@ impl Server {
         self.facts = Some((facts, asked));
     }
 
-    /// A fence of ours begins, or the closing for a planned switch: its first rungs are ours, also where it turns out not to be
-    /// needed.
+    /// Records that a fence or a switchover starts to disable writes. A resulting read-only counts as ours, even if the
+    /// fence turns out to be unnecessary.
     pub fn fence_begins(&mut self, now: Moment) {
         self.fence_for = self.fence_begun.and(self.fence_for);
         self.fence_begun = Some(now);
     }
 
-    /// The same with what has led to it.
+    /// Records the start of a fence and its reason.
     pub fn fence_begins_for(&mut self, reason: Reason, now: Moment) {
         self.fence_begins(now);
         self.fence_for = Some(reason);
     }
 
-    /// What has led to the end of a mysqld that is not running any more: a fence of ours whose last rung it was, else itself.
+    /// Returns why mysqld exited: the reason of the fence that killed it, or otherwise `MysqlDown`.
     #[must_use]
     pub fn exit_cause(&self) -> Reason {
         match self.fence_begun.and(self.fence_for) {
@@ -142,22 +142,23 @@ impl Server {
         }
     }
 
-    /// A fence has returned by then: the server is read-only, or dead.
+    /// Records that a fence completed at `at`, leaving the server read-only or dead.
     pub fn fence_returned(&mut self, reason: Reason, at: Moment) {
         self.fenced = Some(reason);
         self.fenced_at = self.fenced_at.max(Some(at));
-        // Not the moment of the reading: what was executed since is not in it.
+        // Keep the reading's timestamp, because its GTID set lacks later commits.
         if let Some((facts, _)) = &mut self.facts {
             (facts.super_read_only, facts.read_only) = (true, true);
         }
     }
 
-    /// The closing for a planned switch has returned. No [`Server::fenced_at`]: its own answer holds the set as it was then.
+    /// Records that a switchover has disabled writes. Leaves [`Server::fenced_at`] unchanged, because that action
+    /// returns the final GTID set itself.
     pub fn closed_for_switch(&mut self) {
         (self.fenced, self.fence_begun) = (Some(Reason::Switchover), None);
     }
 
-    /// An action that began then has made the server writable, or a replica: no fence from before counts.
+    /// Clears earlier fences after an action that started at `begun` has made the server writable or a replica.
     pub fn lift_fence(&mut self, begun: Moment) {
         self.lifted = self.lifted.max(Some(begun)); // case 1
         if self.fenced_at.is_none_or(|at| at <= begun) {
@@ -166,28 +167,28 @@ impl Server {
     }
 }
 
-/// All that the guard's file says: to the next guard, and to the agent.
+/// The content of the guard's state file, which the agent and the next guard read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Told {
-    /// The ended lease after which the server was seen read-only or dead.
+    /// The expired lease after which the server was seen read-only or dead.
     pub proven: Option<LeaseId>,
-    /// Its last fence.
+    /// The guard's last fence.
     pub word: Option<Word>,
-    /// The mysqld that a fence of it has ended, in this boot; none once another has answered.
+    /// The mysqld that the guard killed during this boot. Cleared once a new one answers.
     pub killed: Option<Killed>,
 }
 
-/// A mysqld that was ended.
+/// A mysqld that a fence killed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Killed {
-    /// When.
+    /// When it was killed.
     pub at: Moment,
-    /// Its life.
+    /// The incarnation of the process.
     pub life: String,
 }
 
 impl Told {
-    /// As it stands in the file, which the boot id leads: a moment means nothing in another boot.
+    /// Serializes the state. The boot id comes first, because monotonic times are valid only within one boot.
     #[must_use]
     pub fn text(&self, boot_id: &str) -> String {
         let mut text = boot_id.to_owned();
@@ -207,7 +208,7 @@ impl Told {
         text
     }
 
-    /// What a file says; nothing where it is of another boot or makes no sense.
+    /// Parses the file, stopping at the first malformed entry. A file from another boot counts as empty.
     #[must_use]
     pub fn of(text: &str, boot_id: &str) -> Self {
         let mut words = text.split(' ');
@@ -312,7 +313,7 @@ mod tests {
         assert_eq!(server.exit_cause(), Reason::MysqlDown);
         server.fence_begins_for(Reason::MysqlSilent, Moment(6));
         assert_eq!(server.exit_cause(), Reason::MysqlSilent);
-        // Not needed after all, and seen to take writes; then a closing for a switch, in which it dies.
+        // The fence is cancelled and the server is writable. Then mysqld dies during a switchover.
         server.take_reading(facts(false), Moment(7), None, Moment(7));
         assert_eq!(server.exit_cause(), Reason::MysqlDown);
         server.fence_begins(Moment(8));

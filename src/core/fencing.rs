@@ -1,12 +1,12 @@
-//! The fencing ladder: which rung comes when, as shares of `fencing.budget`.
+//! The steps of the fencing escalation. Each has a deadline that is a share of `fencing.budget`.
 //!
-//! | rung | what it does | ends at | why then |
-//! | --- | --- | --- | --- |
-//! | read-only | `super_read_only=ON`; waits for commits and locks, and stops new writes from its first moment | 20 % | commits under way get the acknowledgements that are due |
-//! | offline | `offline_mode=ON`: cuts waiting clients *without an OK*, refuses new ones; the read-only statement still waits | 45 % | 2 ms when it works, then their locks go |
-//! | kill sessions | ends what is left and holds it up, again and again | 70 % | rollbacks need a moment |
-//! | command | `fencing.command`, where there is one | 85 % | then what it should have done is done all the same |
-//! | kill process | SIGKILL to mysqld | 100 % | the rest is for seeing it dead |
+//! 1. `super_read_only=ON` (20%) blocks new writes at once, and waits for commits and locks. Commits in flight have
+//!    time to be acknowledged.
+//! 2. `offline_mode=ON` (45%) disconnects waiting clients *without an OK* and refuses new ones, while the read-only
+//!    statement keeps waiting. It normally takes 2 ms, after which their locks are released.
+//! 3. `KILL` (70%) repeatedly ends the sessions that still block. Their rollbacks need some time.
+//! 4. `fencing.command` (85%) runs if configured.
+//! 5. SIGKILL (100%) follows if mysqld still runs. The remaining time is for confirming its exit.
 //!
 //! Read-only comes first because `offline_mode` also disconnects the replicas. A commit in flight would then never be
 //! acknowledged, would block read-only, and would get a healthy mysqld killed. On a busy 9.7 primary nearly every fence
@@ -20,14 +20,14 @@ use std::time::Duration;
 
 use super::time::Moment;
 
-/// What a rung does.
+/// The action of a fencing step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rung {
     /// `SET GLOBAL super_read_only=ON`.
     ReadOnly,
     /// `SET GLOBAL offline_mode=ON`.
     Offline,
-    /// `KILL` for sessions that hold read-only up.
+    /// `KILL` for sessions that block read-only.
     KillSessions,
     /// `fencing.command`.
     Command,
@@ -49,16 +49,16 @@ impl Rung {
     }
 }
 
-/// One rung with the time by which it is given up, counted from the start of the fence.
+/// A fencing step and its deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// What is done.
+    /// The action.
     pub rung: Rung,
-    /// When the next rung begins, at the latest.
+    /// The deadline, measured from the start of the fence.
     pub ends: Duration,
 }
 
-/// Rung and the share of the budget (in percent) at which it ends.
+/// Each step's deadline as a percentage of the budget.
 const TABLE: [(Rung, u32); 5] = [
     (Rung::ReadOnly, 20),
     (Rung::Offline, 45),
@@ -67,7 +67,7 @@ const TABLE: [(Rung, u32); 5] = [
     (Rung::KillProcess, 100),
 ];
 
-/// The ladder for a budget. `process_known`: whether there is a process to kill; `command`: whether there is a `fencing.command`.
+/// Returns the fencing steps for a budget. Includes SIGKILL if `process_known`, and `fencing.command` if `command`.
 #[must_use]
 pub fn ladder(budget: Duration, process_known: bool, command: bool) -> Vec<Step> {
     let is_there = |rung: Rung| match rung {
@@ -86,11 +86,11 @@ pub fn ladder(budget: Duration, process_known: bool, command: bool) -> Vec<Step>
 /// The longest escalation after the lease has expired. A suspended host must be fenced within a second of resuming
 /// (`docs/protocol.md#guarantees`).
 const OVERDUE: Duration = Duration::from_millis(900);
-/// The shortest ladder before the lease's end: a fence that began late must still give its rungs a chance.
+/// The shortest escalation before the lease expires, so that the steps of a late fence can still succeed.
 const SHORTEST: Duration = Duration::from_millis(300);
 
-/// How long a fence that starts `now` may take: what is left of a lease that ends at `until`, `budget` at the most. Past
-/// the end another server may be open already, so that the rungs become short.
+/// Returns the time allowed for a fence that starts `now`: the rest of the lease, capped at `budget`. After `until`,
+/// another server may already be writable, so a shorter cap applies.
 #[must_use]
 pub fn time_for(budget: Duration, until: Option<Moment>, now: Moment) -> Duration {
     match until.map(|until| until.until(now)) {
@@ -110,7 +110,7 @@ mod tests {
         let at = |ms: u64| Moment(ms * 1_000_000);
         for (budget, until, now, expected) in [
             (1000, Some(at(9000)), 8000, 1000), // on time
-            (1000, Some(at(9000)), 2000, 1000), // early: by order
+            (1000, Some(at(9000)), 2000, 1000), // requested early
             (1000, Some(at(9000)), 8300, 700),  // late
             (1000, Some(at(9000)), 8990, 300),
             (1000, Some(at(9000)), 9000, 900), // thawed

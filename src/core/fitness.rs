@@ -1,19 +1,17 @@
-//! Whether a server is to be trusted with the role of primary: what speaks against it, found by its own agent and published in
-//! `agents/<name>`, and what shows only beside the others.
+//! Promotion eligibility. Each agent publishes its server's problems in `agents/<name>`. Other problems, such as
+//! version mismatches, are found by comparing members.
 //!
-//! **Unfit to lead is not unfit to vote.** A member of S that must not be promoted has acknowledged all the same: it freezes and votes
-//! like any other, with priority 0, and what it has received is fetched from it. There is one exception.
+//! **An ineligible member still votes.** It may have acknowledged commits, so it stops its IO thread and votes with
+//! priority 0. The leader can fetch from it.
 //!
-//! **Replication filters.** Such a server acknowledges a transaction whole and applies less of it, and what its binary log then has under
-//! that GTID is an empty transaction. Whoever fetched it from there would count it as had, and would have lost an acknowledged write. So
-//! it takes no part in a race ([`takes_no_part`]): without its vote the quorum is not reached where it may be the only one that has
-//! acknowledged (with k of |S| acknowledging, the votes of all but k − 1 are needed), and nobody is promoted rather than with a hole.
-//! It counts so also when the filter is gone, until the data is replaced ([`super::left_out`]).
-//! Filters that all members share are exempt ([`super::filters`]).
-//! That it does not last the primary sees to: it never joins S, and one that gets a filter while it is in S is asked to leave it.
+//! **Filters are the exception.** A filtered replica acknowledges a whole transaction, but may log an empty one under
+//! that GTID. Fetching from it would silently lose an acknowledged write, so it does not vote ([`takes_no_part`]). If
+//! it may be the only member with a write, the quorum fails and no server is promoted. This lasts until its data is
+//! replaced, even if the filter is removed ([`super::left_out`]). Filters that all members share are exempt
+//! ([`super::filters`]). The primary never adds such a replica to the sync set, and retires it if it is already there.
 //!
-//! **Last resort.** What may be true of all servers at once, and does not make the data wrong, keeps a server from leading only while another could lead:
-//! disks fill up alike, and a long `ALTER TABLE` makes no progress on any.
+//! **Some problems only make a server the last resort.** They leave the data intact and can affect all servers at once,
+//! like a nearly full disk or a long `ALTER TABLE`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,45 +25,45 @@ use super::records::{AgentRecord, DurabilityMode, Mode, ServerRecord, Topology};
 use super::time::Moment;
 use super::view::{Ensemble, IoThread, Room, ServerFacts};
 
-/// What speaks against a server, as a code.
+/// The kind of an eligibility problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
-    /// It applies with a delay.
+    /// Replication has a `SOURCE_DELAY`.
     SourceDelay,
-    /// It applies, or logs, less than it receives.
+    /// Replication or binary log filters may have dropped data.
     Filters,
-    /// It has no binary log, or what it applies does not get there.
+    /// The binary log is disabled, or omits replicated transactions or the heartbeat.
     BinaryLog,
-    /// It replicates from more than one source.
+    /// The server has extra replication channels.
     SeveralSources,
-    /// It does not show who waits, and for what.
+    /// `performance_schema` is off, so waiting sessions cannot be diagnosed.
     PerformanceSchema,
-    /// Its threads run and nothing comes of it.
+    /// A replication thread runs but makes no progress.
     NoProgress,
-    /// A disk it writes to is nearly full.
+    /// One of the server's disks is nearly full.
     DiskNearlyFull,
-    /// Its commits could wait for no acknowledgement.
+    /// The semi-sync source plugin is not loaded.
     SemiSync,
-    /// It lets its agent in no more: what the agent has open ends with the next restart.
+    /// The server refuses new logins. Existing connections last only until the next restart.
     LoginRefused,
-    /// It was promoted a moment ago, and could not be made writable.
+    /// A recent promotion failed to enable writes.
     CannotOpen,
-    /// Its address leads to another server.
+    /// `mysql.advertise` points to another server.
     Address,
     /// Another server has the same address.
     SharedAddress,
-    /// A code of a newer version.
+    /// A code from a newer agent version.
     #[serde(other)]
     Unknown,
 }
 
-/// What speaks against a server.
+/// A reason not to promote a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unfit {
-    /// What.
+    /// The kind of problem.
     pub fault: Fault,
-    /// In words, with what to do.
+    /// A description with a hint.
     pub why: String,
 }
 
@@ -74,7 +72,7 @@ impl Unfit {
         Self { fault, why: why.into() }
     }
 
-    /// It may lead where no other could.
+    /// Returns whether the server may still be promoted as a last resort.
     #[must_use]
     pub fn only_behind_others(&self) -> bool {
         matches!(
@@ -84,31 +82,31 @@ impl Unfit {
     }
 }
 
-/// How long a server that could not be made writable leaves the role to others.
+/// How long a server defers to other candidates after it failed to enable writes.
 const OPENS_AGAIN: Duration = Duration::from_secs(60);
-/// How long nothing may come of threads that run.
+/// How long a running replication thread may go without progress.
 const NO_PROGRESS: Duration = Duration::from_secs(30);
-/// So many transactions are fetched or applied within a second or two. Who has so many more before it than another steps back for that, and nobody
-/// for one that has so many.
+/// The number of transactions that can be fetched or applied in a second or two. A candidate yields if it is this far
+/// behind another, and never yields to one with this much backlog.
 pub(super) const FAR: u64 = 500;
 
-/// What the threads of a replica have come to, by its readings.
+/// Tracks the progress of the replication threads across readings.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Progress {
     read: Option<Moment>,
-    /// How much was received and executed.
+    /// The numbers of received and executed transactions.
     had: (u64, u64),
     /// The last values of the counters that advance within one large transaction.
     read_position: u64,
     row_operations: u64,
-    /// Since when nothing was applied though there was something to apply, and the applier ran.
+    /// When the running applier stalled with a backlog.
     applies_nothing: Option<Moment>,
-    /// Since when nothing was received though the primary had more, and the IO thread ran.
+    /// When the running IO thread stalled behind the primary.
     receives_nothing: Option<Moment>,
 }
 
 impl Progress {
-    /// Takes in a reading, once.
+    /// Processes the latest reading, unless it was already processed.
     pub fn note(&mut self, case: &Case<'_>) {
         let Some((facts, at)) = &case.view.server.facts else { return };
         if self.read >= Some(*at) {
@@ -136,14 +134,14 @@ impl Progress {
 }
 
 impl Progress {
-    /// Whether nothing has been applied for so long though there was something to apply, and the applier ran.
+    /// Returns whether the running applier has been stalled with a backlog for at least `long`.
     #[must_use]
     pub fn stands_still(&self, long: Duration) -> bool {
         self.applies_nothing.zip(self.read).is_some_and(|(since, read)| read >= since + long)
     }
 }
 
-/// What is wrong with the server's settings, whatever its role: it cannot be taken into a cluster so.
+/// Returns the settings that make a server unsuitable for any role in a cluster.
 #[must_use]
 pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Unfit> {
     let mut all = Vec::new();
@@ -170,7 +168,7 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Unfit> {
     all
 }
 
-/// What speaks against our own server.
+/// Returns the local server's eligibility problems.
 #[must_use]
 pub fn own(case: &Case<'_>, memory: &Memory) -> Vec<Unfit> {
     let Some(facts) = case.facts() else { return Vec::new() };
@@ -201,7 +199,8 @@ pub fn own(case: &Case<'_>, memory: &Memory) -> Vec<Unfit> {
     all
 }
 
-/// Replication filters count from when they were first seen ([`super::left_out`]). Filters of the binary log count where another member has not the same: what all leave out alike is in no GTID of theirs.
+/// Reports filters that may have dropped data, including past replication filters ([`super::left_out`]). Binary log
+/// filters count only if members differ, because a write that all of them exclude never gets a GTID.
 fn filters(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
     let shared = super::filters::shared(case);
     let replication = facts.channel.as_ref().map(|channel| channel.filters.as_slice());
@@ -234,10 +233,11 @@ fn filters(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
     })
 }
 
-/// The address of another server, as in a copied file: replicas and clients would go there as soon as ours is the primary. Where we
-/// replicate from it, that is certain. Of two replicas with one address either may be the wrong one, so both may lead where no other can.
+/// Detects a `mysql.advertise` that belongs to another server, as in a copied configuration. A promotion would send
+/// replicas and clients there. The address is certainly wrong if it is our source's. If two replicas share it, either
+/// may be right, so both remain a last resort.
 fn anothers_address(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
-    // It is, or was, followed at its own: the other's file is the wrong one.
+    // Replicas have reached the last writer at this address, so the other configuration is the wrong one.
     if case.last_writer() == Some(case.me()) {
         return None;
     }
@@ -261,8 +261,7 @@ fn anothers_address(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
     Some(Unfit::new(Fault::SharedAddress, why))
 }
 
-/// In `lossless` a server without the plugin's source side cannot be opened ([`super::action::MysqlAction::Open`]): it would hold the role
-/// in vain.
+/// In `lossless` mode, [`super::action::MysqlAction::Open`] fails without the semi-sync source plugin.
 fn commits_could_not_wait(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
     let durability = &case.topology()?.record.durability;
     (durability.mode == DurabilityMode::Lossless && facts.semi_sync.source.is_none()).then(|| {
@@ -302,7 +301,7 @@ fn no_progress(case: &Case<'_>, memory: &Memory) -> Option<Unfit> {
     Some(Unfit::new(Fault::NoProgress, why))
 }
 
-/// Under a twentieth and under 2 GiB, or under 64 MiB.
+/// Reports free space below both 5% and 2 GiB, or below 64 MiB.
 fn nearly_full(room: &Room) -> Option<Unfit> {
     let little = (room.free < room.total / 20 && room.free < 2 << 30) || room.free < 64 << 20;
     little.then(|| {
@@ -316,23 +315,23 @@ fn nearly_full(room: &Room) -> Option<Unfit> {
     })
 }
 
-/// Our server takes no part in a race, and why: what it has acknowledged cannot be had from it whole.
+/// Returns why this server must not vote: its filters may have dropped writes that it acknowledged.
 #[must_use]
 pub fn takes_no_part(case: &Case<'_>) -> Option<String> {
-    // The last writer's data is the truth, whatever it would do with another's.
+    // The last writer's data is authoritative, whatever its filters are.
     if case.last_writer() == Some(case.me()) {
         return None;
     }
     filters(case, case.facts()?).map(|unfit| unfit.why)
 }
 
-/// The same as another agent tells of its server.
+/// Returns whether an agent reports that filters may have dropped data.
 #[must_use]
 pub fn lacks_data(agent: &AgentRecord) -> bool {
     has(agent, Fault::Filters)
 }
 
-/// Whether another agent tells that commits on its server could wait for no acknowledgement.
+/// Returns whether an agent reports that the semi-sync source plugin is missing.
 #[must_use]
 pub fn waits_for_nobody(agent: &AgentRecord) -> bool {
     has(agent, Fault::SemiSync)
@@ -343,10 +342,10 @@ pub(super) fn has(agent: &AgentRecord, fault: Fault) -> bool {
     agent.server.as_ref().is_some_and(|server| server.unfit.iter().any(|unfit| unfit.fault == fault))
 }
 
-/// Why our server votes with priority 0 now; none where it may lead.
+/// Returns why this server votes with priority 0, or `None` if it may lead.
 #[must_use]
 pub fn steps_back(case: &Case<'_>, memory: &Memory) -> Option<String> {
-    // It keeps what it has: nothing changes by that. But for the role that it could not use, and gave up.
+    // The last writer may resume its role, since that changes nothing, unless it just failed to enable writes.
     if case.last_writer() == Some(case.me()) && could_not_open(case, memory).is_none() {
         return None;
     }
@@ -363,13 +362,13 @@ pub fn steps_back(case: &Case<'_>, memory: &Memory) -> Option<String> {
     Some(format!("{} is preferred over this server: {}", better.name, unfit.why))
 }
 
-/// An agent whose server could take the role over, with nothing speaking against it.
+/// Returns another agent that is fully eligible for promotion.
 #[must_use]
 pub fn another_could_lead<'a>(case: &Case<'a>, topology: &Topology) -> Option<&'a AgentRecord> {
     case.others().find(|agent| could_lead(case, topology, agent))
 }
 
-/// Whether another agent's server could lead a race by itself, and nothing speaks against it.
+/// Returns whether an agent has no eligibility problems and could be promoted automatically.
 fn could_lead(case: &Case<'_>, topology: &Topology, agent: &AgentRecord) -> bool {
     let recorded = topology.members.get(&agent.name);
     consent::is_candidate(agent)
@@ -384,15 +383,15 @@ fn could_lead(case: &Case<'_>, topology: &Topology, agent: &AgentRecord) -> bool
         && too_new(&case.view.ensemble, topology, &agent.name, case.last_writer()).is_none()
 }
 
-/// Whether a server has applied what it has received, or soon will. All would wait for one whose applier has stopped, or has hours before it,
-/// while this server, which could take writes at once, had stepped back for it.
+/// Returns whether a server has applied its relay log or soon will. Yielding to one with a stopped applier or a long
+/// backlog would prolong the outage.
 fn catches_up(server: &ServerRecord) -> bool {
     let left = server.retrieved.subtract(&server.executed).count();
     left == 0 || (left < FAR && server.source.as_ref().is_some_and(|source| source.sql_running))
 }
 
-/// Replicas of an older series that could not follow `to`, in words. `lost`: who took writes last and does not any more: that it could
-/// not follow keeps nobody from taking over. A source of a newer series is not supported by MySQL.
+/// Describes the members whose MySQL release series is older than that of `to`. MySQL does not support replicating from
+/// a newer series. The failed primary `lost` is ignored, so that it cannot block a failover.
 #[must_use]
 pub fn too_new(ensemble: &Ensemble, topology: &Topology, to: &str, lost: Option<&str>) -> Option<String> {
     let version = |name: &str| {
@@ -418,7 +417,7 @@ pub fn too_new(ensemble: &Ensemble, topology: &Topology, to: &str, lost: Option<
     })
 }
 
-/// `8.4` of `8.4.5-log`; none of what is no version.
+/// Returns the release series, such as `(8, 4)` for `8.4.5-log`.
 pub(super) fn series(version: &str) -> Option<(u16, u16)> {
     let mut numbers = version.split('.').map(|part| part.parse().ok());
     Some((numbers.next()??, numbers.next()??))

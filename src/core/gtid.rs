@@ -1,8 +1,8 @@
-//! Sets of global transaction identifiers: the only measure of position used anywhere.
+//! GTID sets, the only way in which replication positions are compared.
 //!
-//! Text form as in the MySQL manual, "GTID Sets": `uuid:1-5:7,uuid:tag:1-3`; tags exist since 8.3
-//! (`uuid:1-3:tag:1-5` lists both kinds in one entry). File names and offsets are never compared:
-//! they differ between servers that hold the same transactions.
+//! The text form follows the MySQL manual, "GTID Sets": `uuid:1-5:7,uuid:tag:1-3`. Tags exist since 8.3, and
+//! `uuid:1-3:tag:1-5` lists both kinds in one entry. Binary log names and offsets are not comparable, because they
+//! differ between servers that have the same transactions.
 
 mod packed;
 
@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Who numbered the transactions: a server's (or group's) UUID and the optional tag.
+/// The source of a GTID: a server or group UUID, and an optional tag.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Origin {
     uuid: String,
@@ -55,7 +55,7 @@ impl GtidSet {
         self.origins.keys().any(|origin| !origin.tag.is_empty())
     }
 
-    /// The set of these intervals without tags: UUID, first and last number. None where one of them is none.
+    /// Builds an untagged set from `(uuid, first, last)` intervals. Returns `None` if any is invalid.
     #[must_use]
     pub fn of_intervals(intervals: impl IntoIterator<Item = (String, u64, u64)>) -> Option<Self> {
         let mut set = Self::new();
@@ -70,7 +70,7 @@ impl GtidSet {
         Some(set)
     }
 
-    /// Whether the transaction with this number of a server, without a tag, is in the set.
+    /// Returns whether the set contains the untagged GTID `uuid:number`.
     #[must_use]
     pub fn includes(&self, uuid: &str, number: u64) -> bool {
         let origin = Origin { uuid: uuid.to_ascii_lowercase(), tag: String::new() };
@@ -84,7 +84,7 @@ impl GtidSet {
         self.origins.values().flatten().map(|(from, to)| to - from + 1).fold(0, u64::saturating_add)
     }
 
-    /// Its transactions one by one, as `gtid_next` takes them.
+    /// Iterates over the individual GTIDs, formatted for `gtid_next`.
     pub fn each(&self) -> impl Iterator<Item = String> {
         let of = |origin: &Origin| match origin.tag.as_str() {
             "" => origin.uuid.clone(),
@@ -96,7 +96,7 @@ impl GtidSet {
         })
     }
 
-    /// Whether every transaction of `other` is also here.
+    /// Returns whether `other` is a subset of this set.
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         other.origins.iter().all(|(origin, wanted)| {
@@ -105,7 +105,7 @@ impl GtidSet {
         })
     }
 
-    /// All transactions of both.
+    /// Returns the GTIDs that are in either set.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         let mut all = self.clone();
@@ -120,7 +120,7 @@ impl GtidSet {
         all
     }
 
-    /// What is here and not in `other`.
+    /// Returns the GTIDs that are not in `other`.
     #[must_use]
     pub fn subtract(&self, other: &Self) -> Self {
         let mut rest = Self::new();
@@ -134,7 +134,7 @@ impl GtidSet {
         rest
     }
 
-    /// What the server with this UUID did not number, with a tag or without.
+    /// Returns the set without this UUID's GTIDs, tagged or not.
     #[must_use]
     pub fn of_others(&self, uuid: &str) -> Self {
         let others = self.origins.iter().filter(|(origin, _)| !origin.uuid.eq_ignore_ascii_case(uuid));

@@ -1,9 +1,9 @@
 //! The guard's decisions, based on the lease file, the marker and the server. The module `guard` observes and executes,
 //! and documents the race conditions behind these rules.
 //!
-//! The guard knows less than the agent (no ZooKeeper, no roles) and so decides less: whether the server under its care
-//! may take writes at this moment. It never opens a server, and where it knows nothing it touches nothing, with one
-//! exception (G7): a lease of this boot that has ended is proof that this server *was* open.
+//! The guard knows nothing about ZooKeeper or roles. It only decides whether the managed server may be writable now,
+//! and it never enables writes. It leaves a server in an unknown state alone, unless an expired lease from this boot
+//! shows that the server *was* writable (rule G7).
 
 use std::time::Duration;
 
@@ -12,37 +12,36 @@ use super::fencing::time_for;
 use super::reason::Reason;
 use super::time::Moment;
 
-/// The lease as the file said it last, of this boot of the host. Content of another boot counts as no file: its moments mean
-/// nothing here.
+/// The last content of the lease file. A file from another boot is ignored, because its monotonic times are invalid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
-    /// When the server must be read-only; none: no lease is held.
+    /// When the server must be read-only, or `None` if no lease is held.
     pub until: Option<Moment>,
     /// The agent process that wrote it.
     pub instance: String,
 }
 
-/// Names one ended lease, for [`Told::proven`]. A renewal is another one.
+/// Identifies an expired lease, for [`Told::proven`]. Each renewal has a different id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseId {
-    /// Its end.
+    /// The expiry time.
     pub until: Moment,
-    /// Its agent.
+    /// The agent process that held the lease.
     pub instance: String,
 }
 
-/// The marker in `state_dir`: whether this server is under our care.
+/// The marker in `state_dir` that identifies the managed server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Marker {
-    /// None, of another cluster, or never adopted.
+    /// The marker is missing or belongs to another cluster, or the server was never adopted.
     Absent,
-    /// It could not be read (a disk that fails or hangs) and never was by this process.
+    /// This process has never been able to read the marker, for example because the disk hangs.
     Unknown,
-    /// The `server_uuid` of the server under our care.
+    /// The `server_uuid` of the managed server.
     Of(String),
 }
 
-/// What the server said just now.
+/// The result of querying the server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// `super_read_only` is on.
@@ -50,70 +49,70 @@ pub enum Answer {
         /// `@@server_uuid`.
         uuid: String,
     },
-    /// `super_read_only` is off. That it is offline is not enough: administrators still write.
+    /// `super_read_only` is off. `offline_mode` is no substitute, because administrators can still write.
     Writable {
         /// `@@server_uuid`.
         uuid: String,
     },
-    /// No such process: it has exited, or nobody listens.
+    /// mysqld has exited or is not listening.
     Down,
-    /// No answer, or a refusal, in words.
+    /// The server did not answer, or refused. Holds the error message.
     Silent(String),
 }
 
-/// All that one step may look at.
+/// The inputs of one step.
 #[derive(Debug, Clone)]
 pub struct Sight {
-    /// The lease; none: no file of this boot was ever seen.
+    /// The lease, or `None` if no lease file from this boot has been seen.
     pub lease: Option<Lease>,
     /// The marker.
     pub marker: Marker,
-    /// The server, asked in this very step; none: not asked yet.
+    /// The result of querying the server in this step, or `None` before the query.
     pub answer: Option<Answer>,
-    /// `failover.mode: observe`: nothing is ever touched.
+    /// Whether `failover.mode` is `observe`, which disables fencing.
     pub observe: bool,
     /// `fencing.budget`.
     pub budget: Duration,
 }
 
-/// What a step remembers for the next.
+/// The guard's state between steps.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// The last `server_uuid` that was told.
+    /// The last `server_uuid` that the server returned.
     pub uuid: Option<String>,
-    /// Whether the last answer was [`Answer::Down`]; none before the first.
+    /// Whether the last answer was [`Answer::Down`]. `None` before the first answer.
     pub down: Option<bool>,
-    /// Whether there was a word before the fence that is under way.
+    /// Whether a fence report existed before the current fence started.
     pub earlier: bool,
-    /// What the next guard and the agent are told: which ended lease is proven closed, and of the last fence.
+    /// The state that is persisted for the agent and the next guard.
     pub told: Told,
 }
 
-/// How a fence of the guard ended.
+/// The result of a fence by the guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// The server was read-only or dead before.
+    /// The server was already read-only or dead.
     NothingToDo,
-    /// It is read-only or dead.
+    /// The server is now read-only or dead.
     Closed,
-    /// Given up: a lease holds again. What was closed by then the agent opens.
+    /// Cancelled because a lease is valid again. The agent re-enables writes if necessary.
     Withdrawn,
-    /// Neither is certain.
+    /// The server may still be writable.
     Failed,
 }
 
-/// What is to be done.
+/// What the guard does next.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Nothing before this moment (look at the file again before, all the same); none: nothing.
+    /// Do nothing until this time, if any, but keep checking the lease file.
     Rest(Option<Moment>),
-    /// Ask the server and step again with the answer.
+    /// Query the server and step again with the answer.
     Ask,
     /// Make the server read-only.
     Fence {
-        /// How long it may take.
+        /// The time allowed for the fence.
         within: Duration,
-        /// The lease whose end it is; none: the server was found writable without one.
+        /// The expiring lease, or `None` if the server was found writable without one.
         lease: Option<LeaseId>,
     },
 }
@@ -121,29 +120,28 @@ pub enum Action {
 /// A decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// The row that decided; stable.
+    /// The stable id of the rule that matched.
     pub row: &'static str,
-    /// What it says, for the log.
+    /// The log message.
     pub says: &'static str,
-    /// What is to be done.
+    /// The action to take.
     pub action: Action,
 }
 
 impl Memory {
-    /// A fence begins that has ended `by` then, one way or another. To be told before its first statement.
+    /// Records the start of a fence with the deadline `by`. Publish this before the fence's first statement.
     pub fn fence_begins(&mut self, reason: Reason, by: Moment) {
         self.earlier = self.told.word.is_some();
         self.told.word = Some(Word { reason, state: WordState::UnderWay(by) });
     }
 
-    /// How it ended, at `now`; `lease`: whose end it was.
+    /// Records the result of a fence. `lease` is the lease whose expiry caused it.
     pub fn fence_ended(&mut self, ended: Ended, lease: Option<LeaseId>, now: Moment) {
         if matches!(ended, Ended::NothingToDo | Ended::Closed) {
             self.prove(lease);
         }
         match ended {
-            // Somebody else's read-only, unless a fence of ours stands from before (of a guard that died in it, of a try that
-            // failed).
+            // Someone else set read-only, unless an earlier fence of ours failed or was interrupted.
             Ended::NothingToDo if !self.earlier => self.told.word = None,
             Ended::NothingToDo | Ended::Closed | Ended::Withdrawn => {
                 if let Some(word) = &mut self.told.word {
@@ -160,14 +158,14 @@ impl Memory {
         }
     }
 
-    /// A fence has ended this life of mysqld.
+    /// Records that a fence killed this mysqld incarnation.
     pub fn killed(&mut self, life: String, now: Moment) {
         self.told.killed = Some(Killed { at: now, life });
     }
 
     fn note(&mut self, answer: &Answer, ended: Option<&LeaseId>, now: Moment) {
         self.down = Some(*answer == Answer::Down);
-        // Whoever has started it again, it is not down by our hand any more.
+        // mysqld has been restarted since we killed it.
         if matches!(answer, Answer::ReadOnly { .. } | Answer::Writable { .. }) {
             self.told.killed = None;
         }
@@ -175,7 +173,7 @@ impl Memory {
             Answer::ReadOnly { uuid } => {
                 self.uuid = Some(uuid.clone());
                 self.prove(ended.cloned());
-                // A guard that died in its fence left this: the question sees a statement that waits, and there is none.
+                // An interrupted fence left this report. The query detects waiting statements, and found none.
                 if let Some(word) = &mut self.told.word
                     && matches!(word.state, WordState::UnderWay(_))
                 {
@@ -192,14 +190,14 @@ impl Memory {
     }
 }
 
-/// The rows, from top to bottom; the first that fits decides.
+/// Evaluates the guard's rules in order. The first match decides.
 pub fn step(memory: &mut Memory, sight: &Sight, now: Moment) -> Verdict {
     let verdict = |row, says, action| Verdict { row, says, action };
     let until = sight.lease.as_ref().and_then(|lease| lease.until);
     let ended =
         sight.lease.as_ref().zip(until).map(|(lease, until)| LeaseId { until, instance: lease.instance.clone() });
     if let Some(answer) = &sight.answer {
-        // While the lease holds an answer proves nothing of the time after it.
+        // An answer during the lease proves nothing about the time after it.
         let over = until.is_none_or(|until| now >= until - sight.budget);
         memory.note(answer, ended.as_ref().filter(|_| over), now);
     }
@@ -213,7 +211,7 @@ pub fn step(memory: &mut Memory, sight: &Sight, now: Moment) -> Verdict {
         (Marker::Absent, _) => {
             return verdict("G4", "the server is unmanaged: fencing is disabled", Action::Rest(None));
         }
-        // Another server has the socket: asked on, since the right one may come back.
+        // Another server is using the socket. Keep querying, because the managed one may return.
         (Marker::Of(ours), Some(uuid)) if ours != uuid => {
             let action = if sight.answer.is_some() { Action::Rest(None) } else { Action::Ask };
             return verdict("G5", "server_uuid does not match the managed server: fencing is disabled", action);
@@ -223,19 +221,19 @@ pub fn step(memory: &mut Memory, sight: &Sight, now: Moment) -> Verdict {
     let unproven = ended.filter(|ended| memory.told.proven.as_ref() != Some(ended));
     let fence = |lease| Action::Fence { within: time_for(sight.budget, until, now), lease };
     match (&sight.answer, unproven) {
-        // The ladder asks first by itself; a question of ours would only cost time.
+        // The fence queries the server first anyway, so skip the extra round trip.
         (None, Some(lease)) if memory.down == Some(false) => {
             verdict("G6", "the lease was not renewed in time", fence(Some(lease)))
         }
         (None, _) => verdict("G0", "no lease; checking the server", Action::Ask),
-        // It was open under that lease, and nobody can say that it is not any more.
+        // The server was writable under that lease, and may still be.
         (Some(Answer::Silent(_)), Some(lease)) => {
             verdict("G7", "the lease has expired and the server is not responding", fence(Some(lease)))
         }
         (Some(Answer::Silent(_)), None) => {
             verdict("G8", "the server is not responding, but was not seen writable without a lease", Action::Rest(None))
         }
-        // The marker may be unreadable: then only a lease says that this server is ours.
+        // With an unreadable marker, only a lease shows that the server is managed.
         (Some(Answer::Writable { .. }), None) if sight.marker == Marker::Unknown && until.is_none() => {
             verdict("G9", "cannot determine whether the server is managed", Action::Rest(None))
         }
@@ -345,7 +343,7 @@ mod tests {
             assert!(fences(&mut memory, &sight(lease.clone(), writable()), 5));
             assert_eq!(row(&mut memory, &sight(lease.clone(), read_only()), 5), "G11");
             assert_eq!(row(&mut memory, &sight(lease.clone(), Some(Answer::Down)), 5), "G12");
-            // A replica that hangs, or that refuses a rotten password, is nobody's business here.
+            // The guard ignores a replica that hangs or rejects an outdated password.
             let silent = Some(Answer::Silent("no answer".into()));
             assert_eq!(row(&mut memory, &sight(lease, silent), 5), "G8");
         }
@@ -394,7 +392,7 @@ mod tests {
         for ended in [Ended::Closed, Ended::Withdrawn] {
             let mut memory = acquainted();
             assert_eq!(fenced(&mut memory, ended, 5), Some(WordState::Returned(at(5))));
-            // The agent has the lease and has not opened yet.
+            // The agent holds the lease but has not enabled writes yet.
             step(&mut memory, &sight(Some(lease(Some(30))), read_only()), at(6));
             assert!(memory.told.word.is_some());
             step(&mut memory, &sight(Some(lease(Some(30))), writable()), at(7));

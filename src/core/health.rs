@@ -1,45 +1,44 @@
-//! What the probes say of a server: a pure state machine from outcomes of single tries to a [`Health`].
+//! The failure detector: a pure state machine that turns probe outcomes into a [`Health`].
 //!
-//! | what a try showed | effect |
+//! | Outcome | Effect |
 //! | --- | --- |
-//! | success | healthy; a failed server only after `recover_after` successful, slow or blocked probes in a row |
+//! | success | healthy; a failed server needs `recover_after` successful, slow or blocked probes in a row |
 //! | no answer, or a full disk | failed after `retries` further failures in a row |
-//! | slow (the probe waits, the server makes progress) | reported, no failure |
+//! | slow (the probe waits, the server makes progress) | only reported |
 //! | stalled (the probe waits, no progress), or closing connections for a shutdown | failed after `stall_timeout` |
-//! | blocked (the server lives, the write waits for something that is not its fault) | reported, no failure |
-//! | refused (password, all connections taken) | reported, no failure |
-//! | the process has exited | failed at once, or after `exit_grace` if none is back |
-//! | another process answers | counts as an answer that is neither a success nor a failure |
+//! | blocked (the write waits for something external) | only reported |
+//! | refused (wrong password, too many connections) | only reported |
+//! | mysqld has exited | failed, unless it restarts within `exit_grace` |
+//! | a new mysqld process | neither a success nor a failure |
 //!
-//! A server that was never seen is treated like one that was: it fails only after its retries, so that an agent
-//! that starts before mysqld does not call it dead at the first refused connection.
+//! A server that has never answered also gets its retries, because the agent may start before mysqld.
 
 use std::time::Duration;
 
 use super::time::Moment;
 use super::view::{Health, Process};
 
-/// The part of `heartbeat.*` that judges. The tries' own limits belong to the shell.
+/// The detector's part of `heartbeat.*`. The caller applies the probe timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Config {
-    /// `heartbeat.retries`: further tries before failures count.
+    /// `heartbeat.retries`: extra probes before the server counts as failed.
     pub retries: u32,
     /// `heartbeat.recover_after`: successes in a row before a failed server is healthy again.
     pub recover_after: u32,
-    /// `heartbeat.exit_grace`: how long an exited mysqld may take to be back.
+    /// `heartbeat.exit_grace`: how long to wait for an exited mysqld to restart.
     pub exit_grace: Duration,
     /// `heartbeat.stall_timeout`: how long a server may answer without making progress.
     pub stall_timeout: Duration,
 }
 
-/// What one try, or the watch on the process, showed.
+/// The result of a probe, or an event from the process monitor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The probe's statement came to its end.
+    /// The probe completed.
     Success,
     /// The server did not answer, or its storage is full or broken.
     Failure {
-        /// What happened, in words.
+        /// The error message.
         why: String,
     },
     /// The probe did not finish, but the server makes progress.
@@ -54,19 +53,19 @@ pub enum Outcome {
     },
     /// mysqld has closed its listeners and still has connections.
     ShuttingDown,
-    /// The server lives; the write waits for something that is not its fault.
+    /// The server is alive, but the write waits for something external.
     Blocked {
-        /// For what, in words.
+        /// What the write waits for.
         by: String,
     },
-    /// The server lives and does not let us in.
+    /// The server is alive but refuses the connection.
     Refused {
-        /// Why, in words.
+        /// The error message.
         why: String,
     },
     /// The process that we watched has exited, or has closed all its sockets in order to exit.
     Exited,
-    /// A process was found behind the socket that we had not seen before.
+    /// A new process is listening on the socket.
     NewProcess,
 }
 
@@ -79,23 +78,23 @@ pub enum Next {
     Retry,
 }
 
-/// The judge of one server's probes.
+/// The failure detector for one server.
 #[derive(Debug, Clone)]
 pub struct Judge {
     config: Config,
     health: Health,
     process: Process,
-    /// Failures in a row, and when the first of them came.
+    /// The number of consecutive failures.
     failures: u32,
     failing_since: Option<Moment>,
     /// The first stalled probe since the last sign of progress.
     stalled_since: Option<Moment>,
-    /// Successes in a row since it failed.
+    /// The number of consecutive successes.
     successes: u32,
 }
 
 impl Judge {
-    /// A judge that has seen nothing yet ([`Health::Unknown`]).
+    /// Creates a detector in the state [`Health::Unknown`].
     #[must_use]
     pub fn new(config: Config) -> Self {
         Self {
@@ -109,24 +108,24 @@ impl Judge {
         }
     }
 
-    /// Other limits from now on (a reload); what was counted stays.
+    /// Replaces the limits and keeps the counters.
     pub fn configure(&mut self, config: Config) {
         self.config = config;
     }
 
-    /// The present verdict.
+    /// Returns the current health.
     #[must_use]
     pub fn health(&self) -> &Health {
         &self.health
     }
 
-    /// What is known of the process.
+    /// Returns the state of the mysqld process.
     #[must_use]
     pub fn process(&self) -> Process {
         self.process
     }
 
-    /// Takes in what was seen at `now`.
+    /// Processes an outcome observed at `now`.
     pub fn observe(&mut self, outcome: Outcome, now: Moment) {
         match outcome {
             Outcome::Success => self.responded(Health::Healthy),
@@ -141,13 +140,13 @@ impl Judge {
             Outcome::Blocked { by } => self.responded(Health::Blocked { by }),
             Outcome::Refused { why } => self.refused(why),
             Outcome::Exited => self.exited(now),
-            // The first one that is found is not another.
+            // Finding the first process is not a restart.
             Outcome::NewProcess if self.process == Process::Unknown => self.process = Process::Alive,
             Outcome::NewProcess => self.process = Process::Started,
         }
     }
 
-    /// Lets time pass: an exited process whose grace is over has failed.
+    /// Marks the server as failed if mysqld has exited and `exit_grace` has elapsed.
     pub fn tick(&mut self, now: Moment) {
         if let Process::Exited { at } = self.process
             && now.since(at) >= self.config.exit_grace
@@ -156,7 +155,7 @@ impl Judge {
         }
     }
 
-    /// When [`Judge::tick`] has something to do.
+    /// Returns when [`Judge::tick`] must be called next.
     #[must_use]
     pub fn wake_at(&self) -> Option<Moment> {
         match self.process {
@@ -165,8 +164,7 @@ impl Judge {
         }
     }
 
-    /// When the next try is due. A retry is due while failures are being counted; a server that has failed, or whose
-    /// process is gone, is looked at in the regular interval.
+    /// Returns when to probe next. The retry interval applies after a failure, until the server has failed or exited.
     #[must_use]
     pub fn next(&self) -> Next {
         let counting = self.failures > 0 && !self.is_failed() && !self.is_gone();
@@ -221,7 +219,7 @@ impl Judge {
         }
     }
 
-    /// Whoever answers is alive, also where the watch on the process has not found the new one yet.
+    /// An answer proves that mysqld runs, even if the process monitor has not found it yet.
     fn answered(&mut self) {
         if self.is_gone() || self.process == Process::Started {
             self.process = Process::Alive;
@@ -231,8 +229,7 @@ impl Judge {
     fn failed(&mut self, why: String, now: Moment) {
         self.successes = 0;
         if self.is_gone() {
-            // Nobody is there to answer; the grace decides, not the retries, or a grace longer than the retries
-            // would be worthless.
+            // Do not count retries after an exit. They would cut a longer `exit_grace` short.
             self.tick(now);
             return;
         }
@@ -252,7 +249,7 @@ impl Judge {
         self.tick(now);
     }
 
-    /// `since` is kept from the first failure on; the reason is always the latest one.
+    /// Marks the server as failed, keeping the time of the first failure and the latest reason.
     fn fail(&mut self, since: Moment, why: String) {
         let since = match self.health {
             Health::Failed { since: first, .. } => first,

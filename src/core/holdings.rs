@@ -1,42 +1,40 @@
 //! A server's GTID high-water mark. If the server later has fewer transactions, it gets a new incarnation
 //! (`docs/hazards.md#7-relay-log-loss`).
 //!
-//! A server that acknowledges is counted on for what it has received. What it has received only grows, within one life of its host
-//! (what the kernel was given outlives mysqld), unless somebody replaces its data: a clone (one that fails half way leaves nothing at
-//! all), an older backup, `RESET BINARY LOGS AND GTIDS`. Then its vote says that it has less than it has acknowledged, and the last
-//! writer does not have what it wrote. Seen by chaos on real servers: a replica whose copy was broken off voted with an
-//! empty set, as a member of S that had kept all.
+//! The quorum assumes that a server keeps what it acknowledged or wrote. That holds until the host reboots, because the
+//! page cache outlives mysqld. It does not hold after a clone, a restored backup or `RESET BINARY LOGS AND GTIDS`. In a
+//! chaos test, an interrupted clone left a sync set member empty, and its vote still counted.
 //!
-//! So the agent remembers all that it has ever read, over restarts too, and a reading that lacks any of it begins another life: the
-//! votes of that life count once the primary has seen the server caught up ([`super::rows::durability::count_anew`]).
+//! The agent therefore persists every GTID that it has seen on the server. A reading that lacks any of them starts a
+//! new incarnation, whose votes count once the primary has seen it catch up ([`super::rows::durability::count_anew`]).
 //!
-//! What is not noticed: what was received in the last seconds before agent *and* server ended, if the server comes back with all but
-//! that; and a server whose `state_dir` was lost together with its data.
+//! A loss goes undetected if `state_dir` is lost too, or if it covers only the last seconds before both the agent and
+//! the server stopped.
 
 use super::gtid::GtidSet;
 use super::time::Moment;
 use super::view::ServerFacts;
 
-/// All that a server has shown to hold.
+/// All GTIDs that a server has been seen to have.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Holdings {
-    /// Whose: `server_uuid`.
+    /// The `server_uuid`.
     uuid: String,
     most: GtidSet,
-    /// When that was taken in last by this process.
+    /// When this process last applied a reading.
     taken: Option<Moment>,
-    /// How often it has held less than before.
+    /// How many times the server has lost transactions.
     losses: u64,
 }
 
 impl Holdings {
-    /// Takes in a reading that was asked for at `asked` and notes the losses in it, which name its life ([`ServerFacts::life`]). What is missing that was there before.
+    /// Applies a reading that started at `asked`, and stores the loss count in it for [`ServerFacts::life`]. Returns
+    /// the missing GTIDs if it detects a loss.
     pub fn take(&mut self, facts: &mut ServerFacts, asked: Moment, now: Moment) -> Option<GtidSet> {
         let received = facts.received();
         let missing = self.most.subtract(&received);
         let another = !self.uuid.is_empty() && self.uuid != facts.server_uuid;
-        // Two readings that overlap in time may come in the wrong order: only one that was begun after the last had been taken in
-        // must hold all of it.
+        // Overlapping readings can arrive out of order. Only compare one that started after the last was applied.
         let comparable = self.taken.is_none_or(|taken| asked > taken);
         let lost = another || (comparable && !missing.is_empty());
         self.most = if lost { received } else { self.most.union(&received) };
@@ -47,19 +45,19 @@ impl Holdings {
         lost.then_some(missing)
     }
 
-    /// How often it has held less than before.
+    /// Returns how many times the server has lost transactions.
     #[must_use]
     pub fn losses(&self) -> u64 {
         self.losses
     }
 
-    /// For the next process; none where nothing is known.
+    /// Serializes the state, or returns `None` if there is none yet.
     #[must_use]
     pub fn text(&self) -> Option<String> {
         (!self.uuid.is_empty()).then(|| format!("{} {} {}", self.losses, self.uuid, self.most))
     }
 
-    /// What an earlier process has noted; nothing where it makes no sense, as after a full disk.
+    /// Parses the state file. A malformed one, as left by a full disk, counts as empty.
     #[must_use]
     pub fn of(text: &str) -> Self {
         let mut words = text.splitn(3, ' ');
@@ -80,7 +78,7 @@ mod tests {
 
     const UUID: &str = "11111111-1111-1111-1111-111111111111";
 
-    /// The life after these readings, each begun after the one before was taken in.
+    /// Returns the incarnation after these non-overlapping readings.
     fn life(holdings: &mut Holdings, readings: &[u64]) -> String {
         let mut life = String::new();
         for last in readings {

@@ -1,9 +1,9 @@
 //! Decides when hooks run and what they are passed. The decision table itself runs `pre_promote`, the only hook with a
 //! veto ([`super::permission`]).
 //!
-//! Judged by how things stand, not by the steps that led there: a look that comes late finds the same, and nothing is told twice. What was told
-//! last outlives a restart of the agent ([`Story::term`], kept in `state_dir`), so that a virtual IP that one process has taken up is given
-//! back by the next one.
+//! Hooks are derived from the current state rather than from transitions, so a late check finds the same event and no
+//! hook runs twice. [`Story::term`] is persisted in `state_dir`, so that a restarted agent still releases a virtual IP
+//! that its predecessor acquired.
 
 use super::case::Case;
 use super::consent;
@@ -12,18 +12,18 @@ use super::reason::Reason;
 use super::records::Topology;
 use super::time::Moment;
 
-/// What has happened, or is about to.
+/// An event that triggers a hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Event {
-    /// This server is to be promoted.
+    /// This server is about to be promoted.
     PrePromote,
-    /// This server takes writes, as the primary.
+    /// This server has become the writable primary.
     PostPromote,
-    /// This server was the primary, takes no writes any more, and its lease is over or given up.
+    /// This former primary is no longer writable, and its lease has expired or been released.
     PostDemote,
     /// This server was made read-only by a fence.
     Fenced,
-    /// There is no primary, and nobody takes over.
+    /// There is no primary, and no member is taking over.
     FailoverFailed,
 }
 
@@ -32,7 +32,7 @@ impl Event {
     pub const ALL: [Event; 5] =
         [Self::PrePromote, Self::PostPromote, Self::PostDemote, Self::Fenced, Self::FailoverFailed];
 
-    /// As in the file (`hooks.<event>`) and in `MYSQL_HA_EVENT`.
+    /// Returns the name used in `hooks.<event>` and `MYSQL_HA_EVENT`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -45,7 +45,7 @@ impl Event {
     }
 }
 
-/// A server of the cluster, as hooks are told of it.
+/// A member, as passed to hooks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Party {
     /// Its agent's name.
@@ -61,29 +61,29 @@ impl Party {
     }
 }
 
-/// A hook that is to run.
+/// A hook invocation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// Which.
+    /// The triggering event.
     pub event: Event,
-    /// The present epoch; for `pre_promote` the one that is to begin.
+    /// The current epoch, or the next one for `pre_promote`.
     pub epoch: u64,
     /// Why the roles change.
     pub reason: Reason,
-    /// Who took writes before; none where that is not known.
+    /// The previous primary, if known.
     pub old: Option<Party>,
-    /// Who takes them now, or is to; none where nobody is named.
+    /// The current or designated primary, if any.
     pub new: Option<Party>,
 }
 
 impl Call {
-    /// By whoever knows neither epoch nor roles: the guard, or an agent that has not seen anything yet.
+    /// Creates a call without an epoch or roles, for the guard or an agent that has no topology yet.
     #[must_use]
     pub fn blind(event: Event, reason: Reason) -> Self {
         Self { event, epoch: 0, reason, old: None, new: None }
     }
 
-    /// What stands in the hook's environment. What is not known is empty.
+    /// Returns the hook's environment variables. Unknown values are empty.
     #[must_use]
     pub fn environment(&self, cluster: &str, name: &str) -> [(&'static str, String); 9] {
         let (old, new) = (self.old.clone().unwrap_or_default(), self.new.clone().unwrap_or_default());
@@ -101,17 +101,17 @@ impl Call {
     }
 }
 
-/// What hooks have been told so far.
+/// Tracks which hooks have run.
 #[derive(Debug, Default)]
 pub struct Story {
-    /// The epoch for which `post_promote` was told last, and `post_demote` not yet.
+    /// The epoch of the last `post_promote`, until `post_demote` runs.
     term: Option<u64>,
-    /// The last fence before that: one that has come since has taken back what `post_promote` did to the host.
+    /// The last fence before that `post_promote`. A later fence undoes the hook's effects, so it must run again.
     fenced_at: Option<Moment>,
-    /// Who was seen to take writes last, in which epoch, and who before that.
+    /// The last known primary and its epoch. `before` is its predecessor.
     named: Option<(u64, Party)>,
     before: Option<Party>,
-    /// Since when there has been no primary.
+    /// Set while there is no primary.
     vacant: Option<Vacancy>,
 }
 
@@ -122,19 +122,19 @@ struct Vacancy {
 }
 
 impl Story {
-    /// Goes on where an earlier process of this boot has stopped; after a reboot nothing that hooks have done to the host is left.
+    /// Resumes from the `term` persisted during this boot. The effects of hooks do not survive a reboot.
     #[must_use]
     pub fn new(term: Option<u64>) -> Self {
         Self { term, ..Self::default() }
     }
 
-    /// What the next process is to know.
+    /// Returns the epoch to persist: that of the last `post_promote` without a `post_demote`.
     #[must_use]
     pub fn term(&self) -> Option<u64> {
         self.term
     }
 
-    /// What is to be told now.
+    /// Updates the state and returns the hook that is due, if any.
     pub fn note(&mut self, case: &Case<'_>, decision: &Decision) -> Option<Call> {
         self.note_names(case);
         self.role(case).or_else(|| self.vacancy(case, decision))
@@ -164,7 +164,7 @@ impl Story {
             return None;
         }
         let named = topology.primary.as_deref() == Some(case.me());
-        // What stands there is from before the role was given up, and does not tell why it was.
+        // Wait for `topology` to show the demotion and its reason.
         if named && case.connected().is_some() {
             return None;
         }
@@ -173,7 +173,7 @@ impl Story {
         Some(self.call(case, Event::PostDemote, if named { own } else { topology.reason }))
     }
 
-    /// One agent tells it, the first by name. As long as somebody makes progress it has time.
+    /// Returns `failover_failed` when due, only on the first agent by name. Waits longer while an agent makes progress.
     fn vacancy(&mut self, case: &Case<'_>, decision: &Decision) -> Option<Call> {
         let (_, granted) = case.connected()?;
         let topology = &case.topology()?.record;
@@ -193,20 +193,20 @@ impl Story {
             return None;
         }
         vacant.told = true;
-        // Whoever leads knows what is missing.
+        // The election leader's reason says what blocks the failover.
         let own = Some(decision.outcome.reason).filter(|reason| *reason != Reason::AnotherLeads);
         let reason = own.or_else(|| reasons().find(|reason| *reason != Reason::AnotherLeads));
         Some(self.call(case, Event::FailoverFailed, reason.unwrap_or(topology.reason)))
     }
 
-    /// Why this server is to be promoted.
+    /// Returns the reason for promoting this server.
     #[must_use]
     pub fn cause(case: &Case<'_>) -> Reason {
         let vacant = case.topology().map(|seen| &seen.record).filter(|topology| topology.primary.is_none());
         vacant.map_or(Reason::Switchover, |topology| topology.reason)
     }
 
-    /// A hook for something that others have noticed.
+    /// Builds the call for an event that the caller has detected.
     #[must_use]
     pub fn call(&self, case: &Case<'_>, event: Event, reason: Reason) -> Call {
         let topology = case.topology().map(|seen| &seen.record);
@@ -218,7 +218,7 @@ impl Story {
                 topology.primary.as_deref().or(heir).filter(|name| *name != case.me())
             }),
         };
-        // Named in this epoch already: who took writes before is the one before.
+        // If the new primary is already published in this epoch, the old one is its predecessor.
         let named = self.named.as_ref().map(|(epoch, party)| (Some(*epoch), party));
         let old = match named {
             Some((at, party)) if at != Some(epoch) || new != Some(party.name.as_str()) => Some(party.clone()),
@@ -234,7 +234,7 @@ impl Story {
     }
 }
 
-/// An end is in sight.
+/// Returns whether an agent in this state is moving towards a promotion.
 fn makes_progress(reason: Reason) -> bool {
     matches!(
         reason,

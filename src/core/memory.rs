@@ -1,8 +1,7 @@
-//! What the core remembers between two steps: operations that take several of them.
+//! Controller state that is kept between steps, mainly for multi-step operations.
 //!
-//! Everything here can be lost without danger: what safety needs is read from ZooKeeper and the server each time.
-//! Memory only makes the way shorter and measures it. A restarted agent starts with none of it but
-//! [`Memory::opened_incarnation`], which the shell keeps in `state_dir`.
+//! Losing it is safe, because safety decisions use fresh data from ZooKeeper and the server. It only speeds operations
+//! up and times them. A few fields, such as [`Memory::opened_incarnation`], are persisted in `state_dir`.
 
 use std::collections::BTreeMap;
 
@@ -16,16 +15,16 @@ use super::rows::repair::Fault;
 use super::time::Moment;
 use super::unmanaged::Tracker;
 
-/// The memory of one agent.
+/// The controller state of one agent.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Memory {
-    /// A race this agent takes part in.
+    /// The election in progress.
     pub race: Option<Race>,
-    /// A promotion that has claimed `master` and not been finished.
+    /// A promotion that has claimed `master` but not finished.
     pub promotion: Option<Promotion>,
-    /// When this agent last gave a promotion up because its server could not be made writable, and why it could not.
+    /// When and why a promotion last failed to enable writes.
     pub cannot_open: Option<(Moment, String)>,
-    /// A planned switch that this primary carries out.
+    /// The switchover that this primary is performing.
     pub switch: Option<Switch>,
     /// The incarnation that this agent made or found writable. None for a replica. If the primary is read-only without
     /// our fence, the same incarnation means that an operator set it, and a different one means a restart
@@ -35,153 +34,153 @@ pub struct Memory {
     pub unmanaged: Tracker,
     /// When this agent last asked to adopt its server as the primary.
     pub adopting: Option<Moment>,
-    /// This process has held a lease under which its server took writes.
+    /// Whether this process has held a lease that allowed writes.
     pub had_lease: bool,
-    /// The last time this agent asked to follow: whom, in which life of the server, when.
+    /// The last attempt to change the replication source.
     pub follow: Option<FollowAttempt>,
-    /// A planned switch has given the role to another server since then: the client connections here are to be ended.
+    /// When a switchover demoted this server, if its clients must still be disconnected.
     pub clients_to_end: Option<Moment>,
-    /// The old primary, whose agent was lost, until its server is proven read-only: it may still take writes.
+    /// An old primary that lost its agent and is not proven read-only yet.
     pub unfenced: Option<String>,
-    /// Acknowledgements that came and that were missing.
+    /// Counts of successful and missing acknowledgements.
     pub degrade: Counters,
-    /// Members of S that acknowledge: whether, since they began to, a marker has been committed while commits waited.
+    /// The state of the marker commit for each acknowledging sync set member.
     pub marked: BTreeMap<String, Marker>,
-    /// Members of S that cannot be counted on, and since when.
+    /// When each unreliable sync set member was first seen as such.
     pub missed: BTreeMap<String, Moment>,
-    /// Since when enough members of S in other rooms acknowledge.
+    /// Since when enough sync set members in other zones have been acknowledging.
     pub elsewhere: Option<Moment>,
-    /// The member that has confirmed that it acknowledges nothing more, and since when that is known here.
+    /// The member that confirmed that it stopped acknowledging, and when we learned of it.
     pub confirmed: Option<(String, Moment)>,
-    /// Members of S whose servers live anew, until they are counted on again.
+    /// Sync set members with a new incarnation, until their votes count again.
     pub anew: BTreeMap<String, Anew>,
-    /// Members whose agents say nothing of their servers, and since when.
+    /// Members without a server report, and since when.
     pub quiet: BTreeMap<String, Moment>,
-    /// Members of S whose agents are gone, and since when.
+    /// Sync set members without an agent, and since when.
     pub absent: BTreeMap<String, Moment>,
-    /// The member that this primary is shutting out.
+    /// The eviction in progress.
     pub shutting_out: Option<ShuttingOut>,
-    /// The epoch in which this primary looks for members that are locked out and nobody has recorded, and since when.
+    /// The epoch and start time of the search for evictions that `topology` does not record.
     pub finding_locked: Option<(u64, Moment)>,
-    /// How many acknowledgements commits are made to wait for, before that is recorded.
+    /// A change of the ack count that is not recorded in `topology` yet.
     pub setting: Option<Setting>,
-    /// Semi-sync's plugins are missing on our server, and are to be loaded.
+    /// The pending installation of missing semi-sync plugins.
     pub loading: Option<Loading>,
-    /// The version of `topology` that this process last replaced by one that says degraded: no earlier write of ours can land on
-    /// what stands there since.
+    /// The `topology` version that this process last replaced to record `degraded`. None of our earlier writes can
+    /// succeed after that.
     pub degraded_over: Option<i32>,
-    /// The version of `topology` on which the end of being degraded was last recorded; it may land late.
+    /// The `topology` version targeted by the last write that clears `degraded`. That write may take effect late.
     pub restored_over: Option<i32>,
-    /// When what this replica has received was last seen to grow.
+    /// When this replica's received set last grew.
     pub growth: Growth,
-    /// Since when nothing can be received here, by our own doing.
+    /// Since when this agent has kept the IO thread stopped.
     pub frozen: Frozen,
-    /// The primary that renews no more, as looked at before its lease ends.
+    /// Reachability checks of a primary that has stopped renewing its lease.
     pub early: Option<Early>,
-    /// Since when this primary has been writing on acknowledgements alone; none once its lease holds again.
+    /// When this primary entered the failsafe. Cleared once its lease is valid again.
     pub on_acknowledgements: Option<Moment>,
-    /// When our lease held again after that.
+    /// When the lease became valid again after the failsafe.
     pub resumed: Option<Moment>,
-    /// The present epoch as it was first seen opened: `failover.cooldown` counts from it.
+    /// The newest epoch seen to be writable. `failover.cooldown` counts from it.
     pub opened_epoch: Option<OpenedEpoch>,
-    /// The last epoch in which our server was the primary and was read as such.
+    /// The last epoch in which the local server was read while it was the primary.
     pub led_in: Option<u64>,
-    /// The pause that our lease is to carry.
+    /// The pause to record in our lease.
     pub pause: Option<PauseTerm>,
-    /// `failover.mode: observe` with nothing adopted yet: the roles as they would be adopted.
+    /// In `observe` mode, the topology that adoption would create.
     pub assumed: Option<Topology>,
-    /// The attempt to copy another server's data that was asked for last.
+    /// The last requested clone attempt.
     pub copying: Option<Attempt>,
-    /// Since when the last attempt is known to be broken off.
+    /// When the last clone attempt was found to have failed.
     pub broken: Option<Moment>,
-    /// Since when `rejoin` is to point this server at the primary.
+    /// When `rejoin` started to change this server's source to the primary.
     pub rejoining: Option<Moment>,
-    /// A replica that is being mended.
+    /// The replication repair in progress.
     pub repair: Option<Repair>,
-    /// A mysqld whose unit is to be started (`mysql.service_unit`).
+    /// A pending start of `mysql.service_unit`.
     pub restart: Option<Restart>,
-    /// What this replica's threads have come to.
+    /// The progress of the replication threads.
     pub progress: Progress,
-    /// What our server holds and the primary is not known to have, and whether that has been compared.
+    /// The check of possibly errant transactions against the primary.
     pub compared: Option<Compared>,
     /// When this replica last tried to commit its no-ops on the primary.
     pub reconciled_at: Option<Moment>,
-    /// Transactions that our server alone holds, as they were last seen.
+    /// The last known errant transactions.
     pub diverged: Option<Diverged>,
 }
 
-/// A replica that is being mended.
+/// A replication repair in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repair {
-    /// What is wrong.
+    /// The problem to repair.
     pub fault: Fault,
-    /// How often it was tried, and when it is next.
+    /// The retry backoff.
     pub bounds: Bounds,
 }
 
-/// A mysqld that our own hand has ended and nobody has started again.
+/// A mysqld that we stopped and that has not been restarted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restart {
-    /// Since when that is seen here.
+    /// When this agent noticed it.
     pub since: Moment,
-    /// How often its unit was started, and when it is next.
+    /// The backoff for starting the unit.
     pub bounds: Bounds,
 }
 
-/// Transactions that the primary was not known to have.
+/// A check of transactions that the primary was not known to have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Compared {
-    /// Which.
+    /// The GTIDs to check.
     pub extra: GtidSet,
-    /// When the comparison with the primary's server was first asked for.
+    /// When the comparison was first requested.
     pub asked: Moment,
-    /// When it had come to its end.
+    /// When it completed.
     pub ended: Option<Moment>,
 }
 
-/// Transactions that our server alone holds.
+/// Errant transactions on the local server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diverged {
-    /// Which.
+    /// The errant GTIDs.
     pub extra: GtidSet,
-    /// Since when they are known here.
+    /// When they were detected.
     pub since: Moment,
-    /// The incident is written: once for each set.
+    /// Whether the incident for this set has been written.
     pub told: bool,
 }
 
-/// An attempt to copy another server's data, and when it was first asked for.
+/// A clone attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// The wish's name.
+    /// The id of the `rejoin` request.
     pub operation: String,
-    /// 1 for the first.
+    /// The attempt number, starting at 1.
     pub number: u32,
-    /// When.
+    /// When the attempt was first requested.
     pub asked: Moment,
 }
 
-/// An epoch in which a server took writes, as first seen by this agent.
+/// An epoch in which a primary enabled writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenedEpoch {
     /// The epoch.
     pub epoch: u64,
-    /// Who took writes.
+    /// The primary's name.
     pub primary: String,
     /// When this agent first saw it, on its own clock.
     pub at: Moment,
-    /// It began with a failover that nobody had asked for, to another server than the one before.
+    /// Whether the epoch began with an automatic failover to a different server.
     pub failover: bool,
 }
 
-/// A member whose accounts are being locked here. What an earlier term did proves nothing in this one.
+/// An eviction in progress. Steps completed in an earlier epoch do not count.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShuttingOut {
     /// The member.
     pub member: String,
     /// The epoch.
     pub epoch: u64,
-    /// When it was first asked for, recorded as about to be done.
+    /// When locking the accounts was first requested, after the eviction was recorded.
     pub asked: Moment,
 }
 
@@ -189,126 +188,127 @@ pub struct ShuttingOut {
 /// (`docs/hazards.md#16-stuck-commits`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Marker {
-    /// Since when it has been asked for, or when it was sent.
+    /// When the marker was first requested, or when it was sent.
     pub at: Moment,
-    /// Sent, or not needed: no commit waited.
+    /// Whether it was sent, or is unnecessary because no commit was waiting.
     pub sent: bool,
-    /// How many have come to nothing since commits began to wait.
+    /// The number of ineffective markers since commits began to wait.
     pub before: u32,
 }
 
 /// A sync set member whose incarnation differs from the recorded one (`docs/hazards.md#7-relay-log-loss`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Anew {
-    /// That life.
+    /// The new incarnation.
     pub life: String,
-    /// When this agent first knew of it.
+    /// When this agent first saw it.
     pub since: Moment,
-    /// What had been executed here before the first heartbeat that was sent after that and acknowledged.
+    /// The GTIDs executed before the first acknowledged heartbeat that was sent after `since`.
     pub watermark: Option<GtidSet>,
 }
 
-/// A change of the number of acknowledgements that commits wait for.
+/// A change of the ack count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Setting {
-    /// The number; 0: none.
+    /// The new ack count. 0 disables semi-sync.
     pub count: u32,
-    /// When it was first asked for.
+    /// When the change was first requested.
     pub asked: Moment,
-    /// In force since then at the latest: the reading that showed it was asked for then.
+    /// The start time of the reading that confirmed the change.
     pub since: Option<Moment>,
 }
 
-/// Semi-sync's plugins that are to be loaded.
+/// A pending installation of the semi-sync plugins.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loading {
-    /// Since when the present try is asked for; none between two tries.
+    /// When the current attempt was requested. `None` between attempts.
     pub asked: Option<Moment>,
-    /// How often it was tried, and when it is next.
+    /// The retry backoff.
     pub bounds: Bounds,
 }
 
-/// Since when the IO thread has certainly been stopped: from the first [`super::action::MysqlAction::StopIo`] that came to its
-/// end after the last action that may have started it.
+/// Tracks how long the IO thread has been stopped. The time counts from the first
+/// [`super::action::MysqlAction::StopIo`] that completed after the last action that may have started the thread.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Frozen {
-    /// Since when, and in which life of the server.
+    /// The stop time and the mysqld incarnation.
     pub since: Option<(Moment, String)>,
-    /// When an action that may start it was asked for last. What ended before says nothing.
+    /// The last time that the thread ran or may have been started. Earlier stops do not count.
     pub thawed: Option<Moment>,
 }
 
-/// A lease that is not renewed: whether its holder's server still answers us.
+/// Reachability checks of a primary that has stopped renewing its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Early {
-    /// The version of `lease` that has been standing there.
+    /// The unchanged version of `lease`.
     pub lease: i32,
-    /// When its holder's server was to be reached last.
+    /// When the last check was requested.
     pub asked: Moment,
-    /// How many looks in a row before that have found nobody.
+    /// The number of consecutive failed checks before that one.
     pub missed: u32,
-    /// It did not answer: nothing is received from it any more under this lease.
+    /// Whether the primary was unreachable, so that the IO thread stays stopped for this lease version.
     pub silent: bool,
-    /// That was found without a session: it ends without one, too.
+    /// Whether that was decided without a ZooKeeper session. If so, it can also be undone without one.
     pub blind: bool,
 }
 
-/// A pause that the lease carries from the next renewal on.
+/// A pause to record in the lease at the next renewal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PauseTerm {
     /// Its operation id.
     pub operation: String,
-    /// When it ends by itself.
+    /// When the pause expires.
     pub until: Moment,
 }
 
-/// A race for `master`.
+/// This agent's state in an election.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Race {
     /// When this agent noticed that there is no primary.
     pub noticed: Moment,
-    /// What it noticed.
+    /// Why the election started.
     pub cause: Reason,
-    /// Who took writes before.
+    /// The previous primary.
     pub from: Option<String>,
-    /// When it led with enough votes.
+    /// When this agent became the leader with a quorum.
     pub led: Option<Moment>,
-    /// What it had received then.
+    /// The local received set at that time.
     pub received: GtidSet,
-    /// When it had applied everything.
+    /// When the local server had applied everything.
     pub caught_up: Option<Moment>,
-    /// What the last primary had acknowledged as far as is known: what of it is missing here is lost.
+    /// The GTIDs known to be acknowledged by the last primary. Any that the winner lacks are lost.
     pub expected: GtidSet,
-    /// The latest claim: when it was asked for and until when the lease it replaces may be in use.
+    /// The latest attempt to claim `master`.
     pub claim: Option<Claim>,
-    /// When another candidate's transactions were last to be fetched.
+    /// When a fetch from another voter was last requested.
     pub fetching: Option<Moment>,
-    /// Since when the old primary, whose lease is paused, is to be proven read-only before the claim.
+    /// When we started to prove, before the claim, that the holder of a paused lease is read-only.
     pub proving: Option<Moment>,
-    /// It was.
+    /// Whether that proof succeeded.
     pub proven: bool,
-    /// The lock that it gave up to go to the end of the queue, and when. As long as that stands it was not done: a busy lane drops a write.
+    /// The lock that we withdrew in order to requeue, and when. The requeue is incomplete while that lock exists,
+    /// because a busy executor drops writes.
     pub requeued: Option<(i64, Moment)>,
-    /// How many others could have led then.
+    /// How many other members could have led at that time.
     pub rivals: usize,
     /// The voters with more transactions that we yielded to, each with the sequence of the lock we withdrew.
     /// `None` for a voter that was ahead but not eligible.
     pub yielded_to: BTreeMap<String, Option<i64>>,
-    /// When the old primary was to be made read-only over the network before this agent freezes.
+    /// When we requested the remote fence that precedes stopping the IO thread.
     pub closing: Option<Moment>,
 }
 
-/// A claim that was asked for. The transaction names the exact version of `lease` it replaces, so if it succeeds,
-/// the wait computed from that version is the right one; a later attempt replaces a later version and waits longer.
+/// An attempt to claim `master`. The transaction checks the version of `lease`, so if it succeeds, the wait computed
+/// from that version is correct. A later attempt computes its own wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claim {
-    /// When it was asked for.
+    /// When the claim was requested.
     pub at: Moment,
-    /// Until when its holder may take writes, by the lease or by acknowledgements; past for a released one.
+    /// Until when the old primary may be writable under its lease or the failsafe. In the past for a released lease.
     pub wait_until: Moment,
-    /// Until when the replaced lease itself may be in use: from then on that holder can open nothing any more.
+    /// When the replaced lease expires. After that, its holder cannot enable writes again.
     pub lease_over: Moment,
-    /// Its holder had given it up, which it does only where its server is proven read-only.
+    /// Whether the holder released the lease, which proves that its server is read-only or dead.
     pub released: bool,
 }
 
@@ -317,95 +317,95 @@ pub struct Claim {
 pub struct Promotion {
     /// Its epoch.
     pub epoch: u64,
-    /// Why.
+    /// The reason for the promotion.
     pub cause: Reason,
-    /// Who took writes before.
+    /// The previous primary.
     pub from: Option<String>,
-    /// What this server had received when it led.
+    /// The local received set when this agent became the leader.
     pub received: GtidSet,
-    /// What the last primary had acknowledged as far as is known.
+    /// The GTIDs known to be acknowledged by the last primary.
     pub expected: GtidSet,
     /// The server stays read-only until then.
     pub wait_until: Moment,
-    /// When the replaced lease is over. What is left of the wait then is for acknowledgements.
+    /// When the replaced lease expires. Any further wait is for the failsafe window.
     pub lease_over: Moment,
-    /// Its holder had given it up: nobody else says that the old server is read-only.
+    /// Whether the old primary released its lease, which proves that it is read-only or dead.
     pub released: bool,
-    /// When the newest heartbeat that this server had was written, moved to our own clock; none where none is known.
+    /// When the newest heartbeat on this server was written, converted to the local monotonic clock.
     pub heartbeat: Option<Moment>,
     /// The end of the last finished phase.
     pub last: Moment,
     /// Durations so far.
     pub phases: Phases,
-    /// When the old primary was first to be fenced over the network.
+    /// When the remote fence of the old primary was first requested.
     pub remote_fence: Option<Moment>,
-    /// Which phases have ended.
+    /// The last completed stage.
     pub reached: Reached,
 }
 
-/// How far a promotion has come.
+/// The stages of a promotion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reached {
-    /// `master` is ours.
+    /// This agent holds `master`.
     Claimed,
     /// The old lease cannot be in use any more.
     Waited,
-    /// The server takes writes.
+    /// The server is writable.
     Opened,
 }
 
-/// A planned switch, as the primary that gives its role away.
+/// The old primary's state during a switchover.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Switch {
     /// The request's operation id.
     pub operation: String,
-    /// To whom.
+    /// The target's name.
     pub to: String,
-    /// When it was first seen.
+    /// When the request was first seen.
     pub started: Moment,
-    /// Past this everything is undone.
+    /// The switchover is rolled back after this time.
     pub deadline: Moment,
-    /// Since when this try to become read-only is being prepared.
+    /// When preparation for the current attempt to disable writes started.
     pub preparing: Option<Moment>,
     /// When the server was asked to become read-only.
     pub closing: Option<Moment>,
-    /// The last try to become read-only, where it has failed.
+    /// The last attempt to disable writes, if it failed.
     pub failed: Option<FailedClose>,
 }
 
-/// A try to become read-only for a planned switch that came to nothing.
+/// A failed attempt to disable writes for a switchover.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FailedClose {
-    /// Why, in words.
+    /// The error message.
     pub why: String,
-    /// How many such tries have held writes up so far.
+    /// The number of attempts that have blocked writes so far.
     pub tries: u32,
-    /// Not before then is it tried again: writes go on meanwhile.
+    /// The earliest time of the next attempt. Writes continue until then.
     pub again: Moment,
 }
 
-/// An attempt to follow.
+/// An attempt to change the replication source.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FollowAttempt {
-    /// Whom.
+    /// The new source.
     pub source: String,
-    /// In which life of the server.
+    /// The local server's incarnation.
     pub incarnation: String,
-    /// When.
+    /// When the attempt was requested.
     pub at: Moment,
-    /// Replication was seen running since: the attempt alone says nothing, a busy lane may have dropped it.
+    /// Whether replication has been seen running since. A busy executor may have dropped the request.
     pub ran: bool,
 }
 
 impl FollowAttempt {
-    /// Replication from there was seen running in this life of the server.
+    /// Returns whether replication from `source` was seen running in this incarnation.
     #[must_use]
     pub fn ran_from(&self, source: &str, life: &str) -> bool {
         self.ran && self.source == source && self.incarnation == life
     }
 }
 
-/// When the received set was last seen to grow: a sign of life of whoever writes, on our own clock.
+/// Tracks when the received set last grew, on the local clock. Growth shows that the primary is alive.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Growth {
     seen: Option<(GtidSet, Moment)>,
@@ -413,7 +413,7 @@ pub struct Growth {
 }
 
 impl Growth {
-    /// Takes note of a reading; `at` is when it was asked for.
+    /// Processes a reading that started at `at`.
     pub fn note(&mut self, received: impl FnOnce() -> GtidSet, at: Moment) {
         if self.seen.as_ref().is_some_and(|(_, seen)| *seen >= at) {
             return;
@@ -425,7 +425,7 @@ impl Growth {
         self.seen = Some((received, at));
     }
 
-    /// When; none where that was not seen since the agent started.
+    /// Returns when the set last grew, or `None` if it has not since the agent started.
     #[must_use]
     pub fn grew(&self) -> Option<Moment> {
         self.grew

@@ -1,9 +1,10 @@
-//! Every decision of the agent, as pure functions of what was observed.
+//! All decisions of the agent, as pure functions of the observed state.
 //!
-//! What lives here: the records of the tree in ZooKeeper ([`records`]), what an agent observes ([`view`]), what it can
-//! do ([`action`]), why ([`reason`]), the step from the one to the other ([`table`]), and the same for the
-//! guard, which decides much less ([`guard`]). What may not: clocks, I/O, async, logging, randomness, or any crate but `serde` (derives) and `thiserror`. Time is a [`time::Moment`] that is
-//! passed in. A test (`layers`) reads the sources and holds this rule.
+//! [`table`] maps observations ([`view`]) and ZooKeeper [`records`] to an [`action`] and a [`reason`]. [`guard`] holds
+//! the guard's much smaller rule set.
+//!
+//! This module must not use clocks, I/O, async, logging, randomness, or any crate other than `serde` (derives) and
+//! `thiserror`. Time is passed in as a [`time::Moment`]. The `layers` test enforces this.
 
 pub mod action;
 pub mod bootstrap;

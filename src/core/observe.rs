@@ -1,14 +1,13 @@
-//! `failover.mode: observe`: the table is asked as ever, nothing of what it says is done, and all of it is said.
+//! `failover.mode: observe`: evaluates the rules normally, but reports the actions instead of executing them.
 //!
-//! Where no agent has adopted the replica set (all of them observe), there is no `topology` to decide by. Then the roles
-//! are assumed as adoption would find them, from what the agents publish: one server that takes writes, which others
-//! follow. So an observer of a cluster that nobody manages says what would be done when that server is lost. It
-//! sees no more than the first step: what it says is not done, so nothing comes after it.
+//! If all agents observe, there is no `topology`. The observer then simulates adoption from the agents' records, so
+//! that it can report how it would react to losing the primary. It only ever shows the first step, because that step is
+//! never executed.
 //!
-//! In a cluster with other modes an observer goes by the real `topology`. It holds no lease and no lock; its server is a
-//! member like any other if it follows the primary. Its semi-sync is the operator's: where that is on it counts in S, since it
-//! acknowledges, but nobody freezes it and it has no vote. So with `lossless` and k = 1 one such observer among the replicas is
-//! enough to keep the others from being promoted automatically: observe with all agents, or with none.
+//! In a cluster with mixed modes, an observer uses the real `topology`. It holds no lease or lock, but its server is a
+//! member if it replicates from the primary. If an operator has enabled semi-sync there, the server joins the sync set
+//! but never stops its IO thread or votes. In `lossless` mode with an ack count of 1, that blocks automatic failover.
+//! Use this mode on all agents or on none.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +26,7 @@ use super::table::decide;
 use super::time::Moment;
 use super::view::{Held, Node, Seen, Session, View};
 
-/// What the table says, with nothing to do.
+/// Evaluates the rules and returns a decision without side effects.
 pub(super) fn step(memory: &mut Memory, view: &View, now: Moment) -> Decision {
     let decision = match assumed(memory, view, now) {
         Some(view) => decide(memory, &view, now),
@@ -41,7 +40,7 @@ fn only_said(mut decision: Decision) -> Decision {
     let would: Vec<String> = decision.outcome.actions.drain(..).map(|action| in_words(&action)).collect();
     let said = if would.is_empty() { "nothing".to_owned() } else { would.join(", ") };
     decision.outcome.detail = format!("observe mode; would do: {said}; decision: {}", decision.outcome.detail);
-    // What is not done brings no next step.
+    // No action runs, so there is no result to poll for.
     decision.outcome.urgent = false;
     Decision {
         heartbeat_write: false,
@@ -68,7 +67,7 @@ fn in_words(action: &Action) -> String {
     }
 }
 
-/// The view as it would be after adoption; none where there is a `topology`, or nothing that could be adopted.
+/// Returns the view as it would be after adoption. `None` if `topology` exists or there is nothing to adopt.
 fn assumed(memory: &mut Memory, view: &View, now: Moment) -> Option<View> {
     let case = Case { view, now };
     case.connected()?;
@@ -79,7 +78,7 @@ fn assumed(memory: &mut Memory, view: &View, now: Moment) -> Option<View> {
     let writable: Vec<&AgentRecord> =
         agents.iter().copied().filter(|agent| agent.server.as_ref().is_some_and(|server| server.writable)).collect();
     if let [primary] = writable[..] {
-        // Anew each time: at the first sight some agents may not have told of their servers yet. Who has, stays a member when he is gone.
+        // Rebuild each time, because some agents report late. Members stay after their agent disappears.
         let (epoch, members) = match &memory.assumed {
             Some(known) if known.primary.as_ref() == Some(&primary.name) => (known.epoch, known.members.clone()),
             known => (known.as_ref().map_or(1, |known| known.epoch + 1), BTreeMap::new()),
@@ -88,12 +87,12 @@ fn assumed(memory: &mut Memory, view: &View, now: Moment) -> Option<View> {
     }
     let mut topology = memory.assumed.clone()?;
     let name = topology.primary.clone()?;
-    // As they would stand there by now: what is written one by one would else be all that is ever said.
+    // Assume that the accounts are recorded. Otherwise recording them would be the only action ever reported.
     let told = |agent: &&AgentRecord| Some((agent.name.clone(), told(agent)??));
     topology.durability.accounts = agents.iter().filter(|agent| agent.name != name).filter_map(told).collect();
     let mut next = view.clone();
     let mine = name == view.own.name;
-    // The agent of a lost primary may still be there: what it publishes of its server counts.
+    // A failed primary's agent may still be running, so check the health that it reports.
     let alive =
         agents.iter().any(|agent| agent.name == name && agent.server.as_ref().is_some_and(|server| server.healthy));
     if alive || mine {
@@ -128,7 +127,7 @@ fn assumed(memory: &mut Memory, view: &View, now: Moment) -> Option<View> {
     Some(next)
 }
 
-/// The lease that the primary would hold. Without one its role would count as lost as soon as our session has settled, a second after the start.
+/// Returns a simulated lease. Without one, the primary would count as lost a second after startup.
 fn just_renewed(name: &str, epoch: u64, view: &View) -> Lease {
     Lease {
         name: name.to_owned(),
@@ -167,7 +166,7 @@ fn adopted(
         let member = Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state };
         members.insert(agent.name.clone(), member);
     }
-    // As with adoption: a server that nobody follows is no primary yet.
+    // As in a real adoption, a primary needs at least one replica.
     members.values().any(|member| member.state == MemberState::Read).then(|| Topology {
         format: Topology::FORMAT,
         cluster: view.own.cluster.clone(),

@@ -1,4 +1,4 @@
-//! What a step decides.
+//! The output of a decision step.
 
 use std::time::Duration;
 
@@ -10,25 +10,25 @@ use super::reason::Reason;
 use super::records::Role;
 use super::time::Moment;
 
-/// The result of a row.
+/// The result of a rule.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outcome {
-    /// Why, as a code.
+    /// The reason code.
     pub reason: Reason,
-    /// Why, in words for the operator.
+    /// An explanation for the operator.
     pub detail: String,
-    /// What the agent takes its server for.
+    /// The local server's role.
     pub role: Role,
-    /// What to do.
+    /// The actions to execute.
     pub actions: Vec<Action>,
-    /// Something is under way whose next step may come at any moment: look again within milliseconds.
+    /// An operation is in progress, so the next step should run within milliseconds.
     pub urgent: bool,
     /// A periodic check that is not a change of state. It is not logged.
     pub routine: bool,
 }
 
 impl Outcome {
-    /// Nothing to do.
+    /// Creates an outcome without actions.
     #[must_use]
     pub fn wait(role: Role, reason: Reason, detail: impl Into<String>) -> Self {
         Self { reason, detail: detail.into(), role, actions: Vec::new(), urgent: false, routine: false }
@@ -53,7 +53,7 @@ impl Outcome {
         self.act(Action::Write(Write { purpose, ops }))
     }
 
-    /// Marks that the next step may come at any moment.
+    /// Requests the next step within milliseconds.
     #[must_use]
     pub fn urgent(mut self) -> Self {
         self.urgent = true;
@@ -71,34 +71,34 @@ impl Outcome {
 /// The decision of one step.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decision {
-    /// The row of the table that decided: stable, for logs and tests.
+    /// The stable id of the rule that matched, for logs and tests.
     pub row: &'static str,
-    /// What it decided.
+    /// The rule's result.
     pub outcome: Outcome,
     /// The epoch of our lease; 0 without one.
     pub epoch: u64,
-    /// The heartbeat is written (a primary that is open) and not only read.
+    /// Whether probes write the heartbeat, as on a writable primary, or only read it.
     pub heartbeat_write: bool,
-    /// The lease record is to say `opened`.
+    /// Whether to record `opened` in the lease.
     pub want_opened: bool,
     /// Our server may acknowledge, or is about to. The agent publishes this and reads `topology` again before it
     /// enables semi-sync (`docs/hazards.md#18-stale-membership`).
     pub may_acknowledge: bool,
-    /// The pause that the lease record is to carry.
+    /// The pause to record in the lease.
     pub pause: Option<PauseTerm>,
-    /// The newest epoch that had been seen opened before our server was last read.
+    /// The newest writable epoch, if it was seen before the latest reading of the local server.
     pub read_in: Option<u64>,
-    /// The last epoch in which our server was the primary and was read as such.
+    /// The last epoch in which the local server was read while it was the primary.
     pub led_in: Option<u64>,
-    /// What speaks against our server as the primary.
+    /// The local server's eligibility problems.
     pub unfit: Vec<Unfit>,
-    /// What the hook `pre_promote` says of a planned switch; none where there is no such hook.
+    /// The `pre_promote` result for a switchover, or `None` if the hook is not configured.
     pub permission: Option<PermissionRecord>,
     /// Connected semi-sync replicas outside the sync set, if any.
     pub unmanaged: Option<super::unmanaged::Report>,
-    /// P as the lease record is to carry it; none: not known at this moment, it stays.
+    /// The failsafe window to record in the lease. `None` keeps the current value.
     pub proof: Option<Duration>,
-    /// Until when acknowledgements let our server take writes, whatever becomes of the lease: the later of both counts.
+    /// Until when the failsafe allows writes. The later of this and the lease expiry applies.
     pub acknowledged_until: Option<Moment>,
 }
 

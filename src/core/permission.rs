@@ -1,12 +1,11 @@
-//! `hooks.pre_promote`: asked before this server is promoted; where it refuses another candidate goes on.
+//! Decides when `hooks.pre_promote` runs, and interprets its result. A veto lets another candidate proceed.
 //!
-//! | promotion | when it is asked |
-//! | --- | --- |
-//! | planned switch | at first sight of the request, while the primary takes writes. What it says is published, and the primary waits for it before it becomes read-only, so that it costs no write gap and a refusal has touched nothing |
-//! | race | once this agent leads with enough votes, while it applies and fetches what was received |
-//! | the last writer takes its own role back | not at all: nothing changes by that (as for `failover.mode`, [`super::consent`]) |
+//! - In a switchover, the hook runs as soon as the request appears. The primary stays writable until the result is
+//!   published, so the hook adds no downtime and a veto changes nothing.
+//! - In an election, it runs once this agent leads with a quorum, in parallel with the catch-up.
+//! - It does not run when the last writer resumes its role, which is no role change (see [`super::consent`]).
 //!
-//! An answer counts for what it was asked for and for nothing else. An agent that is restarted asks again.
+//! A result applies to one promotion attempt only. A restarted agent runs the hook again.
 
 use std::time::Duration;
 
@@ -18,29 +17,29 @@ use super::records::{Progress, Topology};
 use super::time::Moment;
 use super::view::Seen;
 
-/// How long a refusal counts in a race that nobody else can win: what the hook looks at may be mended.
+/// How long after a veto the hook is retried in an unfinished election, in case the cause has been fixed.
 pub const ASK_AGAIN: Duration = Duration::from_secs(10);
 
-/// A question to the hook.
+/// One run of the hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Asked {
-    /// What for: the operation id of a planned switch, or the epoch that a race is to begin.
+    /// The switchover's operation id, or the epoch that the election would start.
     pub occasion: String,
-    /// When.
+    /// When the run was requested.
     pub at: Moment,
-    /// What it has said, and when; none while it runs.
+    /// The result and its time, or `None` while the hook runs.
     pub answer: Option<(Answer, Moment)>,
 }
 
-/// What the hook says: yes, or why not.
+/// The hook's result. The error is the reason for the veto.
 pub type Answer = Result<(), String>;
 
-/// In `agents/<name>`: what the hook has said for the last planned switch that it was asked for.
+/// The hook's result for the current switchover, as published in `agents/<name>`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermissionRecord {
-    /// The operation id of that switch; empty: it has answered for none yet.
+    /// The switchover's operation id. Empty if there is no result.
     pub operation: String,
-    /// Why it refuses; none: it does not.
+    /// The reason for the veto, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<String>,
 }
@@ -48,15 +47,15 @@ pub struct PermissionRecord {
 /// Whether this server may be promoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permission<'a> {
-    /// It may.
+    /// The promotion is allowed.
     Given,
-    /// The hook has not answered yet.
+    /// The hook has not finished yet.
     Awaited,
-    /// It may not, and why.
+    /// The hook vetoed the promotion for this reason.
     Refused(&'a str),
 }
 
-/// What the hook is to be asked for now.
+/// Returns the id of the promotion attempt for which the hook should run now, if any.
 #[must_use]
 pub fn to_ask(case: &Case<'_>, memory: &Memory) -> Option<String> {
     if !case.view.own.pre_promote {
@@ -76,23 +75,24 @@ pub fn to_ask(case: &Case<'_>, memory: &Memory) -> Option<String> {
     due.then_some(occasion)
 }
 
-/// Until when a planned switch that was released is a matter of two: its target takes over, or the old primary takes its role back. After that
-/// all may race, and the request stands there as released until somebody has won. None where it was not released, or somebody has.
+/// Returns until when only the target or the old primary may claim the role after a switchover's handover. After that,
+/// any member can be elected, and the request stays `Released` until one is. `None` before the handover or after a
+/// claim.
 #[must_use]
 pub fn held_until(topology: &Seen<Topology>, operation: &str) -> Option<Moment> {
     let handover = topology.record.handover.as_ref().filter(|handover| handover.operation == operation)?;
     Some(topology.first_seen + Duration::from_millis(handover.hold_ms))
 }
 
-/// The operation id of a planned switch to this server that is not over.
+/// Returns the operation id of an active switchover to this server.
 fn planned<'a>(case: &Case<'a>) -> Option<&'a str> {
     let request = &case.view.ensemble.switchover.here()?.record;
     let seen = case.topology()?;
     let topology = &seen.record;
     let open = match request.progress {
         Progress::Requested => request.epoch == topology.epoch && topology.primary.as_ref() == Some(&request.from),
-        // Past its hold the target races like any other. Were the switch still open, its hook would never be asked for the race, which waits
-        // for that.
+        // After the deadline, the target joins a normal election. That would wait forever for the hook if the
+        // switchover still counted as active.
         Progress::Released => held_until(seen, &request.operation).is_some_and(|until| case.now < until),
         Progress::Done | Progress::Refused | Progress::Undone => false,
     };
@@ -103,12 +103,12 @@ fn epoch_to_begin(case: &Case<'_>) -> Option<String> {
     Some(format!("epoch {}", case.topology()?.record.epoch + 1))
 }
 
-/// Nobody holds the role, and it was not ours.
+/// Returns whether this server neither holds `master` nor is the last writer.
 fn is_promotion(case: &Case<'_>) -> bool {
     case.own_master().is_none() && case.last_writer() != Some(case.me())
 }
 
-/// What the hook has said of a promotion by this race.
+/// Returns the hook's result for this election.
 #[must_use]
 pub fn of_race<'a>(case: &Case<'a>, race: &Race) -> Permission<'a> {
     match epoch_to_begin(case).filter(|_| is_promotion(case)) {
@@ -117,7 +117,7 @@ pub fn of_race<'a>(case: &Case<'a>, race: &Race) -> Permission<'a> {
     }
 }
 
-/// What it has said of this planned switch.
+/// Returns the hook's result for this switchover.
 #[must_use]
 pub fn of_switch<'a>(case: &Case<'a>, operation: &str) -> Permission<'a> {
     said(case, operation, Moment(0))
@@ -135,7 +135,7 @@ fn said<'a>(case: &Case<'a>, occasion: &str, since: Moment) -> Permission<'a> {
     }
 }
 
-/// What is published of it; none where there is no such hook.
+/// Returns the record to publish, or `None` if the hook is not configured.
 #[must_use]
 pub fn record(case: &Case<'_>) -> Option<PermissionRecord> {
     if !case.view.own.pre_promote {

@@ -1,9 +1,8 @@
-//! The numbers of reasons, for those who can only draw numbers: `mysql_ha_phase_code`. They never change.
-//! See `docs/reference/reason-codes.md`.
+//! Stable numeric reason codes for the `mysql_ha_phase_code` metric. See `docs/reference/reason-codes.md`.
 
 use super::reason::Reason;
 
-/// The number of a reason. A new reason gets the next one; none is ever used again.
+/// Returns the number of a reason. A new reason gets the next number, and numbers are never reused.
 #[must_use]
 pub fn phase_code(reason: Reason) -> u16 {
     match reason {
@@ -89,7 +88,7 @@ mod tests {
         assert!(!numbers.contains(&0));
     }
 
-    /// Dashboards and alerts that people have keep their meaning.
+    /// Existing dashboards and alerts depend on these numbers.
     #[test]
     fn numbers_that_were_given_stay() {
         for (reason, number) in [

@@ -1,7 +1,7 @@
-//! Whether a failover would succeed now, and what it would lose, as whoever asks sees the cluster: what the metric `failover_ready`,
-//! `status` and `promote --dry-run` say.
+//! Failover readiness: whether a failover would succeed now, and what it would lose. Used by the `failover_ready`
+//! metric, `status` and `promote --dry-run`.
 //!
-//! A forecast, judged by what the agents have published. The race itself goes by votes.
+//! This is a forecast from the agents' published records. A real election uses votes.
 
 use std::time::Duration;
 
@@ -17,39 +17,39 @@ use super::status::Ages;
 use super::time::Moment;
 use super::unmanaged;
 
-/// What a failover would come to now. The codes are labels of a metric and never change.
+/// The expected result of a failover. The codes are metric labels and must stay stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prospect {
-    /// Another server would take over by itself.
+    /// Another server would be promoted automatically.
     Ready,
-    /// Whoever asks cannot use ZooKeeper at this moment, and does not know.
+    /// Readiness is unknown because the caller cannot reach ZooKeeper.
     NoZookeeper,
-    /// Nothing is adopted yet.
+    /// The replica set has not been adopted yet.
     NotAdopted,
-    /// No server takes writes: a failover is under way, or waits for something.
+    /// There is no primary. A failover is in progress or blocked.
     NoPrimary,
-    /// A pause is in force.
+    /// Failover is paused.
     Paused,
-    /// Acknowledged writes may be on the primary alone.
+    /// Acknowledged writes may exist only on the primary.
     Degraded,
     /// A replica outside the sync set can acknowledge a commit that no member has.
     UnmanagedReplica,
-    /// No other server could lead a race.
+    /// No replica is eligible for promotion.
     NoCandidate,
-    /// Those that could are told not to by themselves (`failover.mode`).
+    /// No candidate has `failover.mode: automatic`.
     NotAutomatic,
-    /// `async`: all that could are older than `failover.max_lag`.
+    /// `async`: every candidate lags by more than `failover.max_lag`.
     TooFarBehind,
     /// `lossless`: too few members of the sync set could vote.
     NoQuorum,
-    /// `failover.cooldown`: it would begin only later.
+    /// `failover.cooldown` would delay the failover.
     Cooldown,
     /// Every candidate refuses new logins of the agent or of replicas, so a failover may leave writes blocked.
     LoginRefused,
 }
 
 impl Prospect {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Prospect; 13] = [
         Prospect::Ready,
         Prospect::NoZookeeper,
@@ -66,7 +66,7 @@ impl Prospect {
         Prospect::LoginRefused,
     ];
 
-    /// The label.
+    /// Returns the metric label.
     #[must_use]
     pub fn code(self) -> &'static str {
         match self {
@@ -87,17 +87,17 @@ impl Prospect {
     }
 }
 
-/// The same for people and scripts; the JSON form of `failover` in `status --json`.
+/// A readiness report. Serialized as `failover` in `status --json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Forecast {
-    /// Another server would take over by itself.
+    /// Whether another server would be promoted automatically.
     pub ready: bool,
     /// [`Prospect::code`].
     pub reason: &'static str,
-    /// In words.
+    /// An explanation for the operator.
     pub text: String,
-    /// Transactions that clients were told are committed and that the next primary would lack, by what was last published; none where
-    /// nobody would take over.
+    /// The estimated number of acknowledged transactions that the next primary would lack. `None` if unknown, or if
+    /// failover is not ready.
     pub would_be_lost: Option<u64>,
 }
 
@@ -109,7 +109,7 @@ impl Forecast {
     }
 }
 
-/// Were the primary lost now. `cooling`: `failover.cooldown` is not over.
+/// Predicts the result of losing the primary now. `cooling` means that `failover.cooldown` has not elapsed.
 #[must_use]
 pub fn failover(case: &Case<'_>, cooling: bool) -> Prospect {
     if !case.view.ensemble.is_usable() {
@@ -140,7 +140,7 @@ fn failover_from(case: &Case<'_>, topology: &Topology, primary: &str, cooling: b
     if candidates.is_empty() {
         return Prospect::NoCandidate;
     }
-    // Ahead of the mode: `promote` needs the votes, too, and where all is left to a person nobody is told of anything else.
+    // Check this before the mode. `promote` needs a quorum too, and manual mode would otherwise hide the problem.
     if lossless && voters(case, topology).count() < topology.durability.votes_needed() {
         return Prospect::NoQuorum;
     }
@@ -195,30 +195,31 @@ fn applier_backlog(case: &Case<'_>, agent: &AgentRecord) -> Duration {
     if applying { lag } else { lag.min(timeout) }
 }
 
-/// Whether `failover.cooldown` is not over, by the wall clocks of two hosts: for whoever has not watched the cluster since then. An
-/// agent decides by its own clock ([`consent::cooldown_left`]). `newest`: the last role change, where `history` could be read.
+/// Estimates whether `failover.cooldown` is still running by comparing two hosts' wall clocks. This is for callers that
+/// did not see the failover. Agents use [`consent::cooldown_left`]. `newest` is the last `history` record, if readable.
 #[must_use]
 pub fn cooling_by(case: &Case<'_>, ages: &Ages, newest: Option<&HistoryRecord>) -> bool {
     let topology = case.topology().map(|seen| &seen.record);
     let primary = topology.and_then(|topology| topology.primary.as_ref());
     let Some((topology, primary)) = topology.zip(primary) else { return false };
-    // `topology` tells of the last opening: after a restart of mysqld under a pause that is no failover, and the epoch is the same.
+    // Prefer `history`. A mysqld restart during a pause updates `topology` without a failover or a new epoch.
     let (failover, since) = match newest.filter(|record| record.epoch == topology.epoch) {
         Some(record) => (record.cause.is_failover() && record.from.as_ref() != Some(&record.to), &record.at),
         None => (topology.reason.is_failover(), &topology.since),
     };
     let Some(age) = (ages.between)(since, &ages.now).filter(|_| failover) else { return false };
-    // The first whose cooldown is over begins, and the others vote.
+    // The first candidate whose cooldown ends starts the election.
     let cools = |agent: &&AgentRecord| age.as_millis() < u128::from(limits(case, agent).cooldown_ms);
     takers(case, topology, primary).iter().all(cools)
 }
 
-/// What a candidate goes by: its own file. That of whoever asks may have two keys, and counts for an agent of an older version alone.
+/// Returns the limits that a candidate publishes. The caller's own may be mere defaults, so they are only a fallback
+/// for older agents.
 fn limits(case: &Case<'_>, agent: &AgentRecord) -> Limits {
     agent.limits.unwrap_or_else(|| case.view.own.limits())
 }
 
-/// [`failover`] with the reason in words, and what would be lost.
+/// Returns the result of [`failover`] with an explanation and the estimated loss.
 #[must_use]
 pub fn forecast(case: &Case<'_>, cooling: bool) -> Forecast {
     let prospect = failover(case, cooling);
@@ -279,13 +280,13 @@ fn has_filters(case: &Case<'_>) -> bool {
     !super::filters::shared(case).is_empty() || primary.is_some_and(|server| !server.log_filters.is_empty())
 }
 
-/// Those that could lead a race, whatever their mode.
+/// Returns the eligible replicas, including those in manual mode.
 fn candidates<'a>(case: &Case<'a>, topology: &'a Topology, primary: &str) -> Vec<&'a AgentRecord> {
     let fit = |name: &&String| *name != primary && unfit_to_lead(&case.view.ensemble, topology, name, false).is_none();
     topology.members.keys().filter(fit).filter_map(|name| case.agent(name)).collect()
 }
 
-/// Those that would take over by themselves.
+/// Returns the candidates that could be promoted automatically.
 fn takers<'a>(case: &Case<'a>, topology: &'a Topology, primary: &str) -> Vec<&'a AgentRecord> {
     let mut all = candidates(case, topology, primary);
     let lossless = topology.durability.mode == DurabilityMode::Lossless;
@@ -293,14 +294,14 @@ fn takers<'a>(case: &Case<'a>, topology: &'a Topology, primary: &str) -> Vec<&'a
     all
 }
 
-/// `async`: within `failover.max_lag`.
+/// Returns whether a replica's lag is within its `failover.max_lag`.
 fn is_recent(case: &Case<'_>, agent: &AgentRecord) -> bool {
     let lag = agent.server.as_ref().and_then(|server| server.lag_ms);
     lag.is_some_and(|lag| lag <= limits(case, agent).max_lag_ms)
 }
 
-/// `lossless`: nothing, which is what the votes are for. `async`: what the primary has published as executed and no candidate as
-/// received; they fetch from each other what one of them has.
+/// Estimates the number of transactions that a failover would lose. The quorum makes that 0 in `lossless` mode. In
+/// `async` mode only those that no candidate has received are lost, because candidates fetch from each other.
 fn would_be_lost(case: &Case<'_>, topology: &Topology) -> Option<u64> {
     if topology.durability.mode == DurabilityMode::Lossless {
         return Some(0);
@@ -314,8 +315,7 @@ fn would_be_lost(case: &Case<'_>, topology: &Topology) -> Option<u64> {
     Some(executed.subtract(&received).count())
 }
 
-/// Members of S that would vote, since their servers answer and hold nothing of their own, in the life in which they are counted on:
-/// |S| − k + 1 of them have to.
+/// Returns the sync set members whose votes would count: healthy, not diverged and in their recorded incarnation.
 fn voters<'a>(case: &'a Case<'_>, topology: &'a Topology) -> impl Iterator<Item = &'a String> {
     let durability = &topology.durability;
     durability.sync.iter().filter(move |name| {
@@ -326,8 +326,8 @@ fn voters<'a>(case: &'a Case<'_>, topology: &'a Topology) -> impl Iterator<Item 
     })
 }
 
-/// How many members of S acknowledge to this primary at this moment, as their agents say and as its own reading shows them
-/// connected. None on a server that is not the primary.
+/// Returns how many sync set members report that they acknowledge and are connected to this server. `None` unless this
+/// server is a `lossless` primary.
 #[must_use]
 pub fn acknowledging(case: &Case<'_>) -> Option<usize> {
     let topology = &case.topology()?.record;

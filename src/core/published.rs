@@ -1,4 +1,4 @@
-//! What is published of our server in `agents/<name>`.
+//! Builds the record that the agent publishes in `agents/<name>`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::rejoin::{RejoinProgress, RejoinRecord};
 use super::time::{Moment, Wall};
 use super::view::{Channel, Enabling, Health, IoThread, Own, Process, Server, ServerFacts};
 
-/// The record of this moment.
+/// Returns the agent's record for the latest observation and decision.
 #[must_use]
 pub fn agent_record(own: &Own, server: &Server, decision: Option<&Decision>, wall: Wall, now: Moment) -> AgentRecord {
     let outcome = decision.map(|decision| &decision.outcome);
@@ -42,7 +42,7 @@ pub fn agent_record(own: &Own, server: &Server, decision: Option<&Decision>, wal
             ServerRecord {
                 unfit: decision.map(|decision| decision.unfit.clone()).unwrap_or_default(),
                 unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
-                // The reading may be newer than the decision, never older.
+                // The observation may be newer than the decision, but never older.
                 read_in: decision.and_then(|decision| decision.read_in),
                 led_in: decision.and_then(|decision| decision.led_in),
                 ..server_record(server, facts, now.since(*at), intends)
@@ -51,7 +51,7 @@ pub fn agent_record(own: &Own, server: &Server, decision: Option<&Decision>, wal
     }
 }
 
-/// A copy before a wish before how the last one ended.
+/// Reports the unfinished clone if there is one, then a pending request, then the last result.
 fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRecord> {
     let says = outcome.map_or("", |outcome| &outcome.detail);
     let record = |operation: &str, progress, detail: &str| RejoinRecord {
@@ -64,9 +64,9 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
     };
     if let Some(copy) = &server.copy {
         let seen = server.copying.as_ref().filter(|seen| seen.said.began != copy.before);
-        // Asked for anew: under that name from here on.
+        // A new request replaces the clone's operation id.
         let anew = server.rejoin.as_ref().filter(|wish| wish.clone).map(|wish| &wish.operation);
-        // Row C1 leaves it to an operator. Else a copy is under way, or about to be.
+        // Rule C1 has handed the clone over to an operator.
         let given_up = anew.is_none_or(|anew| *anew == copy.operation)
             && outcome.is_some_and(|outcome| outcome.reason == Reason::WaitingForRejoin);
         let progress = if given_up { RejoinProgress::Failed } else { RejoinProgress::Copying };
@@ -93,9 +93,8 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: b
         server_id: facts.server_id,
         version: facts.version.clone(),
         healthy,
-        // What was writable when it was last seen counts as writable for the others until something else is known, also of a
-        // server that was only just started; likewise with acknowledging.
-        // While its data is dropped only administrators could write, and whatever they write goes, too.
+        // Keep reporting writable (and acknowledging) until proven otherwise, even just after a restart. During a clone
+        // only administrators can write, and their writes are dropped too.
         writable: facts.writable() && !exited && !(server.copy.is_some() && facts.read_only),
         executed: facts.executed.clone(),
         retrieved: facts.channel.as_ref().map(|channel| channel.retrieved.clone()).unwrap_or_default(),
@@ -108,7 +107,7 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: b
             Health::Unreachable { why } | Health::Failed { why, .. } => Some(why.clone()),
             Health::Healthy | Health::Unknown => None,
         },
-        // A server that has exited comes back with replication stopped (`skip_replica_start`), once that is persisted.
+        // Once `skip_replica_start` is persisted, mysqld restarts with replication stopped.
         acknowledges: Some(
             !(exited && facts.persisted_read_only)
                 && (intends || server.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
@@ -132,12 +131,12 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: b
     }
 }
 
-/// What is known of the transactions that are extra here now.
+/// Returns the binlog scan result if it matches the current errant set.
 fn examined(server: &Server) -> Option<&Examined> {
     server.examined.as_ref().filter(|examined| examined.extra == server.errant && !server.errant.is_empty())
 }
 
-/// Only a replica lags; what is unknown stays out instead of reading as zero.
+/// Returns the replication lag in milliseconds, or `None` if it is unknown or the server is not a replica.
 fn lag(facts: &ServerFacts, age: Duration) -> Option<u64> {
     facts.channel.as_ref()?;
     u64::try_from((facts.heartbeat_age? + age).as_millis()).ok()

@@ -1,4 +1,4 @@
-//! Why things are as they are: one closed list that is log field, metric label, record code and history cause at once.
+//! Reason codes, shared by logs, metric labels, ZooKeeper records and history.
 
 use std::fmt;
 
@@ -20,13 +20,13 @@ macro_rules! reasons {
             /// Every reason of this version.
             pub const ALL: &'static [Reason] = &[$(Reason::$variant,)+];
 
-            /// The reason with this code; [`Reason::Unknown`] for one of a newer version.
+            /// Parses a code. Returns [`Reason::Unknown`] if this version does not know it.
             #[must_use]
             pub fn from_code(code: &str) -> Self {
                 match code { $($code => Reason::$variant,)+ _ => Reason::Unknown }
             }
 
-            /// The code as it stands in records, logs and metrics.
+            /// Returns the code used in records, logs and metrics.
             #[must_use]
             pub fn code(self) -> &'static str {
                 match self { $(Reason::$variant => $code,)+ Reason::Unknown => "unknown" }
@@ -36,145 +36,144 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// The agent starts and has not seen everything yet.
+    /// The agent is starting and its view is incomplete.
     Starting = "starting",
-    /// A running replica set was taken over as it stood.
+    /// A running replica set was adopted.
     Adopted = "adopted",
-    /// The first server of a cluster that nothing replicated in.
+    /// `bootstrap` chose the first primary of a new cluster.
     Bootstrap = "bootstrap",
     /// mysqld has exited.
     MysqlDown = "mysql_down",
-    /// mysqld lives and does not answer for longer than its retries allow.
+    /// mysqld is running but has not responded within the allowed retries.
     MysqlSilent = "mysql_silent",
-    /// The primary's agent or host is gone: its node vanished or its lease was not renewed.
+    /// The primary's agent or host is lost: its node disappeared or its lease expired.
     AgentLost = "agent_lost",
-    /// The primary's agent has lost ZooKeeper and with it the lease.
+    /// The primary's agent lost ZooKeeper, and therefore the lease.
     ZookeeperLost = "zookeeper_lost",
-    /// A planned switch.
+    /// A switchover.
     Switchover = "switchover",
-    /// A planned switch that was undone.
+    /// A switchover was rolled back.
     SwitchoverUndone = "switchover_undone",
-    /// A planned switch that was refused.
+    /// A switchover was refused.
     SwitchoverRefused = "switchover_refused",
-    /// Steady: holds the lease and takes writes.
+    /// This server holds the lease and is writable.
     Primary = "primary",
-    /// Takes writes that no replica has to acknowledge: nobody is promoted automatically.
+    /// The primary runs without semi-sync. Automatic failover is off.
     Degraded = "degraded",
-    /// A role change left transactions behind that the old primary is known to have executed.
+    /// A role change lost transactions that the old primary is known to have executed.
     TransactionsLost = "transactions_lost",
     /// `failover.durability` or `failover.sync_replicas` of a running cluster was changed.
     DurabilityChanged = "durability_changed",
-    /// Steady, and nobody has seen the old primary's server read-only since its agent was lost.
+    /// The old primary has not been confirmed read-only since its agent was lost.
     OldPrimaryUnfenced = "old_primary_unfenced",
-    /// Steady: follows the primary.
+    /// This server replicates from the primary.
     Following = "following",
     /// No session with ZooKeeper.
     NoZookeeper = "no_zookeeper",
-    /// ZooKeeper cannot be used; takes writes as long as replicas acknowledge them (`failover.failsafe`).
+    /// ZooKeeper is unavailable. The primary stays writable while replicas acknowledge (`failover.failsafe`).
     Failsafe = "failsafe",
-    /// The primary renews its lease no more and its server does not answer: receives nothing from it any more.
+    /// The IO thread was stopped early because the primary neither renews its lease nor responds.
     FrozenEarly = "frozen_early",
     /// A record in ZooKeeper cannot be read.
     UnreadableRecord = "unreadable_record",
-    /// No `topology` yet; waits for the primary's agent.
+    /// No `topology` exists. Waiting for the primary's agent to create it.
     WaitingForAdoption = "waiting_for_adoption",
-    /// No `topology` yet and no server that takes writes.
+    /// No `topology` exists, and no server is writable.
     NoWritableServer = "no_writable_server",
-    /// No `topology` yet and more than one server that takes writes.
+    /// No `topology` exists, and several servers are writable.
     TwoWritableServers = "two_writable_servers",
-    /// No `topology` yet and nothing replicates from this writable server.
+    /// No `topology` exists, and this writable server has no replica with an agent.
     NothingFollows = "nothing_follows",
     /// Two servers of the cluster have the same `server_uuid`.
     DuplicateUuid = "duplicate_uuid",
-    /// This server is not what the agent can manage (MariaDB, Group Replication, no GTIDs).
+    /// The agent cannot manage this server (MariaDB, Group Replication, no GTIDs).
     Unsupported = "unsupported",
-    /// This server takes writes without the right to.
+    /// This server is writable without a lease.
     WritableWithoutLease = "writable_without_lease",
-    /// The lease ran out or was taken by another.
+    /// The lease expired or another member took it.
     LeaseLost = "lease_lost",
-    /// Takes over the nodes of its own predecessor after a restart.
+    /// A restarted agent is taking over its predecessor's nodes.
     AgentRestarted = "agent_restarted",
-    /// Holds `master` without being able to use it.
+    /// This agent holds `master` but cannot act as the primary.
     StrayMaster = "stray_master",
-    /// This server does not answer and takes no part.
+    /// This server is not responding and cannot take part in elections.
     Unhealthy = "unhealthy",
-    /// The race: stops its IO thread and votes.
+    /// Election: this server stops its IO thread and votes.
     Racing = "racing",
-    /// The race: another candidate leads.
+    /// Election: another candidate leads.
     AnotherLeads = "another_leads",
-    /// The race: not enough votes for a promotion without loss.
+    /// Election: too few votes for a lossless promotion.
     NoQuorum = "no_quorum",
-    /// The race: this replica lacks what the primary had acknowledged.
+    /// Election: acknowledged transactions are missing.
     BehindWatermark = "behind_watermark",
-    /// The race: fetches from another candidate what it has received more.
+    /// Election: fetching missing transactions from another voter.
     Fetching = "fetching",
-    /// The race: applies what was received.
+    /// Election: applying the relay log.
     CatchingUp = "catching_up",
-    /// The race: lags more than `failover.max_lag`.
+    /// Election: the lag exceeds `failover.max_lag`.
     TooFarBehind = "too_far_behind",
-    /// The race: never promoted (`failover.priority: 0`).
+    /// Election: this server is never promoted (`failover.priority: 0`).
     NeverPromoted = "never_promoted",
-    /// The race: the applier stopped with an error.
+    /// Election: the applier stopped with an error.
     ApplierBroken = "applier_broken",
-    /// The race: holds back, since a planned switch names another.
+    /// Election: waiting because a switchover targets another member.
     HeldBack = "held_back",
-    /// The race: gives the primary a moment to renew after ZooKeeper came back.
+    /// Election: giving the primary time to renew after a ZooKeeper outage.
     Settling = "settling",
     /// Automatic role changes are paused.
     Paused = "paused",
-    /// Promoted by hand after a loss.
+    /// Promoted manually after the primary was lost.
     PromotedByHand = "promoted_by_hand",
-    /// Promoted by hand with `--allow-data-loss`.
+    /// Promoted manually with `--allow-data-loss`.
     Forced = "forced",
-    /// Fenced by hand (`fence`), until `unfence`.
+    /// Fenced manually with `fence`, until `unfence`.
     FencedByHand = "fenced_by_hand",
-    /// `failover.mode` or `failover.cooldown` keeps it from racing.
+    /// `failover.mode` or `failover.cooldown` prevents an automatic failover.
     NotAutomatic = "not_automatic",
-    /// Promoted: waits until the old lease cannot be in use any more.
+    /// Promotion: waiting until the old lease can no longer be in use.
     WaitingOldLease = "waiting_old_lease",
-    /// Promoted: makes its server writable and names it.
+    /// Promotion: enabling writes and publishing the new primary.
     Opening = "opening",
-    /// Promoted, and its server could not be made writable: gives the role up.
+    /// Promotion: writes could not be enabled, so the agent gives up the role.
     CannotOpen = "cannot_open",
-    /// Waits for the new primary to open.
+    /// Waiting for the new primary to enable writes.
     WaitingForPrimary = "waiting_for_primary",
-    /// Points its replication at the primary.
+    /// Changing the replication source to the primary.
     Repointing = "repointing",
-    /// Holds transactions that the primary does not have.
+    /// This server has errant transactions.
     Diverged = "diverged",
-    /// A write hangs though the server lives (missing acknowledgement, backup lock).
+    /// mysqld is running but writes block (missing acknowledgement, backup lock).
     Blocked = "blocked",
-    /// The primary was made read-only by hand.
+    /// The primary was made read-only manually.
     ReadOnlyByHand = "read_only_by_hand",
     /// This server is not recorded in `topology`.
     NotMember = "not_member",
-    /// The replica's threads do not run although they should.
+    /// A replication thread that should be running is not.
     ReplicationBroken = "replication_broken",
-    /// The agent stopped in an orderly way.
+    /// The agent shut down cleanly.
     AgentStopped = "agent_stopped",
-    /// A member whose agent is gone was kept from acknowledging by locking its replication account, and has left the sync set.
+    /// A member without an agent was evicted from the sync set by locking its replication account.
     ShutOut = "shut_out",
     /// A member joined.
     MemberJoined = "member_joined",
     /// The server was made read-only.
     Fenced = "fenced",
-    /// Commits that were in flight when a server died were taken back before its start (`prestart`).
+    /// `prestart` rolled back commits that were in flight when mysqld crashed.
     Rewound = "rewound",
-    /// This server's data is replaced by a copy of another's (`rejoin --clone`, `rejoin.policy`).
+    /// This server is being cloned from another member (`rejoin --clone`, `rejoin.policy`).
     Rebuilding = "rebuilding",
-    /// A server that is left alone until `rejoin`: `rejoin.policy: manual`, a copy that was given up, or a backup that was restored after one.
+    /// Waiting for `rejoin` because of `rejoin.policy: manual`, a failed clone, or a backup restored after one.
     WaitingForRejoin = "waiting_for_rejoin",
-    /// The race: this server is not to be trusted with the role (`status` says why).
+    /// Election: this server is not eligible for promotion (`status` says why).
     NotTrusted = "not_trusted",
-    /// A stopped thread, or replication from another server, was mended, or could not be.
+    /// The agent repaired, or failed to repair, a stopped replication thread or a wrong source.
     Repaired = "repaired",
-    /// A hook has failed; where `pre_promote` does, its server is not promoted.
+    /// A hook failed. A failed `pre_promote` prevents the promotion.
     HookFailed = "hook_failed",
 }
 
 impl Reason {
-    /// Whether an epoch that began for this reason was a failover that nobody had asked for: what `failover.cooldown`
-    /// counts from.
+    /// Returns true if an epoch with this reason began with an automatic failover, which starts `failover.cooldown`.
     #[must_use]
     pub fn is_failover(self) -> bool {
         !matches!(

@@ -25,7 +25,7 @@ pub enum MemberState {
     ReadWrite,
     /// A replica that can be read from.
     Read,
-    /// Takes writes but should not be read from.
+    /// Writable, but should not be read from.
     Write,
     /// Not available.
     Na,
@@ -47,7 +47,7 @@ impl fmt::Display for MemberState {
 pub struct Member {
     /// `host:port` at which clients and replicas reach it.
     pub address: String,
-    /// `@@server_uuid`; a server that comes back with another one is another server.
+    /// `@@server_uuid`. A different UUID means a different server.
     pub server_uuid: String,
     /// What clients may do with it.
     pub state: MemberState,
@@ -72,11 +72,11 @@ impl fmt::Display for DurabilityMode {
     }
 }
 
-/// What an agent does without being told (`failover.mode`). Each agent's own counts for what it does itself.
+/// How much an agent does automatically (`failover.mode`). Each agent follows its own setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// Promote by itself.
+    /// Promote automatically.
     #[default]
     Automatic,
     /// Fence and report; promote only when told to.
@@ -104,8 +104,7 @@ fn counter<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u64, D::
     u64::try_from(i64::deserialize(deserializer)?).map_err(serde::de::Error::custom)
 }
 
-/// What a file asks for in `failover.durability` and `failover.sync_replicas`: the holder of `master` takes it into `topology`,
-/// and what stands there is in force.
+/// The configured durability settings. They take effect when the holder of `master` records them in `topology`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
     /// `failover.durability`.
@@ -114,7 +113,7 @@ pub struct Terms {
     pub sync_replicas: u32,
 }
 
-/// What keeps a healthy server from being promoted by itself, as its agent's file has it.
+/// Configured limits that can prevent the automatic promotion of a healthy server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// `failover.cooldown`. Unit: milliseconds.
@@ -123,10 +122,10 @@ pub struct Limits {
     pub max_lag_ms: u64,
 }
 
-/// Stands for whichever boot of a host in [`Durability::incarnations`].
+/// Wildcard that matches any host boot in [`Durability::incarnations`].
 const ANY_BOOT: char = '*';
 
-/// How often the data was replaced of a server that lives this life ([`super::view::ServerFacts::life`]); none: never.
+/// Returns the data replacement counter of an incarnation ([`super::view::ServerFacts::life`]), if it has one.
 fn losses(life: &str) -> Option<&str> {
     life.rsplit_once('+').map(|(_, losses)| losses)
 }
@@ -134,24 +133,24 @@ fn losses(life: &str) -> Option<&str> {
 /// The durability in force, recorded before it takes effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Durability {
-    /// What the holder of `master` recorded; every candidate obeys this, not its own file.
+    /// The mode recorded by the holder of `master`. It overrides each candidate's own configuration.
     pub mode: DurabilityMode,
-    /// `lossless` degraded to asynchronous: nothing may be promoted automatically.
+    /// `lossless` has degraded to asynchronous replication, so automatic failover is off.
     #[serde(default)]
     pub degraded: bool,
-    /// S: every server that can acknowledge a commit. Always a superset of those that do.
+    /// The sync set. It always contains every server that can acknowledge a commit.
     #[serde(default)]
     pub sync: Vec<String>,
-    /// k: acknowledgements a commit waits for.
+    /// The ack count: how many acknowledgements a commit waits for.
     pub sync_replicas: u32,
-    /// Members of S that have been asked to acknowledge nothing more; they count in S until that is certain.
+    /// Members asked to stop acknowledging. They stay in the sync set until that is confirmed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub retiring: Vec<String>,
-    /// The users by which a member of S may connect, where its agent has told: recorded first, then used. Whoever is to be shut out
-    /// is known by them; a member without an entry cannot be.
+    /// The replication users of each sync set member, recorded before use. A member without an entry cannot be evicted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub accounts: BTreeMap<String, BTreeSet<String>>,
-    /// Members whose accounts are locked, or are about to be, and on the servers of which primaries: each unlocks its own.
+    /// Maps each evicted member to the servers that have locked, or are about to lock, its accounts. Each server
+    /// removes its own lock.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shut_out: BTreeMap<String, BTreeSet<String>>,
     /// A candidate must have all of these transactions to be promoted (`docs/hazards.md#5-quorum-change`).
@@ -166,7 +165,7 @@ pub struct Durability {
 }
 
 impl Durability {
-    /// These terms, and nobody who acknowledges yet.
+    /// Returns these settings with an empty sync set.
     #[must_use]
     pub fn without_members(terms: Terms) -> Self {
         Durability {
@@ -182,32 +181,32 @@ impl Durability {
         }
     }
 
-    /// k: acknowledgements of members of S that a commit waits for, at least one.
+    /// Returns the ack count, which is at least 1.
     #[must_use]
     pub fn k(&self) -> u32 {
         self.sync_replicas.max(1)
     }
 
-    /// Whether so many members of S are enough for a commit.
+    /// Returns true if this many sync set members satisfy the ack count.
     #[must_use]
     pub fn is_enough(&self, members: usize) -> bool {
         u32::try_from(members).is_ok_and(|members| members >= self.k())
     }
 
-    /// How many members of S have to vote for a promotion: a commit waited for k of them, so of any |S| − k + 1 one holds it.
+    /// Returns the election quorum. Each commit is on k members of the sync set S, so any |S| − k + 1 include one.
     #[must_use]
     pub fn votes_needed(&self) -> usize {
         let k = usize::try_from(self.k()).unwrap_or(usize::MAX);
         (self.sync.len() + 1).saturating_sub(k).max(1)
     }
 
-    /// Whether the accounts of this member are locked at that server, or are about to be.
+    /// Returns true if `server` has locked, or is about to lock, the accounts of `member`.
     #[must_use]
     pub fn is_locked_at(&self, member: &str, server: &str) -> bool {
         self.shut_out.get(member).is_some_and(|by| by.contains(server))
     }
 
-    /// Whether what a file asks for is in force: without semi-sync the number of acknowledgements says nothing.
+    /// Returns true if these settings are in effect. The ack count is irrelevant in `async` mode.
     #[must_use]
     pub fn is_as(&self, terms: &Terms) -> bool {
         self.mode == terms.durability
@@ -237,7 +236,7 @@ impl Durability {
         if !synced {
             self.incarnations.insert(name.to_owned(), life);
         } else if let Some(losses) = losses(&life) {
-            // In any boot of its host, as long as its data is not replaced once more.
+            // Valid across reboots, until the data is replaced again.
             self.incarnations.insert(name.to_owned(), format!("{ANY_BOOT}+{losses}"));
         }
     }
@@ -249,12 +248,12 @@ impl Durability {
         self.incarnations = self.incarnations.iter().filter_map(any_boot).collect();
     }
 
-    /// This member counts in S no more. Who has locked its accounts stays recorded.
+    /// Removes a member from the sync set. Its account locks stay recorded.
     pub fn forget(&mut self, name: &str) {
         self.sync.retain(|member| member != name);
         self.retiring.retain(|member| member != name);
         self.accounts.remove(name);
-        // Who is shut out counts again in the next term, in the life in which it has acknowledged (`changes::claimed`).
+        // An evicted member counts again in the next epoch, under its old incarnation (`changes::claimed`).
         if !self.shut_out.contains_key(name) {
             self.incarnations.remove(name);
         }
@@ -268,21 +267,21 @@ impl Durability {
     }
 }
 
-/// A planned switch under way: the old primary is read-only and has released its lease to `to`.
+/// A switchover in progress. The old primary is read-only and has released its lease to `to`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
     /// The operation id of the request.
     pub operation: String,
     /// The member the lease was released to.
     pub to: String,
-    /// All that the old primary has executed; the target takes over when it has executed it too.
+    /// The old primary's executed set. The target takes over once it has applied all of it.
     pub final_set: GtidSet,
     /// How long the other members delay an election. Each counts on its own clock, from when it first sees this record
     /// (`docs/hazards.md#19-abandoned-switchover`).
     pub hold_ms: u64,
 }
 
-/// `topology`: the truth for clients, always replaced whole by a versioned write.
+/// `topology`: the authoritative cluster state. A versioned write always replaces the whole record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topology {
     /// Version of this layout.
@@ -292,34 +291,34 @@ pub struct Topology {
     /// Grows by one with every promotion.
     #[serde(deserialize_with = "counter")]
     pub epoch: u64,
-    /// The server that takes writes; none while no server does.
+    /// The writable server, if any.
     pub primary: Option<String>,
-    /// When this state of roles began.
+    /// When the roles last changed.
     pub since: Wall,
-    /// Why the roles are as they are.
+    /// Why the roles last changed.
     pub reason: Reason,
     /// All servers of the cluster by agent name.
     pub members: BTreeMap<String, Member>,
     /// The last server that was writable. It needs no quorum if its data is intact and no later epoch enabled writes
     /// (`docs/hazards.md#13-last-writer-lockout`).
     pub last_writer: Option<String>,
-    /// What protects acknowledged writes.
+    /// The durability settings and sync set in effect.
     pub durability: Durability,
-    /// A planned switch under way.
+    /// The switchover in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
-    /// The last epoch that began with `promote --allow-data-loss`: acknowledged writes may have been lost when it did.
+    /// The last epoch that began with `promote --allow-data-loss`, and so may have lost acknowledged writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forced: Option<u64>,
-    /// Each epoch after this one began with all that had been acknowledged in the one before. None: not known, as when the last one began
-    /// in `async`, by force, or under an agent of an earlier version (which drops this field). `prestart` relies on it.
+    /// Every epoch after this one began with all acknowledged writes. `prestart` relies on this. `None` if the last
+    /// promotion was in `async` mode, was forced, or was made by an older agent, which drops this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_since: Option<u64>,
-    /// The primary takes writes still and is about to be switched: its clients finish what is under way, and wait for the next.
+    /// A switchover is imminent. The primary is still writable, but clients should drain and wait for the next one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub closing: bool,
-    /// What was known to be acknowledged and is not on the server that this epoch began with. It stands here since whoever
-    /// claimed may be restarted, or die, before it has written its history.
+    /// Acknowledged transactions that this epoch's primary is known to lack. They are stored here because the winner
+    /// may restart or die before it writes the history record.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub lost: GtidSet,
     /// Replication filters that all members share ([`super::filters`]).
@@ -331,7 +330,7 @@ impl Topology {
     /// The layout this program writes and the newest it understands.
     pub const FORMAT: u32 = 1;
 
-    /// Whether each epoch after `epoch` began with everything that had been acknowledged: none was forced, none began without proof.
+    /// Returns true if every epoch after `epoch` provably began with all acknowledged writes, and none was forced.
     #[must_use]
     pub fn has_kept_all_since(&self, epoch: u64) -> bool {
         self.forced.is_none_or(|forced| forced <= epoch) && self.kept_since.is_some_and(|since| since <= epoch)
@@ -346,41 +345,41 @@ pub struct Master {
     /// The epoch it holds.
     #[serde(deserialize_with = "counter")]
     pub epoch: u64,
-    /// Where its server takes writes.
+    /// The server's `host:port`.
     pub address: String,
-    /// Its server.
+    /// The server's UUID.
     pub server_uuid: String,
-    /// The boot of its host (`/proc/sys/kernel/random/boot_id`).
+    /// The host's boot id (`/proc/sys/kernel/random/boot_id`).
     pub boot_id: String,
-    /// The agent process, new at every start; a restarted agent knows its predecessor's nodes by name and boot.
+    /// Identifies the agent process. A restarted agent recognizes its predecessor's nodes by name and boot id.
     pub instance: String,
 }
 
 /// `lease`: a persistent node that every renewal rewrites. It is independent of the session (`docs/protocol.md#lease`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// Who holds it.
+    /// The holder's name.
     pub name: String,
-    /// The epoch it holds it for.
+    /// The holder's epoch.
     #[serde(deserialize_with = "counter")]
     pub epoch: u64,
     /// Counts renewals.
     #[serde(deserialize_with = "counter")]
     pub sequence: u64,
-    /// T: how long the others wait after they first saw this version. While paused it is what is left of the pause, if
-    /// that is longer. Unit: milliseconds.
+    /// How long other agents wait after first seeing this version, in milliseconds. During a pause, it is at least the
+    /// remaining pause time.
     pub ttl_ms: u64,
-    /// P: how long after a heartbeat that members of S acknowledged the holder may go on writing without renewing this
-    /// (`failover.failsafe`); whoever replaces it waits as long after its quorum was frozen. 0: no longer than the lease.
-    /// Unit: milliseconds.
+    /// The failsafe window in milliseconds (`failover.failsafe`), or 0 if disabled. The holder may stay writable this
+    /// long after an acknowledged heartbeat. A successor waits as long after its quorum stopped replicating.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub proof_ms: u64,
     /// Whether the holder has made its server writable (or is about to).
     pub opened: bool,
-    /// What the primary has certainly executed *and* had acknowledged; a candidate lacking any of it has lost writes.
+    /// Transactions known to be executed *and* acknowledged. A candidate that lacks any has lost writes.
     #[serde(default)]
     pub watermark: GtidSet,
-    /// Given up in so many words by a holder that had opened and is proven read-only or dead: nobody needs to wait.
+    /// The holder had enabled writes, is now proven read-only or dead, and gave up the lease. A successor need not
+    /// wait.
     #[serde(default)]
     pub released: bool,
     /// The operation id of the pause that the holder has acknowledged. The lease then lasts for `ttl_ms` without
@@ -388,24 +387,22 @@ pub struct Lease {
     /// (`docs/hazards.md#12-unseen-resume`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
-    /// When its holder sent this version, on the holder's own clock ([`super::timing::sent_by`]); none from an agent of an
-    /// earlier version.
+    /// When this version was sent, on the holder's clock ([`super::timing::sent_by`]). None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent: Option<Sent>,
 }
 
-/// A moment on the clock of one agent process: it can be compared with another of the same process alone.
+/// A timestamp from one agent process. Only timestamps from the same process are comparable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sent {
     /// The agent process.
     pub instance: String,
-    /// Its clock, rounded down. Unit: microseconds (nanoseconds since a boot can exceed what every reader of JSON
-    /// represents).
+    /// Microseconds, rounded down. Nanoseconds since boot can exceed the integer range of some JSON readers.
     pub at_us: u64,
 }
 
 impl Sent {
-    /// This moment of the process `instance`.
+    /// Creates a timestamp for the process `instance`.
     #[must_use]
     pub fn new(instance: &str, at: Moment) -> Self {
         Sent { instance: instance.to_owned(), at_us: at.0 / 1000 }
@@ -413,16 +410,16 @@ impl Sent {
 }
 
 impl Lease {
-    /// `ttl_ms` of a pause without an end: 100 years, which every reader of JSON can represent.
+    /// `ttl_ms` of an indefinite pause: 100 years, which every JSON reader can represent.
     pub const FOREVER_MS: u64 = 100 * 365 * 24 * 3_600_000;
 }
 
-/// `election/lock-<sequence>`: a candidate in the race, and its vote.
+/// `election/lock-<sequence>`: a member's vote in an election.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
-    /// The candidate.
+    /// The voter.
     pub name: String,
-    /// Executed and retrieved, read after its IO thread had stopped.
+    /// Executed and retrieved GTIDs, read after the IO thread stopped.
     pub received: GtidSet,
     /// `failover.priority`; 0 never leads.
     pub priority: u32,
@@ -431,24 +428,24 @@ pub struct Vote {
     pub topology_version: i32,
     /// The [`ServerRecord::incarnation`] that received these transactions (`docs/hazards.md#7-relay-log-loss`).
     pub incarnation: String,
-    /// Whether its IO thread is stopped and so nothing more can be acknowledged by it.
+    /// The IO thread is stopped, so the voter can acknowledge nothing more.
     pub frozen: bool,
-    /// For how long it had been so already when this was written, on its member's own clock. Unit: milliseconds.
+    /// How long the IO thread had been stopped when the vote was written, in milliseconds on the voter's clock.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub frozen_ms: u64,
 }
 
-/// One server as its agent saw it last, in `agents/<name>`.
+/// `agents/<name>`: an agent's latest observation of its server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentRecord {
     /// The agent's name.
     pub name: String,
-    /// Where its server is reached.
+    /// The server's `host:port`.
     pub address: String,
-    /// The boot of its host.
+    /// The host's boot id.
     pub boot_id: String,
-    /// Its `state_dir` (device and inode): the lock on it is what proves that a predecessor is dead, so an agent with another one
-    /// is no successor. None from an agent of an older version.
+    /// Device and inode of `state_dir`. Its lock proves that a predecessor is dead, so only an agent with the same
+    /// directory can take over. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
     /// The agent process.
@@ -457,7 +454,7 @@ pub struct AgentRecord {
     pub agent_version: String,
     /// When this was observed.
     pub at: Wall,
-    /// Room or data centre.
+    /// The configured `zone`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     /// `failover.priority`.
@@ -465,39 +462,39 @@ pub struct AgentRecord {
     /// `failover.mode`.
     #[serde(default, skip_serializing_if = "Mode::is_automatic")]
     pub mode: Mode,
-    /// Fenced by hand (`fence`): votes and follows, and is no candidate.
+    /// Fenced manually with `fence`. The server votes and replicates but cannot be promoted.
     #[serde(default, skip_serializing_if = "is_false")]
     pub fenced_by_hand: bool,
-    /// Free text of the operator.
+    /// Free-form labels set by the operator.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
-    /// What the agent takes its server for.
+    /// The server's role according to its agent.
     pub role: Role,
-    /// The row of the decision table in force.
+    /// The id of the rule that matched last.
     pub row: String,
-    /// Why, as a code.
+    /// The decision's reason code.
     pub reason: Reason,
-    /// Why, in words.
+    /// A human-readable explanation.
     pub detail: String,
-    /// What its file asks for, whatever is in force. None from an agent of an older version.
+    /// The configured durability settings, which may not be in effect. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proposes: Option<Terms>,
-    /// What its own promotion goes by, for whoever asks whether a failover would succeed. None from an agent of an older version.
+    /// The configured promotion limits, used to assess failover readiness. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<Limits>,
-    /// The account with which its file lets its server replicate (`mysql.replication.user`). None from an agent of an older version.
+    /// The configured `mysql.replication.user`. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication_user: Option<String>,
-    /// Whether a guard runs beside the agent; none where that is not known.
+    /// Whether a guard is running on this host, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guard: Option<bool>,
-    /// What `rejoin`, or `rejoin.policy`, is doing or has done last; none where nothing was.
+    /// The current or last operation started by `rejoin` or `rejoin.policy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejoin: Option<RejoinRecord>,
-    /// What its hook `pre_promote` says of a planned switch; none where it has no such hook, or from an agent of an older version.
+    /// The `pre_promote` hook's result for a switchover. None without that hook, and from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pre_promote: Option<PermissionRecord>,
-    /// What is known of the server; none before the first answer.
+    /// The server's state. None until it first responds.
     pub server: Option<ServerRecord>,
 }
 
@@ -518,23 +515,22 @@ pub struct ServerRecord {
     pub executed: GtidSet,
     /// Retrieved by the replication channel and perhaps not yet executed.
     pub retrieved: GtidSet,
-    /// The server it replicates from; none where no replication is configured.
+    /// The replication source, if one is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<SourceRecord>,
-    /// Age of the newest heartbeat it has applied; none when unknown (never zero instead). Unit: milliseconds.
+    /// Age of the newest applied heartbeat, in milliseconds. Unknown lag is `None`, never zero.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
     /// UUIDs of the replicas connected to it.
     #[serde(default)]
     pub replicas: Vec<String>,
-    /// What keeps a write from finishing though the server lives, in words.
+    /// Why the server is slow, blocked, unreachable or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<String>,
-    /// Whether it may acknowledge commits of its source, or is about to: `false` only where it certainly does not. None from
-    /// an agent of an older version.
+    /// Whether it may acknowledge commits, or is about to. `false` only if it certainly cannot. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledges: Option<bool>,
-    /// Its IO thread is connected as one that acknowledges, at this moment.
+    /// The IO thread is currently connected with semi-sync.
     #[serde(default)]
     pub acknowledging: bool,
     /// Connected semi-sync replicas outside the sync set, if any.
@@ -543,8 +539,8 @@ pub struct ServerRecord {
     /// Transactions that the primary does not have.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub errant: GtidSet,
-    /// Heartbeats that it alone held, which the primary gets or has got from it ([`super::rows::heartbeats`]): whoever else holds them may
-    /// have them from there.
+    /// Errant heartbeats that are being, or were, copied to the primary ([`super::rows::heartbeats`]). Other members
+    /// may have replicated them from there.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub given: GtidSet,
     /// Transactions that change no data and that the primary is not yet known to have ([`super::no_ops`]).
@@ -553,35 +549,35 @@ pub struct ServerRecord {
     /// Its replication filters. On a primary, those it would have as a replica.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<String>,
-    /// Filters of its binary log (`binlog_do_db` and such), in words.
+    /// Descriptions of its binlog filters, such as `binlog_do_db`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log_filters: Vec<String>,
-    /// The replication filters with which it has been seen, now or earlier, since its data was last replaced: it lacks data that its GTIDs
-    /// claim. None from an agent of an older version, too.
+    /// Replication filters seen since the data was last replaced. If set, the server may lack data that its GTIDs
+    /// claim. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_out: Option<String>,
-    /// What speaks against it as the primary.
+    /// Problems that affect its eligibility for promotion.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unfit: Vec<Unfit>,
-    /// What is known of `errant`; none until they have been looked for.
+    /// Details of `errant`. None until the binlog has been scanned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub divergence: Option<DivergenceRecord>,
     /// Changes whenever received transactions may have been lost: with a host reboot, and under `relay_log_recovery`
     /// with a mysqld restart (`docs/hazards.md#7-relay-log-loss`). None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<String>,
-    /// The epoch that its agent had seen opened before all this was read: what was received in an earlier one stands here. None before the
-    /// first such reading, and from an agent of an older version.
+    /// The last epoch known to have enabled writes before this observation. The record therefore covers everything
+    /// received in earlier epochs. None before the first such observation, and from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_in: Option<u64>,
-    /// The last epoch in which it was the primary and was read as such: it had executed all that it had received by then, and received nothing
-    /// more in that epoch. Kept when it dies, other than `read_in`.
+    /// The last epoch in which the server was observed as the primary. It had applied everything by then, and received
+    /// nothing more in that epoch. Unlike `read_in`, this is kept when mysqld dies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub led_in: Option<u64>,
 }
 
 impl ServerRecord {
-    /// Executed and retrieved together.
+    /// Returns the union of the executed and retrieved sets.
     #[must_use]
     pub fn received(&self) -> GtidSet {
         self.executed.union(&self.retrieved)
@@ -593,7 +589,7 @@ impl ServerRecord {
 pub struct SourceRecord {
     /// `host:port` as configured.
     pub address: String,
-    /// The account that the channel really uses. None from an agent of an older version.
+    /// The account that the channel actually uses. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
     /// The source's UUID, once it has been connected to.
@@ -607,13 +603,13 @@ pub struct SourceRecord {
     pub error: Option<String>,
 }
 
-/// What an agent takes its own server for.
+/// A server's role according to its own agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Holds the lease and takes writes.
+    /// Holds the lease and is writable.
     Primary,
-    /// Follows, or is about to.
+    /// Replicates, or is about to.
     Replica,
     /// Not decided yet.
     Unknown,
@@ -629,18 +625,18 @@ impl fmt::Display for Role {
     }
 }
 
-/// `incidents/incident-<sequence>`: what was noticed.
+/// `incidents/incident-<sequence>`: a notable event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incident {
-    /// When.
+    /// When it was detected.
     pub at: Wall,
-    /// What, as a code.
+    /// The reason code.
     pub kind: Reason,
-    /// Whom it is about.
+    /// The affected member.
     pub subject: String,
-    /// By whom.
+    /// The agent that reported it.
     pub noticed_by: String,
-    /// In words.
+    /// A human-readable description.
     pub detail: String,
 }
 
@@ -650,29 +646,29 @@ pub struct HistoryRecord {
     /// The epoch that began.
     #[serde(deserialize_with = "counter")]
     pub epoch: u64,
-    /// When the new primary took writes.
+    /// When the new primary became writable.
     pub at: Wall,
     /// Why the role changed.
     pub cause: Reason,
-    /// Who took writes before.
+    /// The previous primary.
     pub from: Option<String>,
-    /// Who takes them now.
+    /// The new primary.
     pub to: String,
     /// How long each phase took, in the order of [`Phases::in_order`]. Unit: milliseconds.
     pub phases: Phases,
-    /// What the winner had received when it led the race.
+    /// The winner's received set while it led the election.
     pub received: GtidSet,
-    /// What it had executed when it opened.
+    /// The winner's executed set when it enabled writes.
     pub executed: GtidSet,
-    /// What of the old primary's last published watermark is missing here (`async` only).
+    /// The part of the old primary's last watermark that the winner lacks (`async` or forced promotion).
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub lost: GtidSet,
-    /// For how long no server took writes, at the most: from the newest heartbeat of the old primary that the new one had applied until that
-    /// one took writes. It goes by the wall clocks of both hosts, and writes may have gone on for up to a `heartbeat.interval` of it.
-    /// None where no heartbeat was known, or from an agent of an earlier version. Unit: milliseconds.
+    /// Upper bound on the write outage, in milliseconds: from the old primary's last applied heartbeat until writes
+    /// were enabled. It relies on both hosts' wall clocks and can overstate by one `heartbeat.interval`. None if no
+    /// heartbeat was known, and from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writes_stopped_ms: Option<f64>,
-    /// Who asked for it; none where nobody did, or from an agent of an earlier version.
+    /// Who requested the change. None if it was automatic, and from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<String>,
 }
@@ -680,22 +676,22 @@ pub struct HistoryRecord {
 /// Durations of a role change's phases, each from the end of the one before. Unit: milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct Phases {
-    /// From noticing the loss (or from the old primary's read-only) to leading the race with enough votes.
+    /// From detecting the failure (or the old primary becoming read-only) to leading the election with a quorum.
     pub raced: f64,
     /// Fetching and applying what was received.
     pub caught_up: f64,
-    /// The transaction that makes it the holder of `master`.
+    /// The ZooKeeper transaction that claims `master`.
     pub claimed: f64,
     /// Waiting until the old lease could not be in use any more.
     pub waited: f64,
     /// Making the server writable.
     pub promoted: f64,
-    /// Naming it in `topology`.
+    /// Publishing the new primary in `topology`.
     pub published: f64,
 }
 
 impl Phases {
-    /// Names and values in their order in time.
+    /// Returns the phase names and durations in chronological order.
     #[must_use]
     pub fn in_order(&self) -> [(&'static str, f64); 6] {
         [
@@ -708,14 +704,14 @@ impl Phases {
         ]
     }
 
-    /// The whole change.
+    /// Returns the sum of all phases, in milliseconds.
     #[must_use]
     pub fn total(&self) -> f64 {
         self.in_order().iter().map(|(_, ms)| ms).sum()
     }
 }
 
-/// How far a requested switch has come.
+/// The state of a switchover request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Progress {
@@ -723,11 +719,11 @@ pub enum Progress {
     Requested,
     /// The primary has become read-only and released its lease.
     Released,
-    /// The target takes writes.
+    /// The target is writable.
     Done,
     /// Refused before anything was touched.
     Refused,
-    /// Tried and undone: the old primary takes writes again.
+    /// Rolled back. The old primary is writable again.
     Undone,
 }
 
@@ -735,50 +731,50 @@ pub enum Progress {
 /// (`docs/hazards.md#19-abandoned-switchover`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwitchoverRequest {
-    /// Names this request; a new one for each.
+    /// The request's unique id.
     pub operation: String,
-    /// The epoch it is meant for.
+    /// The epoch in which the request is valid.
     #[serde(deserialize_with = "counter")]
     pub epoch: u64,
-    /// The primary it takes the role from.
+    /// The current primary.
     pub from: String,
-    /// The member it gives the role to.
+    /// The target.
     pub to: String,
-    /// Who asks for it, for `history`; none from a program of an earlier version.
+    /// Who made the request, for `history`. None from older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
-    /// The whole switch's limit, counted by the primary's agent from first seeing the request. Unit: milliseconds.
+    /// The overall timeout in milliseconds, counted from when the primary's agent first sees the request.
     pub timeout_ms: u64,
-    /// When it was asked for.
+    /// When the request was made.
     pub at: Wall,
-    /// How far it has come.
+    /// The current state.
     pub progress: Progress,
-    /// Why it was refused or undone, in words.
+    /// Why it was refused or rolled back.
     #[serde(default)]
     pub detail: String,
-    /// Asked for while there was no primary, or none that could hand over: nobody but `to` may lead the race.
+    /// Requested when no primary could hand over. Only `to` may lead the election.
     #[serde(default, skip_serializing_if = "is_false")]
     pub after_loss: bool,
-    /// `--allow-data-loss`: neither votes nor the last watermark are asked for.
+    /// `--allow-data-loss`: skips the quorum and watermark checks.
     #[serde(default, skip_serializing_if = "is_false")]
     pub force: bool,
-    /// `--allow-newer`: also where some replicas run an older version, which cannot follow.
+    /// `--allow-newer`: proceeds even if some replicas are too old to replicate from the target.
     #[serde(default, skip_serializing_if = "is_false")]
     pub allow_newer: bool,
 }
 
-/// `control/pause`: no automatic role change. In force as soon as the primary's lease carries its operation id.
+/// `control/pause`: suspends automatic role changes. Takes effect once the primary's lease carries its operation id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pause {
-    /// Names this pause; a new one for each.
+    /// The pause's unique id.
     #[serde(default)]
     pub operation: String,
-    /// When it was asked for.
+    /// When the pause was requested.
     pub at: Wall,
-    /// How long it lasts, counted by the primary's agent from first seeing it; none: until `resume`. Unit: milliseconds.
+    /// Duration in milliseconds from when the primary's agent first sees it. `None` means until `resume`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub for_ms: Option<u64>,
-    /// Why.
+    /// The reason given by the operator.
     #[serde(default)]
     pub reason: String,
 }

@@ -1,25 +1,37 @@
-//! A server that is brought back as a replica, if need be with the data of another (`rejoin`, `rejoin.policy`): what is asked for,
-//! what is known of a copy, which server is copied from, and what stands in the way. The rows are in [`super::rows::rejoin`].
+//! Rejoin requests, clone state, preconditions and donor selection (`rejoin`, `rejoin.policy`). The rules are in
+//! [`super::rows::rejoin`].
 //!
 //! `CLONE INSTANCE` drops all data before it copies. The hazards and their rules:
 //!
-//! | hazard | rule |
-//! | --- | --- |
-//! | the server holds the last copy of an acknowledged write | it is told to stop receiving, its agent publishes that it acknowledges nothing, and in an undegraded `lossless` it has to be out of the sync set before the copy begins: until then nothing is dropped, and the primary removes it only after the others have acknowledged a later heartbeat |
-//! | it stops to acknowledge, and no other replica does: commits would wait | not begun while too few others acknowledge ([`hindered`]) |
-//! | it is asked for on a replica, which is promoted, loses the role again, and is then emptied | a wish is for the epoch in which it was made |
-//! | the primary is lost while nothing was dropped yet | the wish waits: the server stops, votes and leads as any other; the rows of the race come first |
-//! | the same while its data is being replaced | the copy goes on, and this server takes no part whatever it seems to hold: noted on the disk before the first statement ([`struct@Copy`]), lifted only when the copy is complete |
-//! | the agent is restarted meanwhile | the note and the server's own `performance_schema.clone_status` say how far it has come; the statement goes on without us |
-//! | the copy breaks (its donor dies, mysqld is killed): the server runs, is empty, has no GTIDs but accounts, and would replicate from the start | the note stands, so it follows nobody; tried again, from another donor where there is one, [`ATTEMPTS`] times in earnest, and then now and then |
-//! | an operator restores a backup after a copy that broke, and the next attempt drops it | a server that holds data again is left to him ([`holds_other_data`]): he says that it is whole, or asks for a copy |
-//! | an earlier copy is taken for this one | the note has when the last one before had begun |
-//! | CLONE is refused under `super_read_only`, and fails while it drops tables; without it administrators write | lifted until the tables are dropped, `read_only` stays; set again while CLONE copies (seen on 9.7), and persisted, so that the restart comes up read-only |
-//! | the agent, or the guard, finds a server that is not `super_read_only` meanwhile, and fences it | not while the action is under way that lifted it, nor while a restarted agent finds CLONE executed (S4), and not while the note stands (the guard): it stands only on a server that was read-only without a lease |
-//! | the donor was a replica, so its replication channel is copied too: wrong account, a relay log that is not there | thrown away before the note is lifted; then the server is pointed at the primary as a new one |
-//! | a number of what it throws away is given again when it is the primary once more; a server that was away all the time, and had received the old one, passes the new one over | it gets another `server_uuid` with the restart that ends the copy |
-//! | the policy throws away, and nobody has looked, what was acknowledged to clients and stands nowhere else | by itself it begins only where what is thrown away was looked for, and a whole copy of it is kept or none of it can have been acknowledged (`only_copy`) |
-//! | its votes count for what it held before | it lives anew ([`super::holdings`]), and is not in the sync set |
+//! - The server may hold the last copy of an acknowledged write. It first stops receiving and publishes that it no
+//!   longer acknowledges. In undegraded `lossless` mode it must also leave the sync set, which requires the others to
+//!   acknowledge a later heartbeat.
+//! - Commits block if too few other replicas acknowledge. The clone waits until enough do ([`hindered`]).
+//! - A stale request could wipe a server that has been the primary since. A request is valid only in its epoch.
+//! - If the primary fails before any data is dropped, the request waits and the server joins the election as usual.
+//! - If the primary fails later, the clone continues and the server stays out of the election, whatever its GTIDs say.
+//!   A state file ([`struct@Copy`]) exists from before the first statement until the clone is complete.
+//! - CLONE survives an agent restart. The state file and `performance_schema.clone_status` show its progress.
+//! - A failed clone (donor lost, mysqld killed) leaves a running server with accounts but no data or GTIDs. The state
+//!   file keeps it from replicating from scratch. The agent makes [`ATTEMPTS`] attempts, preferring another donor, and
+//!   then retries only occasionally.
+//! - A retry could drop a backup restored after a failed clone. If the server has data again ([`holds_other_data`]), an
+//!   operator must declare it complete or request a new clone.
+//! - An earlier clone could be mistaken for this one. The state file records the earlier clone's start time.
+//! - CLONE cannot start or drop tables under `super_read_only`, but without it administrators can write. It is off only
+//!   until the tables are dropped, and `read_only` stays on. It is set again during the transfer (works on 9.7) and
+//!   persisted for the restart.
+//! - The server must not be fenced while `super_read_only` is off. The agent exempts it during the action, or if it
+//!   finds CLONE running after a restart (S4). The guard exempts it while the state file exists. That file is only
+//!   written for a read-only server without a lease.
+//! - Cloning a replica also copies its channel, with the wrong account and no relay log. The agent resets the channel
+//!   before it removes the state file, then configures replication from scratch.
+//! - As a future primary, the server could reuse a discarded GTID, which a long-absent replica would skip. It therefore
+//!   gets a new `server_uuid` at the restart that ends the clone.
+//! - An automatic clone could discard the only copy of acknowledged writes. It starts only after the errant
+//!   transactions are scanned, and are either saved in full or known to be unacknowledged (`only_copy`).
+//! - The server's votes must not vouch for its old data. It gets a new incarnation ([`super::holdings`]) and is outside
+//!   the sync set.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,67 +44,67 @@ use super::rows::heartbeats::holds_nothing_else;
 use super::time::Moment;
 use super::view::{Ensemble, IoThread, Server, ServerFacts};
 
-/// `rejoin.policy`: what a returning server does by itself.
+/// `rejoin.policy`: what a returning server does automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Policy {
-    /// Follow the new primary if nothing extra is held.
+    /// Replicate from the new primary unless there are errant transactions.
     #[default]
     Auto,
-    /// Besides: be rebuilt from another server where transactions are extra or missing.
+    /// Like `Auto`, but clone if there are errant transactions or the primary has purged needed ones.
     Clone,
     /// Wait for `rejoin`.
     Manual,
 }
 
-/// How often a copy is begun in earnest for one wish.
+/// Clone attempts per request before retries become infrequent.
 pub const ATTEMPTS: u32 = 5;
-/// A replica whose newest heartbeat is older gives its data to nobody. Unit: milliseconds.
+/// Maximum replication lag of a clone donor, in milliseconds.
 const DONOR_LAG_MS: u64 = 30_000;
 
-/// What `rejoin` has asked for on this host; kept in `state_dir` until it has come to an end.
+/// A `rejoin` request on this host, persisted in `state_dir` until it finishes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wish {
-    /// Names it.
+    /// The operation id.
     pub operation: String,
-    /// Rebuild the server, whatever it holds.
+    /// Clone the server regardless of its data.
     pub clone: bool,
-    /// An operator says that the server's data is whole, though a replication filter was seen ([`super::left_out`]) or a copy broke.
+    /// An operator declares the data complete despite a replication filter ([`super::left_out`]) or a failed clone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub data_complete: bool,
-    /// From this member alone.
+    /// The required donor, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// In this epoch alone; none: a copy is complete, and the server is to follow whoever is primary.
+    /// The epoch in which the request is valid. `None` after a completed clone, when any primary will do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
 }
 
-/// A copy that was begun, or is about to: the data of this server counts for nothing until it is complete. Kept in `state_dir`.
+/// An unfinished clone, persisted in `state_dir` before it starts. The server's data is untrusted until it completes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Copy {
-    /// The wish's name; that of the policy where nobody asked.
+    /// The request's operation id, or `BY_POLICY` for an automatic clone.
     pub operation: String,
-    /// The member that is copied from.
+    /// The donor's name.
     pub donor: String,
-    /// From this member alone.
+    /// The required donor, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// 1 for the first.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
-    /// The life of mysqld in which it was begun.
+    /// The mysqld incarnation in which the clone started.
     pub life: String,
-    /// When the last copy before it had begun, by the server's own words.
+    /// The previous clone's start time, as reported by the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<String>,
     /// An earlier attempt has dropped data.
     pub dropped: bool,
-    /// The `server_uuid` under which what is thrown away was numbered; none where it is not known.
+    /// The `server_uuid` before the clone, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_uuid: Option<String>,
 }
 
 impl Copy {
-    /// For a note that cannot be read: a copy was begun, and nothing more is known.
+    /// Returns the placeholder for an unreadable state file, which proves only that a clone started.
     #[must_use]
     pub fn unknown() -> Self {
         Self {
@@ -108,81 +120,81 @@ impl Copy {
     }
 }
 
-/// A server's word on its last copy, and since when it has been the same.
+/// The last observed clone status, and when it last progressed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CopySeen {
-    /// The life of mysqld that said it.
+    /// The mysqld incarnation that reported the status.
     pub life: String,
-    /// What it said.
+    /// The reported status.
     pub said: CopyStatus,
     /// When `bytes` or `stage` was last seen to change.
     pub grew: Moment,
 }
 
-/// What a server says of its last copy (`performance_schema.clone_status`, `clone_progress`).
+/// The status of a server's last clone (`performance_schema.clone_status`, `clone_progress`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CopyStatus {
-    /// How far it is.
+    /// The overall state.
     pub state: CopyState,
-    /// When it had begun, in the server's words; none where there was none, or no plugin is there to tell.
+    /// The start time as reported by the server. `None` if there was no clone or the plugin is missing.
     pub began: Option<String>,
     /// Why it failed.
     pub error: String,
     /// The statement is being executed.
     pub running: bool,
-    /// The data of before is gone, or going.
+    /// The old data is being dropped, or has been.
     pub dropped: bool,
-    /// The data of before is gone: what comes is copied.
+    /// The old data has been dropped completely.
     pub emptied: bool,
-    /// What it is doing.
+    /// The current stage.
     pub stage: String,
-    /// Copied by now. Unit: bytes.
+    /// Bytes copied so far.
     pub bytes: u64,
-    /// To be copied, as estimated. Unit: bytes.
+    /// Estimated total bytes.
     pub of: u64,
 }
 
-/// The state of a copy.
+/// The state of a clone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CopyState {
-    /// None, or not one that is known.
+    /// No clone is known.
     #[default]
     None,
-    /// Under way, or ended with mysqld.
+    /// Running, or interrupted when mysqld exited.
     InProgress,
     /// Complete.
     Completed,
-    /// Broken off.
+    /// Failed or aborted.
     Failed,
 }
 
-/// How a wish has ended.
+/// The result of a rejoin request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ended {
-    /// The wish.
+    /// The operation id.
     pub operation: String,
-    /// Whether it was fulfilled.
+    /// Whether it succeeded.
     pub done: bool,
-    /// In words.
+    /// A human-readable description.
     pub detail: String,
 }
 
-/// How far a wish has come, in `agents/<name>`.
+/// The progress of a rejoin request, published in `agents/<name>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejoinRecord {
-    /// The wish.
+    /// The operation id.
     pub operation: String,
-    /// How far.
+    /// The current state.
     pub progress: RejoinProgress,
-    /// In words.
+    /// A human-readable description.
     pub detail: String,
-    /// The data of before is gone.
+    /// The old data has been dropped.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dropped: bool,
-    /// Copied by now. Unit: bytes.
+    /// Bytes copied so far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// To be copied, as estimated. Unit: bytes.
+    /// Estimated total bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub of: Option<u64>,
 }
@@ -191,31 +203,31 @@ pub struct RejoinRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RejoinProgress {
-    /// Asked for; nothing dropped.
+    /// Requested. No data has been dropped.
     Asked,
-    /// A copy was begun.
+    /// A clone has started.
     Copying,
-    /// Follows the primary.
+    /// The server replicates from the primary.
     Done,
-    /// Given up.
+    /// The agent gave up.
     Failed,
 }
 
-/// A rebuild that is to be begun.
+/// A pending clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted<'a> {
-    /// Its name.
+    /// The operation id.
     pub operation: &'a str,
-    /// From this member alone.
+    /// The required donor, if any.
     pub from: Option<&'a str>,
     /// An operator has asked for it.
     pub by_hand: bool,
 }
 
-/// The name of a rebuild that nobody but the policy has asked for.
+/// The operation id of a clone started by `rejoin.policy`.
 pub const BY_POLICY: &str = "policy";
 
-/// Whether a rebuild is wanted, by hand or by the policy.
+/// Returns the clone that an operator or `rejoin.policy` calls for, if any.
 #[must_use]
 pub fn wanted<'a>(case: &Case<'a>) -> Option<Wanted<'a>> {
     let server = &case.view.server;
@@ -224,7 +236,7 @@ pub fn wanted<'a>(case: &Case<'a>) -> Option<Wanted<'a>> {
         return wish.clone.then_some(Wanted { operation: &wish.operation, from, by_hand: true });
     }
     let purged = || case.facts().and_then(|facts| facts.channel.as_ref()).is_some_and(super::view::Channel::is_purged);
-    // No data is thrown away for heartbeats, and whoever holds nothing else may have to acknowledge.
+    // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
     let apart = (!server.errant.is_empty() && !holds_nothing_else(case)) || purged();
     (case.view.own.rejoin == Policy::Clone && apart && case.member().is_some()).then_some(Wanted {
         operation: BY_POLICY,
@@ -233,24 +245,24 @@ pub fn wanted<'a>(case: &Case<'a>) -> Option<Wanted<'a>> {
     })
 }
 
-/// Whether this server is to acknowledge nothing any more, since its data is about to be replaced.
+/// Returns true if this server must stop acknowledging because its data is about to be replaced.
 #[must_use]
 pub fn leaving(case: &Case<'_>) -> bool {
     case.view.server.copy.is_some() || wanted(case).is_some_and(|wanted| hindered(case, &wanted).is_none())
 }
 
-/// Whether the primary counts on this server: it is, or may be, one that has acknowledged what no other has.
+/// Returns true if this server may be the only replica that has an acknowledged write.
 #[must_use]
 pub fn counted_on(case: &Case<'_>, topology: &Topology) -> bool {
     let durability = &topology.durability;
     let listed = |names: &[String]| names.iter().any(|name| name == case.me());
-    // Degraded: nobody is promoted by votes, and the primary has everything.
+    // While degraded, replica votes cannot elect anyone, and the primary has everything.
     durability.mode == DurabilityMode::Lossless
         && !durability.degraded
         && (listed(&durability.sync) || listed(&durability.retiring))
 }
 
-/// Why a rebuild cannot be begun at this moment; nothing is touched meanwhile.
+/// Returns why a clone cannot start yet. The server is left unchanged meanwhile.
 #[must_use]
 pub fn hindered(case: &Case<'_>, wanted: &Wanted<'_>) -> Option<String> {
     let Some(topology) = case.topology() else { return Some("the cluster has no topology".to_owned()) };
@@ -294,7 +306,7 @@ pub fn hindered(case: &Case<'_>, wanted: &Wanted<'_>) -> Option<String> {
     })
 }
 
-/// How many members of the sync set besides `me` acknowledge, by what their agents say.
+/// Counts the sync set members, other than `me`, that report that they acknowledge.
 #[must_use]
 pub fn others_acknowledge(ensemble: &Ensemble, topology: &Topology, me: &str) -> usize {
     let acknowledges = |name: &&String| {
@@ -304,10 +316,10 @@ pub fn others_acknowledge(ensemble: &Ensemble, topology: &Topology, me: &str) ->
     topology.durability.sync.iter().filter(acknowledges).count()
 }
 
-/// What speaks against throwing this server's data away with nobody looking on: something may have been acknowledged, and there is no whole copy.
+/// Returns why an automatic clone might destroy the only copy of an acknowledged write.
 fn only_copy(case: &Case<'_>) -> Option<String> {
     let server = &case.view.server;
-    // Written since it was compared last, or never compared: one that lacks what is purged was not, as a rule.
+    // The errant set may be stale. A server that lacks purged transactions has usually never been compared.
     if !changes::held_beyond_published(case).is_some_and(|extra| server.errant.contains(&extra)) {
         return Some("the server has not been checked for errant transactions yet".to_owned());
     }
@@ -326,23 +338,24 @@ fn only_copy(case: &Case<'_>) -> Option<String> {
     })
 }
 
-/// Whether this server holds data that does not come from the copy that broke. Somebody has put it there since, from a backup as a rule. One that
-/// broke while it dropped tables has left the list of transactions as it was: it is known by the server's own word on the copy, which stands with
-/// the data.
+/// Returns true if the server has data that did not come from the failed clone, usually a restored backup.
+///
+/// A clone that fails while dropping tables leaves the GTID set unchanged. The clone status, which is stored with the
+/// data, distinguishes that case.
 #[must_use]
 pub fn holds_other_data(server: &Server, copy: &Copy) -> bool {
     let Some(((facts, _), seen)) = server.facts.as_ref().zip(server.copying.as_ref()) else { return false };
-    // The UUID goes with the data that is dropped.
+    // The UUID is discarded along with the old data.
     let another = copy.server_uuid.as_ref().is_some_and(|uuid| *uuid != facts.server_uuid);
     let no_copy_known = seen.said.state == CopyState::None && seen.said.error.is_empty();
-    // What an earlier life said last may be of a copy that is complete by now.
+    // A status from an earlier incarnation may describe a clone that has since completed.
     (another || (copy.dropped && no_copy_known)) && seen.life == facts.incarnation && !facts.executed.is_empty()
 }
 
-/// Whom to copy from: a healthy replica before the primary, and not `avoid` where another is there.
+/// Chooses a clone donor. Prefers a healthy replica to the primary, and uses `avoid` only as a last resort.
 ///
 /// # Errors
-/// Why there is none, each member with its reason.
+/// No member qualifies. The message gives the reason for each.
 pub fn donor<'a>(case: &Case<'a>, from: Option<&str>, avoid: Option<&str>) -> Result<&'a AgentRecord, String> {
     let Some(topology) = case.topology() else { return Err("the cluster has no topology".to_owned()) };
     let topology = &topology.record;
@@ -367,10 +380,10 @@ pub fn donor<'a>(case: &Case<'a>, from: Option<&str>, avoid: Option<&str>) -> Re
     })
 }
 
-/// The member's agent, or what speaks against copying from its server.
+/// Returns the member's record, or the reason it cannot be a donor.
 fn unfit<'a>(case: &Case<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'static str> {
     let agent = case.agent(name).ok_or("the agent is not running")?;
-    // It would be refused only after `super_read_only` was lifted for it.
+    // MySQL would reject the address only after we had disabled `super_read_only`.
     if agent.address.starts_with('[') {
         return Err("mysql.advertise is an IPv6 address, but CLONE needs a host name or IPv4 address");
     }
@@ -381,11 +394,11 @@ fn unfit<'a>(case: &Case<'a>, topology: &Topology, name: &str) -> Result<&'a Age
     if !server.errant.is_empty() {
         return Err("the server has errant transactions");
     }
-    // The hole would be copied, and forgotten with it. The last writer's data is the truth.
+    // A clone would inherit the gap but not the record of it. The last writer's data is authoritative.
     if fitness::lacks_data(agent) && topology.last_writer.as_deref() != Some(name) {
         return Err("data may be missing because of a replication filter");
     }
-    // CLONE copies within a series alone (8.0 within one version, which the server itself refuses).
+    // CLONE works only within a release series. MySQL 8.0 itself enforces its stricter same-version rule.
     if case.facts().is_some_and(|facts| series(&facts.version) != series(&server.version)) {
         return Err("the server runs a different MySQL release series");
     }
@@ -403,26 +416,26 @@ fn unfit<'a>(case: &Case<'a>, topology: &Topology, name: &str) -> Result<&'a Age
     }
 }
 
-/// An attempt that is to begin ([`MysqlAction::Clone`]).
+/// Parameters of a clone attempt ([`MysqlAction::Clone`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Begin {
-    /// The member that is copied from.
+    /// The donor's name.
     pub donor: String,
     /// Its `host:port`.
     pub address: String,
     /// Its UUID; another server at that address is refused.
     pub server_uuid: String,
-    /// The wish's name.
+    /// The operation id.
     pub operation: String,
-    /// The wish was for this member alone.
+    /// The donor that the request requires, if any.
     pub from: Option<String>,
-    /// 1 for the first.
+    /// The attempt number, starting at 1.
     pub attempt: u32,
     /// An earlier attempt has dropped data.
     pub dropped: bool,
 }
 
-/// The action that begins an attempt.
+/// Returns the action that starts a clone attempt.
 #[must_use]
 pub fn begin(donor: &AgentRecord, operation: &str, from: Option<&str>, attempt: u32, dropped: bool) -> MysqlAction {
     MysqlAction::Clone(Box::new(Begin {
@@ -436,8 +449,8 @@ pub fn begin(donor: &AgentRecord, operation: &str, from: Option<&str>, attempt: 
     }))
 }
 
-/// Whether our server certainly receives and acknowledges nothing, and ZooKeeper has that from us: then the `topology` beside it in
-/// the view is no older.
+/// Returns true if our record in ZooKeeper says that we neither receive nor acknowledge. The `topology` in the same
+/// snapshot is at least as recent.
 #[must_use]
 pub fn said_stopped(case: &Case<'_>) -> bool {
     let server = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
@@ -446,7 +459,7 @@ pub fn said_stopped(case: &Case<'_>) -> bool {
     })
 }
 
-/// Whether our server receives or acknowledges, or might after a start of its IO thread.
+/// Returns true if the IO thread is running, or the server could acknowledge once it starts.
 #[must_use]
 pub fn receives(facts: &ServerFacts) -> bool {
     facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No) || facts.semi_sync.may_acknowledge()

@@ -1,63 +1,64 @@
 //! Decides whether `prestart` may roll back the commits that were in flight when mysqld died
 //! (`docs/hazards.md#11-unsafe-rewind`).
 //!
-//! With semi-sync's AFTER_SYNC wait point a commit that waits for its acknowledgement stands in the newest binary log file and is only
-//! *prepared* in the engine. A start commits what it finds in that file; where the file ends before a transaction, the engine takes the
-//! prepared one back. Cutting is thus right for a transaction that nobody was told of and that the engine has not committed, and wrong
-//! for every other. Why each condition is there stands at its row; without all of them nothing is cut.
+//! With the AFTER_SYNC wait point, a commit that awaits its acknowledgement is in the newest binlog but only *prepared*
+//! in the engine. Crash recovery commits a prepared transaction if it is in that file, and otherwise rolls it back.
+//! Truncation is therefore safe only for transactions that were neither acknowledged nor committed in the engine. The
+//! file is truncated only if every rule below passes.
 //!
-//! **Missing on the new primary means acknowledged by nobody.** Each epoch since ours began with all that had been acknowledged
-//! ([`Topology::kept_since`](super::records::Topology::kept_since)), and acknowledgements come in the order of the file. The set is read from the new primary's server *after*
-//! `topology` has named it: transactions of our server's UUID reach it by replication alone, all it had received is executed before it
-//! opens, and it replicates from nobody afterwards. So a set read then cannot lack one that it gets later; one read before could, and
-//! would cut a transaction that the cluster has.
+//! **A transaction missing on the new primary was never acknowledged.** Every later epoch began with all acknowledged
+//! writes ([`Topology::kept_since`](super::records::Topology::kept_since)), and acknowledgements follow binlog order.
+//! The new primary's executed set must be read *after* `topology` names it. It gets our transactions only by
+//! replication, applies them all before enabling writes, and then has no source. An earlier read could miss a
+//! transaction that the cluster keeps.
 //!
-//! **The numbers are used again.** Our server numbers its next transactions from the first free one. A server that had received one of those
-//! taken back would then pass the new one over and differ for ever. So of every other member it has to be known what it has received of ours (C9
-//! in [`super::successor`]), none may hold any of them (T8), and no replica outside the cluster may have been connected (L12).
+//! **Rewound GTIDs are reused.** A server that received the old transaction would skip the new one and diverge
+//! permanently. So every other member's received set must be known (C9 in [`super::successor`]), none may contain a
+//! rewound GTID (T8), and no unmanaged replica may have been connected (L12).
 //!
-//! What the engine had committed all the same (an end that answered the waiting commits, then a kill) is in its own table of executed
-//! GTIDs: after the start the agent finds it beyond the new primary's set, and the server stays out as diverged.
+//! The engine may have committed a transaction anyway, if a shutdown released it before mysqld was killed. Its GTID is
+//! then in `mysql.gtid_executed`, so the agent reports the restarted server as diverged.
 
 use serde::{Deserialize, Serialize};
 
 use super::gtid::GtidSet;
 use super::view::Ensemble;
 
-/// `state_dir/server.json`: what the agent has noted of its server while it ran, since nobody can be asked once it is dead.
+/// `state_dir/server.json`: facts recorded while mysqld ran, for use when it is down.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastSeen {
     /// `cluster`.
     pub cluster: String,
     /// `@@server_uuid`.
     pub server_uuid: String,
-    /// Its files.
+    /// The server's file paths.
     pub files: ServerFiles,
-    /// The engine's temporary tablespace, which each start makes anew before it looks at the binary log: names this life.
+    /// The InnoDB temporary tablespace. Each start recreates it before binlog recovery, so it identifies the
+    /// incarnation.
     pub life: FileId,
     /// `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1.
     pub synced: bool,
-    /// When it took writes last in this life; none where it has not.
+    /// The last period in which this incarnation was writable, if any.
     pub wrote: Option<Wrote>,
-    /// UUIDs of replicas that are no members, connected when it was read last.
+    /// UUIDs of the unmanaged replicas connected at the last probe.
     pub strangers: Vec<String>,
-    /// The name of a binary log file of this life.
+    /// The name of a binlog file written by this incarnation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
-    /// It has not failed to answer a probe while its process lived, since it last answered one: so no orderly end of mysqld, which
-    /// answers what waits, is known to have begun.
+    /// Since the last successful probe, none has failed while mysqld was running. There is thus no sign of a clean
+    /// shutdown, which would release waiting commits.
     #[serde(default)]
     pub answers: bool,
-    /// It was told to end: while its process lived, nobody listened on its socket any more.
+    /// A shutdown had begun: mysqld was running but no longer listened on its socket.
     #[serde(default)]
     pub ending: bool,
-    /// The last life before this one in which it took writes.
+    /// The most recent earlier incarnation that was writable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former: Option<Former>,
 }
 
 impl LastSeen {
-    /// What is kept of this life once another has begun; of one in which it took no writes, what was kept before it.
+    /// Returns the summary to keep after a restart: of this incarnation if it was writable, otherwise the previous one.
     #[must_use]
     pub fn as_former(&self) -> Option<Former> {
         let of_this = self.wrote.zip(self.log.clone()).map(|(wrote, log)| Former {
@@ -70,23 +71,23 @@ impl LastSeen {
     }
 }
 
-/// A life that is over, as far as the agent has seen it.
+/// What the agent observed of an earlier mysqld incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Former {
     /// The name of one of its binary log files.
     pub log: String,
-    /// As what it took writes last.
+    /// The last period in which it was writable.
     pub wrote: Wrote,
-    /// [`LastSeen::answers`] at its end.
+    /// The final value of [`LastSeen::answers`].
     pub answers: bool,
-    /// A replica that is no member was connected when it was read last.
+    /// An unmanaged replica was connected at the last probe.
     pub strangers: bool,
 }
 
-/// Where a server keeps its files, all absolute.
+/// Absolute paths of a server's files.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ServerFiles {
-    /// `@@datadir`; relative names in the index count from here.
+    /// `@@datadir`, the base for relative names in the binlog index.
     pub datadir: String,
     /// `@@log_bin_index`.
     pub index: String,
@@ -105,38 +106,38 @@ pub struct ServerFiles {
     pub owner: Option<u32>,
 }
 
-/// A file that is this one and no other of the same name.
+/// Distinguishes a file from others that had the same path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileId {
     /// The inode.
     pub inode: u64,
-    /// When it was made, by the file system. Unit: nanoseconds since 1970.
+    /// The creation time, in nanoseconds since the Unix epoch.
     pub born: u64,
 }
 
-/// `state_dir/started_on`: the binary log file that was the newest when `prestart` let mysqld start last.
+/// `state_dir/started_on`: the newest binlog file when `prestart` last let mysqld start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartedOn {
     /// Its path.
     pub path: String,
-    /// Which file of that name; none where it is not known.
+    /// The file's identity, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<FileId>,
 }
 
-/// The role of primary as a life of a server had it last.
+/// The conditions under which an incarnation was last the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wrote {
-    /// In this epoch.
+    /// The epoch.
     pub epoch: u64,
     /// `topology` said `lossless`, not degraded.
     pub lossless: bool,
-    /// Each commit waited for acknowledgements without end, before the engine committed it, when it was read last.
+    /// At the last probe, semi-sync waited before the engine commit and without a timeout.
     pub waited: bool,
 }
 
 impl ServerFiles {
-    /// From the server's variables. None: they do not name one file each (raw devices, for example).
+    /// Resolves the paths from server variables. Returns `None` if they do not name plain files, as with raw devices.
     #[must_use]
     pub fn of(
         datadir: &str,
@@ -151,7 +152,7 @@ impl ServerFiles {
         };
         let home =
             data_home.filter(|home| !home.is_empty()).map_or_else(|| datadir.to_owned(), |home| below(datadir, home));
-        // `name:size[:autoextend[:max:size]]`, several of them divided by semicolons.
+        // A semicolon-separated list of `name:size[:autoextend[:max:size]]`.
         let first = |path: &str| {
             let name = path.split(';').next()?.split(':').next()?.trim();
             (!name.is_empty()).then(|| below(&home, name))
@@ -169,16 +170,16 @@ impl ServerFiles {
     }
 }
 
-/// The newest binary log file, from where the new primary has not everything any more.
+/// The end of the newest binlog file, from the first transaction that the new primary lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tail {
-    /// All that stands in earlier files.
+    /// The GTIDs in earlier files.
     pub previous: GtidSet,
-    /// Where the first transaction of the file stands, or would.
+    /// The offset at which the header events end and transactions begin.
     pub head: u64,
-    /// The whole transactions from the first one that the new primary lacks, in the order of the file.
+    /// The complete transactions, in binlog order, from the first that the new primary lacks.
     pub transactions: Vec<Transaction>,
-    /// Where the last whole transaction ends: behind it nothing, or one that was not written to its end.
+    /// The end offset of the last complete transaction. Only a partial transaction can follow.
     pub whole: u64,
     /// The file's length.
     pub length: u64,
@@ -187,9 +188,9 @@ pub struct Tail {
 /// A transaction in the tail.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transaction {
-    /// Where it begins.
+    /// The start offset.
     pub at: u64,
-    /// UUID, tag (or none) and number, as MySQL writes a GTID.
+    /// The transaction's GTID, including any tag.
     pub gtid: GtidSet,
     /// The new primary lacks it.
     pub missing: bool,
@@ -197,68 +198,68 @@ pub struct Transaction {
     pub ending: Ending,
 }
 
-/// How a transaction ends, and so whether the engine takes it back when it is not found in the binary log.
+/// How a transaction ends. This determines whether the engine rolls it back when the binlog lacks it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ending {
     /// An XID: the commit of a transactional engine.
     Xid,
-    /// `XA PREPARE`, or an XA transaction of one phase.
+    /// `XA PREPARE`, or a one-phase XA commit.
     XaPrepare,
-    /// A definition that the engine's own transaction carries.
+    /// An atomic DDL statement.
     Definition,
-    /// Anything else, in words.
+    /// Anything else, with a description.
     Other(String),
 }
 
-/// The first version whose engine takes back an `XA PREPARE` that is not in the binary log.
+/// The first MySQL version that rolls back an `XA PREPARE` missing from the binlog.
 pub const XA_SINCE: (u16, u16, u16) = (8, 0, 30);
 
-/// Nothing is changed, and why.
+/// A decision not to rewind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leave {
-    /// The row of this module that decided.
+    /// The id of the deciding rule.
     pub row: &'static str,
-    /// What that means.
+    /// The category.
     pub kind: Kind,
-    /// In words.
+    /// A human-readable explanation.
     pub why: String,
 }
 
-/// What it means that nothing is changed.
+/// Why no rewind took place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// There is nothing to take back.
+    /// There is nothing to roll back.
     Nothing,
-    /// There may be, and it cannot be shown to be safe.
+    /// A rewind cannot be proven safe.
     Refused,
-    /// ZooKeeper cannot be asked.
+    /// ZooKeeper is unavailable.
     ZooKeeper,
-    /// The new primary's server cannot be asked.
+    /// The new primary cannot be queried.
     Mysql,
-    /// The disk does not answer: what was done is not known.
+    /// The disk is not responding, so the outcome is unknown.
     Unknown,
 }
 
 impl Leave {
-    /// There is nothing to take back.
+    /// Reports that there is nothing to roll back.
     #[must_use]
     pub fn nothing(row: &'static str, why: impl Into<String>) -> Self {
         Self { row, kind: Kind::Nothing, why: why.into() }
     }
 
-    /// It cannot be shown to be safe.
+    /// Reports that a rewind cannot be proven safe.
     #[must_use]
     pub fn refused(row: &'static str, why: impl Into<String>) -> Self {
         Self { row, kind: Kind::Refused, why: why.into() }
     }
 }
 
-/// What stands on this host, with mysqld stopped.
+/// The local state while mysqld is stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Site<'a> {
-    /// The agent's note.
+    /// The agent's state file.
     pub seen: &'a LastSeen,
-    /// `cluster` of the file.
+    /// The configured `cluster`.
     pub cluster: &'a str,
     /// `server-uuid` in the data directory's `auto.cnf`.
     pub server_uuid: Option<&'a str>,
@@ -266,33 +267,33 @@ pub struct Site<'a> {
     pub life: Option<FileId>,
     /// The newest binary log file's path.
     pub file: &'a str,
-    /// Which file of that name.
+    /// That file's identity.
     pub id: Option<FileId>,
-    /// Nobody has closed it: `LOG_EVENT_BINLOG_IN_USE_F`.
+    /// The file was not closed cleanly (`LOG_EVENT_BINLOG_IN_USE_F`).
     pub in_use: bool,
-    /// The file on which `prestart` let mysqld start last.
+    /// The newest binlog file when `prestart` last let mysqld start.
     pub started_on: Option<&'a StartedOn>,
-    /// It is noted that a copy of another server was begun, in the place of what this one held.
+    /// A state file shows that a clone was started on this server.
     pub copied: bool,
 }
 
 impl Site<'_> {
-    /// Whether `prestart` has let mysqld start on this file before. Their numbers begin anew after `RESET BINARY LOGS AND GTIDS` or a restored
-    /// backup, so that the name alone tells too little.
+    /// Returns true if `prestart` has already let mysqld start on this binlog. The name is not enough, because
+    /// numbering restarts after `RESET BINARY LOGS AND GTIDS` or a restore.
     fn tried(&self) -> bool {
         let same = |on: &StartedOn| on.id.zip(self.id).is_none_or(|(noted, found)| noted == found);
         self.started_on.is_some_and(|on| on.path == self.file && same(on))
     }
 }
 
-/// What this host alone tells against it; in the order of the rows. With it, as what it took writes last.
+/// Checks the local preconditions for a rewind. Returns the conditions under which the server was last writable.
 ///
 /// # Errors
-/// The first row that says no.
+/// The first rule that fails.
 pub fn on_this_host(site: &Site<'_>) -> Result<Wrote, Leave> {
     let seen = site.seen;
     if seen.cluster != site.cluster || site.server_uuid != Some(&seen.server_uuid) {
-        // The agent takes the UUID away only when CLONE has dropped the data.
+        // The agent discards the UUID only after CLONE has dropped the data.
         if site.copied && seen.cluster == site.cluster {
             return Err(Leave::nothing("L18", "the data directory is a fresh clone (rejoin --clone)"));
         }
@@ -302,15 +303,15 @@ pub fn on_this_host(site: &Site<'_>) -> Result<Wrote, Leave> {
         );
         return Err(Leave::refused("L4", text));
     }
-    // After an orderly end, after a start that got as far as clearing the flag, and after a full disk at the next file (which closes
-    // this one first): what stands here is committed, or about to be by whoever answered it.
+    // A clean shutdown, crash recovery, or a rotation that hit a full disk clears the flag. In each case the
+    // transactions are committed, or about to be.
     if !site.in_use {
         return Err(Leave::nothing(
             "L6",
             format!("{} was closed cleanly, so all its transactions are committed", site.file),
         ));
     }
-    // An orderly end answers what waits for an acknowledgement; a SIGKILL that cuts it short leaves the file open all the same.
+    // A shutdown releases waiting commits, yet leaves the flag set if SIGKILL interrupts it.
     if seen.ending {
         let text = "mysqld was killed during shutdown, which may have released commits waiting for semi-sync";
         return Err(Leave::refused("L17", text));
@@ -321,14 +322,14 @@ pub fn on_this_host(site: &Site<'_>) -> Result<Wrote, Leave> {
             "the agent has no record that this server was writable since mysqld last started",
         ));
     };
-    // A start that died while it recovered leaves the flag as it was, and may have committed what it found here.
+    // An interrupted crash recovery leaves the flag set, but may have committed transactions.
     if site.tried() {
         return Err(Leave::refused(
             "L8",
             format!("an earlier mysqld start may already have committed the transactions in {}", site.file),
         ));
     }
-    // The same for a start that nobody told us of. Also where the agent has not seen this life: then its note says nothing of it.
+    // Catches a start that bypassed `prestart`, and an incarnation that the agent never observed.
     if site.life != Some(seen.life) {
         let text = format!("mysqld was restarted since the agent last saw it ({} has changed)", seen.files.temporary);
         return Err(Leave::refused("L9", text));
@@ -338,7 +339,7 @@ pub fn on_this_host(site: &Site<'_>) -> Result<Wrote, Leave> {
              or semi-sync was off)";
         return Err(Leave::refused("L10", text));
     }
-    // Without syncing, what is on the disk after a crash of the host is no prefix of what was acknowledged.
+    // Without syncing, a host crash can leave files that are not a prefix of the acknowledged writes.
     if !seen.synced {
         return Err(Leave::refused("L11", "sync_binlog or innodb_flush_log_at_trx_commit was not 1"));
     }
@@ -352,25 +353,26 @@ pub fn on_this_host(site: &Site<'_>) -> Result<Wrote, Leave> {
     Ok(wrote)
 }
 
-/// Where the file is to be cut.
+/// Where to truncate the binlog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
     /// The file's length afterwards.
     pub at: u64,
-    /// What stands ahead of the file's first transaction ends here.
+    /// The offset at which the header events end.
     pub head: u64,
-    /// Where the last whole transaction ends: what a copy has to hold.
+    /// The end offset of the last complete transaction. A saved copy must extend to it.
     pub whole: u64,
-    /// What is taken back.
+    /// The transactions to roll back.
     pub gtids: GtidSet,
-    /// How many transactions.
+    /// The number of transactions.
     pub count: usize,
 }
 
-/// What is to be cut. `executed`: the new primary's, read after it was named. `version`: the server's that wrote the file.
+/// Decides where to truncate the binlog. `executed` is the new primary's set, read after `topology` named it. `version`
+/// is the MySQL version that wrote the file.
 ///
 /// # Errors
-/// The first row that says no.
+/// The first rule that fails.
 pub fn cut(
     tail: &Tail,
     seen: &LastSeen,
@@ -380,7 +382,7 @@ pub fn cut(
 ) -> Result<Cut, Leave> {
     let committed = tail.previous.subtract(executed);
     if !committed.is_empty() {
-        // The next file is begun only when everything in the one before is committed.
+        // MySQL rotates the binlog only after everything in it is committed.
         return Err(Leave::refused(
             "T2",
             format!("the new primary lacks {committed}, already committed in an earlier binlog file"),
@@ -391,14 +393,14 @@ pub fn cut(
     };
     for transaction in &tail.transactions {
         let gtid = &transaction.gtid;
-        // Acknowledgements come in the file's order: one behind a missing one that the new primary has did not come from this file.
+        // Acknowledgements follow binlog order, so the new primary cannot have got this from our file.
         if !transaction.missing {
             return Err(Leave::refused(
                 "T4",
                 format!("the new primary has {gtid} but lacks the earlier transaction {}", first.gtid),
             ));
         }
-        // What a replica applies it commits without waiting.
+        // Replicated transactions commit without waiting for semi-sync.
         if !gtid.of_others(&seen.server_uuid).is_empty() {
             return Err(Leave::refused(
                 "T5",
@@ -430,7 +432,7 @@ pub fn cut(
         return Err(Leave::refused("T8", format!("{} has received some of {gtids}", holder.record.name)));
     }
     let cut = Cut { at: first.at, head: tail.head, whole: tail.whole, count: tail.transactions.len(), gtids };
-    // In release builds too: whatever is cut is missing on the new primary, ours, and the end of the file.
+    // Checked in release builds too: only a suffix that the new primary lacks may be truncated.
     assert!(cut.gtids.subtract(executed) == cut.gtids, "rewind would remove transactions that the new primary has");
     assert!(cut.head <= cut.at && cut.at < cut.whole && cut.whole <= tail.length, "rewind offset is out of range");
     assert!(u64::try_from(cut.count) == Ok(cut.gtids.count()), "duplicate GTID in the binlog");

@@ -1,9 +1,8 @@
 //! Decides what this server's health checks currently report to load balancers, and why (`docs/reference/http.md`).
 //!
-//! Each answer is judged by the clock of the question, never by the moment of what was seen: a process that stood still wakes with
-//! an old [`Sight`] in its hands, and may not say from it that its server takes writes. Three things grow old: the lease (its
-//! end is compared with now, and from `until − fencing.budget` on the answer is no), the reading of the server ([`window`]), and the
-//! decision loop ([`TURNS_WITHIN`]).
+//! Each check uses the time of the request. A process that resumes after a stall has an old [`Sight`], and must not
+//! report a writable server from it. Three inputs expire: the lease (at `until − fencing.budget`), the last probe
+//! ([`window`]), and the last control loop cycle ([`TURNS_WITHIN`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,60 +15,59 @@ use super::records::Role;
 use super::time::Moment;
 use super::view::{Health, Own, Process, Server, ServerFacts, View};
 
-/// How old the decision loop's last turn may be. It turns several times a second.
+/// Maximum age of the last control loop cycle. The loop runs several times a second.
 pub const TURNS_WITHIN: Duration = Duration::from_secs(5);
 
-/// What the decision loop saw and decided in its last turn.
+/// A snapshot of the last control loop cycle.
 #[derive(Debug, Clone)]
 pub struct Sight {
-    /// What it saw.
+    /// The cycle's inputs.
     pub view: View,
-    /// What it decided.
+    /// The cycle's decision.
     pub decision: Decision,
-    /// When.
+    /// When the cycle ran.
     pub at: Moment,
-    /// Until when `failover.cooldown` keeps this agent from racing; none: it does not.
+    /// When `failover.cooldown` ends, if it is active.
     pub cooldown: Option<Moment>,
 }
 
-/// Yes, or why not, in words.
+/// A health check result, with a message for both success and failure.
 pub type Verdict = Result<String, String>;
 
-/// What a reader asks of a replica.
+/// A client's requirements for a server to read from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wish {
-    /// The lag it can live with.
+    /// The maximum acceptable lag.
     pub lag: Option<Duration>,
-    /// Tags that must be there with exactly this value.
+    /// Tags that must match exactly.
     pub tags: BTreeMap<String, String>,
 }
 
-/// How old a reading may be to count as "just seen": a probe's interval, and the limits of the reading, the write beside it and
-/// the look at what it waits for.
+/// Returns the maximum age of a fresh probe: one interval, plus timeouts for the read, the write and the blocker query.
 #[must_use]
 pub fn window(own: &Own) -> Duration {
     own.heartbeat_interval + own.heartbeat_timeout * 3
 }
 
-/// A question to be answered: the loop's last sight, the server as it is known now (newer than in the sight), and the time.
+/// The inputs of a health check.
 #[derive(Debug, Clone, Copy)]
 pub struct Question<'a> {
-    /// The last turn.
+    /// The last control loop cycle.
     pub sight: &'a Sight,
-    /// The server as its watcher has seen it since.
+    /// The latest server state, which may be newer than `sight`.
     pub server: &'a Server,
-    /// Now.
+    /// The time of the request.
     pub now: Moment,
 }
 
 impl<'a> Question<'a> {
-    /// The view as it counts at this moment.
+    /// Returns the last view, evaluated at the time of the request.
     #[must_use]
     pub fn case(&self) -> Case<'a> {
         Case { view: &self.sight.view, now: self.now }
     }
 
-    /// Whether `failover.cooldown` keeps this agent from racing.
+    /// Returns true while `failover.cooldown` is active.
     #[must_use]
     pub fn is_cooling(&self) -> bool {
         self.sight.cooldown.is_some_and(|until| self.now < until)
@@ -79,7 +77,7 @@ impl<'a> Question<'a> {
         &self.sight.view.own
     }
 
-    /// The reading, if it is fresh and its process has not exited since.
+    /// Returns the last probe's facts if they are fresh and mysqld has not exited since.
     fn just_seen(&self) -> Result<&'a ServerFacts, String> {
         match self.server.process {
             Process::Exited { .. } => return Err("mysqld has exited".to_owned()),
@@ -96,10 +94,10 @@ impl<'a> Question<'a> {
         Ok(facts)
     }
 
-    /// The server answers its probes.
+    /// Checks that the server responds to probes.
     ///
     /// # Errors
-    /// Why it does not count as answering.
+    /// The server is down or unresponsive, or the last probe is stale.
     pub fn answers(&self) -> Verdict {
         self.just_seen()?;
         match &self.server.health {
@@ -111,16 +109,16 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// This server may and does take writes at this moment.
+    /// Checks that this server is writable and allowed to be.
     ///
     /// # Errors
-    /// Why not.
+    /// Describes the first condition that fails.
     pub fn takes_writes(&self) -> Verdict {
         let decision = &self.sight.decision;
         if !decision.heartbeat_write {
             return Err(decision.outcome.detail.clone());
         }
-        // The lease or, with the failsafe, acknowledgements; both less the budget, in which the server is being fenced.
+        // Requires the lease or the failsafe, with the fencing budget still to spare.
         if !self.case().may_write() {
             return Err("the lease has expired or is about to expire".to_owned());
         }
@@ -138,16 +136,15 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// This server is a replica that may be read from, as `topology` would call it `READ`, and as `wish` wants it.
+    /// Checks that this server is a readable replica (`READ` in `topology`) that satisfies `wish`.
     ///
-    /// Its IO thread may stand still: in a race every replica stops it, and reads go on meanwhile. How old what is read may be is
-    /// what `lag` is for.
+    /// The IO thread may be stopped, so that reads continue during an election. Use `lag` to limit staleness.
     ///
     /// # Errors
-    /// Why not.
+    /// Describes the first condition that fails.
     pub fn replicates(&self, wish: &Wish) -> Verdict {
         let outcome = &self.sight.decision.outcome;
-        // Without ZooKeeper no role is certain, and what was a replica goes on being one for those who read.
+        // The role is unknown without ZooKeeper, but a replica can still serve reads.
         if outcome.role != Role::Replica && outcome.reason != Reason::NoZookeeper {
             return Err(format!("the server's role is {}", outcome.role));
         }
@@ -170,10 +167,10 @@ impl<'a> Question<'a> {
         Ok(self.sight.decision.outcome.detail.clone())
     }
 
-    /// One of both: to be read from.
+    /// Checks that this server can serve reads, as the primary or as a replica.
     ///
     /// # Errors
-    /// Why not.
+    /// The server is neither, or does not satisfy `wish`.
     pub fn can_be_read(&self, wish: &Wish) -> Verdict {
         match self.takes_writes() {
             // A primary does not lag.
@@ -182,7 +179,7 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// The age of the newest heartbeat that was applied; none when unknown, or on a server that does not replicate.
+    /// Returns the age of the newest applied heartbeat. `None` if it is unknown or the server is not a replica.
     #[must_use]
     pub fn lag(&self) -> Option<Duration> {
         let (facts, asked) = self.server.facts.as_ref()?;
@@ -207,10 +204,10 @@ impl<'a> Question<'a> {
         other.map_or(Ok(()), |(name, value)| Err(format!("tag {name} is not {value}")))
     }
 
-    /// The decision loop turns.
+    /// Checks that the control loop is running.
     ///
     /// # Errors
-    /// Since when it does not.
+    /// The loop has stalled. The message says for how long.
     pub fn lives(&self) -> Verdict {
         let age = self.now.since(self.sight.at);
         if age <= TURNS_WITHIN {
@@ -219,10 +216,10 @@ impl<'a> Question<'a> {
         Err(format!("the control loop has stalled for {}", written(age)))
     }
 
-    /// The agent knows what its server is.
+    /// Checks that the agent has determined its server's role.
     ///
     /// # Errors
-    /// Why not.
+    /// The role is unknown, or the control loop has stalled.
     pub fn knows_its_role(&self) -> Verdict {
         self.lives()?;
         let outcome = &self.sight.decision.outcome;

@@ -1,4 +1,4 @@
-//! The cluster at one moment as people and scripts read it: `status --json` and `/status` alike.
+//! Builds the cluster status report for `status` and `/status`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,34 +17,34 @@ use super::time::Wall;
 use super::unmanaged;
 use super::view::{Ensemble, Node};
 
-/// The cluster at one moment; the JSON form of `status --json`.
+/// A snapshot of the cluster, as printed by `status --json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Status {
     /// The cluster's name.
     pub cluster: String,
-    /// Whether nothing is wrong.
+    /// True if there are no problems.
     pub healthy: bool,
-    /// What is wrong, worst first.
+    /// Current problems, worst first.
     pub problems: Vec<String>,
-    /// What should be mended and harms nothing at this moment.
+    /// Issues that need attention but cause no harm yet.
     pub warnings: Vec<String>,
     /// The epoch; 0 before adoption.
     pub epoch: u64,
-    /// Who takes writes.
+    /// The writable server, if any.
     pub primary: Option<String>,
-    /// Since when roles are as they are.
+    /// When the roles last changed.
     pub since: Option<String>,
-    /// Why.
+    /// The reason code of that change.
     pub reason: Option<String>,
-    /// Whether a failover would succeed now, and what it would lose; none where that was not asked.
+    /// Failover readiness and expected data loss, if requested.
     pub failover: Option<Forecast>,
-    /// `topology` whole, as clients see it.
+    /// The full `topology` record.
     pub topology: Option<Topology>,
-    /// What the old primary is known to have executed and the present epoch began without.
+    /// Transactions known to be lost in the promotion that began this epoch.
     pub lost: GtidSet,
-    /// Whom nothing but `--allow-newer` or a mend could make the primary, and why; what speaks against it less is a warning.
+    /// Members that cannot be promoted without a fix or `--allow-newer`, with the reason. Lesser issues are warnings.
     pub not_promoted: BTreeMap<String, String>,
-    /// Each server, recorded or not.
+    /// All known servers, including those not in `topology`.
     pub members: Vec<MemberStatus>,
 }
 
@@ -53,28 +53,28 @@ pub struct Status {
 pub struct MemberStatus {
     /// Its agent's name.
     pub name: String,
-    /// Where it is reached.
+    /// The server's `host:port`.
     pub address: String,
     /// What clients may do with it; none when it is not recorded.
     pub state: Option<MemberState>,
-    /// What it is to be, by `topology` or by a planned switch under way; none where it is not recorded.
+    /// The intended role, from `topology` or a switchover in progress. `None` for a non-member.
     pub wanted: Option<Role>,
-    /// Whether it is counted on to hold what clients were told is committed (S).
+    /// Whether it is in the sync set.
     pub in_sync_set: bool,
     /// Its agent's observation; none when no agent is present.
     pub agent: Option<AgentRecord>,
-    /// How long ago `agent` was written, by the wall clocks of two hosts, so for people alone; none without an agent, or where its clock
-    /// is ahead. Unit: milliseconds.
+    /// The age of `agent` in milliseconds. For display only, since it compares two hosts' wall clocks. `None` without
+    /// an agent, or if its clock is ahead.
     pub age_ms: Option<u64>,
     /// Received and not yet applied transactions.
     pub unapplied: Option<u64>,
-    /// `age_ms`, where that is longer than an agent that lives would let pass: its last word, then.
+    /// Equals `age_ms` if the record is older than a live agent would allow.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_word_ms: Option<u64>,
 }
 
 impl MemberStatus {
-    /// What its agent says; of one that has fallen silent, its last word and how old that is.
+    /// Returns the agent's status message, with its age if it is stale.
     #[must_use]
     pub fn says(&self) -> String {
         let detail = self.agent.as_ref().map_or("-", |agent| &agent.detail);
@@ -85,21 +85,21 @@ impl MemberStatus {
     }
 }
 
-/// How old is what hosts have written: for people alone, as it goes by the wall clocks of two hosts.
+/// Inputs for computing record ages. They compare two hosts' wall clocks, so the ages are for display only.
 #[derive(Debug, Clone)]
 pub struct Ages {
-    /// When this is asked.
+    /// The current time.
     pub now: Wall,
-    /// What lies between two moments; none where the second is not later, or one makes no sense.
+    /// Returns the time between two timestamps. `None` if either is invalid or the second is not later.
     pub between: fn(&Wall, &Wall) -> Option<Duration>,
-    /// How old a record may be before it counts as an agent's last word: it writes one with each renewal.
+    /// The age at which a record is stale. A live agent publishes once per renewal interval.
     pub lives_within: Duration,
 }
 
-/// How long a member may take to follow after a planned switch before that is a problem.
+/// Grace period for a member to resume replication after a switchover.
 const RETURNING: Duration = Duration::from_secs(10);
 
-/// Builds the status from the tree.
+/// Builds the status from a ZooKeeper snapshot.
 #[must_use]
 pub fn status(cluster: &str, ensemble: &Ensemble, ages: &Ages) -> Status {
     let topology = ensemble.topology.record();
@@ -171,7 +171,7 @@ fn member(name: &str, ensemble: &Ensemble) -> MemberStatus {
     }
 }
 
-/// What a member is to be: `topology` says so, and while a planned switch of this epoch is carried out its request.
+/// Returns a member's intended role. A switchover in progress overrides `topology`.
 fn wanted(name: &str, topology: &Topology, ensemble: &Ensemble) -> Option<Role> {
     topology.members.get(name)?;
     let request = ensemble.switchover.record().filter(|request| {
@@ -181,7 +181,7 @@ fn wanted(name: &str, topology: &Topology, ensemble: &Ensemble) -> Option<Role> 
     Some(if primary.is_some_and(|primary| primary == name) { Role::Primary } else { Role::Replica })
 }
 
-/// A member that does not follow the new primary yet, and that nothing keeps from it.
+/// Returns true if a healthy member is still changing its source to the new primary.
 fn returns(member: &MemberStatus) -> bool {
     let Some(agent) = member.agent.as_ref().filter(|_| member.last_word_ms.is_none()) else { return false };
     let on_its_way = matches!(
@@ -195,7 +195,7 @@ fn returns(member: &MemberStatus) -> bool {
         && server.is_some_and(|server| server.healthy && server.errant.is_empty())
 }
 
-/// What to do with a `topology` that is no valid record (the node can be written by whoever may).
+/// The hint for an invalid `topology`, which anyone with write access to the node can cause.
 pub const UNREADABLE_TOPOLOGY: &str =
     "restore the znode, or delete it while the primary is writable to adopt the cluster again";
 
@@ -213,7 +213,7 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
             let last = topology.record.last_writer.as_ref().map(|name| format!("; the last primary was {name}"));
             problems.push(format!("no server is writable ({}){}", topology.record.reason, last.unwrap_or_default()));
         }
-        // What `topology` says of a primary is of before: each server is read-only once its agent's lease is over.
+        // `topology.primary` is stale: without an agent, the server is fenced when its lease expires.
         Node::Here(_) if ensemble.agents.is_empty() && paused(ensemble).is_none() => {
             let hint = "run 'systemctl start mysql-ha-agent' on each host";
             problems.push(format!("no agent is running, so no server is writable; hint: {hint}"));
@@ -261,7 +261,7 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
             {
                 problems.push(format!("{}: {}", member.name, member.says()));
             }
-            // Who waits for what, in full: the table has no room for it.
+            // Show in full what each member is waiting for, since the table is too narrow.
             (Some(_), Some(_)) if leaderless => problems.push(format!("{}: {}", member.name, member.says())),
             (Some(agent), Some(MemberState::Read)) => {
                 let why = receives_nothing(agent);
@@ -273,11 +273,11 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
     problems
 }
 
-/// How old the newest heartbeat of a replica may be whose IO thread does not run. Unit: milliseconds.
+/// Lag, in milliseconds, above which a stopped IO thread is a problem.
 const RECEIVES_AGAIN: u64 = 5_000;
 
-/// It can be read from and receives nothing: at once where the server says why, else once its data have become older. A thread that is
-/// being started again, as after each role change, is no problem.
+/// Reports a stopped IO thread at once if it has an error, and otherwise once the replica lags. This tolerates the
+/// brief restart after a role change.
 fn receives_nothing(agent: &AgentRecord) -> Option<String> {
     let server = agent.server.as_ref()?;
     let source = server.source.as_ref().filter(|source| !source.io_running)?;
@@ -290,11 +290,11 @@ fn receives_nothing(agent: &AgentRecord) -> Option<String> {
     }
 }
 
-/// The primary renews no more, and its lease is not over yet. By the wall clocks of two hosts (a verb that has just connected knows no other
-/// age), so no problem: a clock that is wrong must not page anybody.
+/// Warns that the primary has stopped renewing its lease. A newly connected subcommand can only compare wall clocks.
+/// This is therefore just a warning, so that clock skew pages no one.
 fn silent_primary(ensemble: &Ensemble, members: &[MemberStatus]) -> Option<String> {
     let primary = ensemble.topology.record()?.primary.as_ref()?;
-    // Without ZooKeeper everything grows old, and a paused lease is not renewed for its end.
+    // Age means nothing without ZooKeeper, and a paused lease stays valid without renewals.
     let renews = |lease: &&Lease| lease.name == *primary && !lease.released && lease.paused.is_none();
     let lease = ensemble.lease.record().filter(|_| ensemble.is_usable()).filter(renews)?;
     let silent = members.iter().find(|member| member.name == *primary)?.last_word_ms?;
@@ -306,7 +306,7 @@ fn silent_primary(ensemble: &Ensemble, members: &[MemberStatus]) -> Option<Strin
     ))
 }
 
-/// No problem: roles, writes and failovers go on without a guard, and one that is restarted must not page anybody.
+/// Warns about missing guards. The cluster works without one, and a guard restart must not page anyone.
 fn warnings(members: &[MemberStatus]) -> Vec<String> {
     let unguarded =
         members.iter().filter(|member| member.agent.as_ref().is_some_and(|agent| agent.guard == Some(false)));
@@ -331,14 +331,14 @@ pub fn unmanaged_replicas(ensemble: &Ensemble) -> Vec<String> {
     lines.collect()
 }
 
-/// Who could not take over now, whatever it is that speaks against it.
+/// Returns the members that cannot be promoted now, with the reason for each.
 fn not_promoted(topology: Option<&Topology>, ensemble: &Ensemble) -> BTreeMap<String, String> {
     let Some(topology) = topology else { return BTreeMap::new() };
     let others = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(*name));
     others.filter_map(|name| Some((name.clone(), unfit_to_lead(ensemble, topology, name, false)?))).collect()
 }
 
-/// What speaks against servers, where nobody may have meant it so: `failover.priority`, `fence` and the like are asked for.
+/// Returns warnings for eligibility problems. Deliberate exclusions (`failover.priority`, `fence`) are omitted.
 fn distrusted(topology: Option<&Topology>, ensemble: &Ensemble) -> Vec<String> {
     let mut all = Vec::new();
     for (name, seen) in &ensemble.agents {
@@ -352,7 +352,7 @@ fn distrusted(topology: Option<&Topology>, ensemble: &Ensemble) -> Vec<String> {
     all
 }
 
-/// A pause is a problem for `status`: nothing is worse than one that was forgotten.
+/// Reports a pause as a problem, so that it is not forgotten.
 fn paused(ensemble: &Ensemble) -> Option<String> {
     let lease = ensemble.lease.record().filter(|lease| lease.paused.is_some());
     match (lease, ensemble.pause.record()) {
@@ -367,7 +367,7 @@ fn paused(ensemble: &Ensemble) -> Option<String> {
     }
 }
 
-/// Each agent's mode counts for what it does itself, and nobody expects two of them in one cluster.
+/// Reports agents that disagree on `failover.mode`. Each follows its own setting, so a mix is rarely intended.
 fn mixed_modes(ensemble: &Ensemble) -> Option<String> {
     let mode = |name: &String| ensemble.agents.get(name).map(|seen| seen.record.mode);
     let differs = ensemble.agents.keys().any(|name| mode(name) != ensemble.agents.keys().next().and_then(mode));
@@ -375,7 +375,7 @@ fn mixed_modes(ensemble: &Ensemble) -> Option<String> {
     differs.then(|| format!("failover.mode differs between the agents: {}", list().collect::<Vec<_>>().join(", ")))
 }
 
-/// The primary's file decides, and nobody expects another to say something else until that host is the primary.
+/// Reports hosts with different durability settings, which would otherwise go unnoticed until one became primary.
 fn other_terms(ensemble: &Ensemble) -> Option<String> {
     let durability = &ensemble.topology.record()?.durability;
     let list: Vec<String> = ensemble
@@ -399,12 +399,12 @@ fn other_terms(ensemble: &Ensemble) -> Option<String> {
     })
 }
 
-/// Reasons for which a failover would not succeed that stand among the problems already.
+/// Failover obstacles that are already reported as problems.
 const SAID_ALREADY: [Prospect; 5] =
     [Prospect::NoZookeeper, Prospect::NotAdopted, Prospect::NoPrimary, Prospect::Paused, Prospect::Degraded];
 
 impl Status {
-    /// The same with what a failover would come to now; where it would not succeed that is the first of the warnings.
+    /// Adds failover readiness. An obstacle that is not yet reported becomes the first warning.
     #[must_use]
     pub fn with_failover(mut self, forecast: Forecast) -> Self {
         if !forecast.ready && SAID_ALREADY.iter().all(|prospect| prospect.code() != forecast.reason) {
@@ -414,8 +414,7 @@ impl Status {
         self
     }
 
-    /// The same as what was seen last, where ZooKeeper cannot be used any more: it must not stand there as if it were true. `ago`: since
-    /// when, where that is known.
+    /// Marks the status as stale because ZooKeeper is unavailable. `ago` is the length of the outage, if known.
     #[must_use]
     pub fn seen_last(mut self, ago: Option<Duration>) -> Self {
         let since = ago.map(|ago| format!(" for {:.0} s", ago.as_secs_f64())).unwrap_or_default();
@@ -424,7 +423,7 @@ impl Status {
         self
     }
 
-    /// The same with what the newest role change says, where that is how the present epoch began.
+    /// Adds the lost transactions from the newest history record, if it belongs to the current epoch.
     #[must_use]
     pub fn with_newest(mut self, newest: Option<&HistoryRecord>) -> Self {
         let Some(record) = newest.filter(|record| record.epoch == self.epoch && !record.lost.is_empty()) else {

@@ -1,5 +1,5 @@
-//! Who takes over from a primary whose mysqld is down, as `prestart` sees it: whether what the new one has can be asked for, and for how long
-//! the old one is better not started. What may then be taken back stands in [`super::rewind`].
+//! Tells `prestart` which server replaced a crashed primary, and how long to delay the old primary's start.
+//! [`super::rewind`] decides what may then be rolled back.
 
 use std::time::Duration;
 
@@ -13,17 +13,17 @@ use super::rewind::{LastSeen, Leave, Wrote};
 use super::time::Moment;
 use super::view::{Ensemble, Node, Seen};
 
-/// What the cluster says.
+/// How far the failover from this server has progressed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Roles {
-    /// Another server took over, and all is known that has to be.
+    /// Another server is the primary, and the received set of every other server is known.
     Settled(NewPrimary),
-    /// It took over, and it is not known what one of the others has received of ours: nothing may be taken back yet. Where the new primary has
-    /// everything that stands here, nothing has to be.
+    /// Another server is the primary, but some server's received set is unknown, so a rewind is not yet safe. No rewind
+    /// is needed if the new primary has all local transactions.
     Doubtful(NewPrimary, Leave),
-    /// Not yet, but it may come by itself: with what it is to be answered when it does not come in time.
+    /// The failover may still complete. Holds the result to report on a timeout.
     Unsettled(Leave),
-    /// It will not come.
+    /// Waiting will not make a rewind possible.
     Never(Leave),
 }
 
@@ -32,9 +32,9 @@ pub enum Roles {
 pub struct NewPrimary {
     /// Its agent's name.
     pub name: String,
-    /// Where it is asked.
+    /// Its MySQL address.
     pub address: String,
-    /// Its server.
+    /// Its `server_uuid`.
     pub server_uuid: String,
 }
 
@@ -43,84 +43,85 @@ pub struct NewPrimary {
 pub struct Ours<'a> {
     /// Our agent's name.
     pub name: &'a str,
-    /// What it has noted.
+    /// What the agent last persisted about the server.
     pub seen: &'a LastSeen,
-    /// What the server took writes as, last.
+    /// The server's last term as primary.
     pub wrote: Wrote,
-    /// What another agent publishes from then on, it has read after our server's end.
+    /// Agent records published from this time on were read after our server exited.
     pub told_from: Moment,
 }
 
-/// Whether the role can move by itself: `automatic`, and no `heartbeat.exit_grace` within which mysqld is expected back.
+/// Whether an automatic failover is expected: the mode is `automatic` and there is no `heartbeat.exit_grace`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MayMove(pub bool);
 
-/// How long a server that a fence has ended is kept down at the most while nobody can be asked. An operator waits no longer for stale reads.
+/// The longest time a fenced server is kept down while the cluster is unreachable. Then it may serve stale reads.
 pub const HOLD: Duration = Duration::from_secs(15 * 60);
 
-/// Since when, and why, this life of mysqld is over.
+/// When and why mysqld exited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Down {
-    /// So long, as far as it is known.
+    /// The known time since the exit.
     pub ago: Duration,
-    /// What was known when that was noted.
+    /// What was known when the exit was recorded.
     pub noted: Noted,
 }
 
-/// What was known when it was noted that a life is over.
+/// What was known when mysqld's exit was recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Noted {
-    /// A fence of ours has ended it.
+    /// A local fence killed it.
     Fenced,
-    /// It died otherwise, and ZooKeeper did not answer.
+    /// It was not fenced, and ZooKeeper was unreachable.
     Unasked,
-    /// It died otherwise, and the cluster was asked.
+    /// It was not fenced, and ZooKeeper answered.
     Asked,
 }
 
 impl Noted {
-    /// Of a life that no fence has ended.
+    /// Classifies an exit that no fence caused.
     #[must_use]
     pub fn by(leave: &Leave) -> Self {
         if leave.row == "C1" { Self::Unasked } else { Self::Asked }
     }
 }
 
-/// What was noted, as long as it counts: waiting for ZooKeeper does not use up the time in which another takes over. After a loss of power in a whole room
-/// that begins only when ZooKeeper answers.
+/// Whether the recorded exit time still applies. Waiting for ZooKeeper must not use up the time allowed for a failover.
+/// After a zone loses power, the failover can start only once ZooKeeper is back.
 #[must_use]
 pub fn still_counts(leave: &Leave, down: Down) -> bool {
     down.noted != Noted::Unasked || Noted::by(leave) == Noted::Unasked
 }
 
-/// How long something may take by the file.
+/// Time limits derived from the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Patience {
     /// One candidate's time to take over: `failover.catch_up_timeout`.
     pub catch_up: Duration,
-    /// Until others begin to take over by themselves: `zookeeper.session_timeout`, and a little.
+    /// The time until an election starts: `zookeeper.session_timeout` plus a margin.
     pub begin: Duration,
-    /// The same where they have just done so: `failover.cooldown`.
+    /// The same after a recent failover: `failover.cooldown`.
     pub cooldown: Duration,
 }
 
-/// For how long yet mysqld is better not started; none: let it start.
+/// Returns how much longer to keep mysqld down, or `None` to let it start.
 ///
-/// Its start would commit what waits in its file, and make it diverge, where another server goes on without that:
-/// - in a moment: it leads with enough votes and still applies what it has received (C8), it has claimed the role and opens its server (C8, too),
-///   it has taken over and cannot be asked yet (C7), or what another server has received is not known yet (C9): it is still to be pointed at the
-///   new primary, is down as ours is, or its agent comes up as slowly as its host. Under 500 writes a second this took up to 4 s, longer than one
-///   look of `prestart`, and one of some twenty killed primaries diverged. The time of one candidate is the bound: after it another may lead, and
-///   this server's data may be needed;
-/// - at the next look, where the disk was slow (L14, X1): the roles are settled, and the file is in memory then;
-/// - once our lease has run out, where our agent was lost together with mysqld, and could not give it up (C10);
-/// - though it is gone as well (C11): the role was another's since, and somebody is there who can have it, so that nobody needs our data;
-/// - once anybody can be asked (C1, C7, C11), where a fence of ours ended it: then others have reason to take over. One that died otherwise may
-///   be the only one left, and is let start; where ZooKeeper does not answer not at once, since after a loss of power it may just be coming up,
-///   and the server could take no writes without it.
+/// Starting commits the in-flight transactions in its binary log. The server diverges if a new primary lacks them, so
+/// the start is delayed in these cases:
 ///
-/// While it is down nothing is lost but stale reads: read-only it would come up. Where it wrote last itself and nobody has taken over (C5),
-/// writes may wait for it.
+/// - A failover is nearly done. The winner is applying its relay log or enabling writes (C8), or is not reachable yet
+///   (C7). Or another server's received set is unknown (C9), because it has not changed its source, is down, or is
+///   still booting. At 500 writes/s this took up to 4 s, longer than one `prestart` attempt, and about 1 in 20 killed
+///   primaries diverged. The limit is one candidate's time, since the next leader may need this server's data.
+/// - The disk was slow (L14, X1). The roles are settled, and the file will be cached for the next attempt.
+/// - Our agent died with mysqld and could not release the lease, so the others wait for its expiry (C10).
+/// - A later primary is down too, but another candidate exists, so our data is not needed (C11).
+/// - A fence killed mysqld, so a failover is likely, but the cluster cannot be queried (C1, C7, C11). A server that
+///   died otherwise may be the last one left, and starts sooner. It still waits a while for ZooKeeper, which may be
+///   booting after a power loss and which it needs to become writable.
+///
+/// The delay normally costs only stale reads, because mysqld starts read-only. If this server is the last writer and
+/// has no successor (C5), writes may be waiting for it.
 #[must_use]
 pub fn held(leave: &Leave, down: Down, patience: Patience) -> Option<Duration> {
     let fenced = down.noted == Noted::Fenced;
@@ -135,14 +136,14 @@ pub fn held(leave: &Leave, down: Down, patience: Patience) -> Option<Duration> {
     bound.checked_sub(down.ago).filter(|left| !left.is_zero())
 }
 
-/// Nobody has taken over yet (`leave`, row C3); but somebody will, as the cluster forecasts it: our agent has not given the lease up, since it
-/// died with mysqld or had lost ZooKeeper, and the others wait for its end.
+/// Turns `leave` (rule C3, no successor yet) into C10 if a failover is forecast. Our agent died with mysqld or lost
+/// ZooKeeper, so the others are waiting for its lease to expire.
 #[must_use]
 pub fn about_to(leave: Leave, forecast: &Forecast) -> Leave {
     if forecast.ready { Leave::refused("C10", forecast.text.clone()) } else { leave }
 }
 
-/// What the cluster says of us.
+/// Determines from the ZooKeeper snapshot whether another server has replaced ours.
 #[must_use]
 pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
     let Ours { name: me, seen, wrote, .. } = ours;
@@ -162,7 +163,7 @@ pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
         if let Some(leave) = taking_over(ensemble, topology, me) {
             return Roles::Unsettled(leave);
         }
-        // Nobody else has been promoted, and may never be: then what stands here is the truth.
+        // No other server has been promoted. If none ever is, the local data is authoritative.
         let leave =
             Leave::nothing("C3", "no other server has been promoted, so this server keeps its in-flight commits");
         let paused = ensemble.lease.record().is_some_and(|lease| lease.paused.is_some());
@@ -177,8 +178,8 @@ pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
         return Roles::Never(Leave::refused("C4", text));
     }
     let not_yet = |why: String| {
-        // A look that ends in the second between a claim and the first write must not let mysqld start: seen once, with a primary killed again
-        // and again.
+        // An attempt that ends between a claim and the first write must not let mysqld start. This was seen with a
+        // repeatedly killed primary.
         let taking = taking_over(ensemble, topology, me);
         let writer = ensemble.last_writer().filter(|writer| *writer != me && another_could(ensemble, me));
         let gone = writer.map(|writer| {
@@ -207,13 +208,13 @@ pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
     }
 }
 
-/// Whether anybody else is to be promoted at all. One whose mysqld is down may be back in a moment.
+/// Whether another server is a candidate. One whose mysqld is down counts, since it may be back soon.
 fn another_could(ensemble: &Ensemble, me: &str) -> bool {
     ensemble.agents.values().any(|agent| agent.record.name != me && consent::is_candidate(&agent.record))
 }
 
-/// Somebody else has claimed the role and opens its server, or leads the race with enough votes and claims it as soon as it has applied what it has
-/// received.
+/// Returns C8 if another server has claimed the role, or leads the election with a quorum and is applying its relay
+/// log.
 fn taking_over(ensemble: &Ensemble, topology: &Seen<Topology>, me: &str) -> Option<Leave> {
     let durability = &topology.record.durability;
     let holds = |master: &&Seen<Master>| master.record.name != me && master.record.epoch == topology.record.epoch;
@@ -230,21 +231,23 @@ fn taking_over(ensemble: &Ensemble, topology: &Seen<Topology>, me: &str) -> Opti
     })
 }
 
-/// A server of which it is not known what it has received of ours.
+/// Returns a server that may have received transactions from us that its record does not show.
 ///
-/// **Read in the present epoch, and receiving nothing from us**, a member gets no more of ours than its record has: we are down, a connection to
-/// us that is over brings nothing more, and whoever else it receives from is looked at as well. So it is with a replica of the new primary, and
-/// with a server that stays out with transactions of its own: it follows nobody, or has the channel of an earlier time still. Waited for in vain,
-/// it would make each primary that is killed after it diverge, too. Where that channel is one to us, it must have been read as not connected
-/// after our end: before it we may have stood still, and have sent what was in flight once we went on. An older reading does not do: one that
-/// followed the same primary two epochs ago, was pointed at us since, and lost ZooKeeper before it said so is shown as following still, for as
-/// long as its session lasts; with `sync_replicas: 2`, or as no member of the sync set, nobody missed its vote. Who is no member (yet) may have
-/// received from us as well; whom it follows says nothing.
+/// **A member is known if it was probed in the current epoch and receives nothing from us.** We are down, a closed
+/// connection delivers nothing, and its other sources are checked too. This covers replicas of the new primary. It also
+/// covers diverged servers, which have no channel or an old one. Waiting for those in vain would make every later
+/// crashed primary diverge too.
 ///
-/// **Who has led an epoch since ours** has none of what is to be taken back, also where it is down. All that it had received it had executed when
-/// it claimed the role, and that became the floor, which each later claimer had to hold (none was forced: C4). The present primary lacks what is
-/// to be taken back: so no leader since ours had it, and nobody gets it from one of them. Else old primaries that were killed one after the other
-/// would wait for each other to follow, until all were let start and diverged.
+/// A channel to us must have been seen disconnected after our exit. Before that, we may have stalled and then sent the
+/// in-flight transactions. A probe from an older epoch is not enough. A replica may have used the same primary two
+/// epochs ago, switched to us, and lost ZooKeeper before publishing that. Its record stays stale until its session
+/// expires. With `sync_replicas: 2`, or outside the sync set, its vote was not needed. A non-member may also have
+/// received from us, whatever its source is now.
+///
+/// **A member that led a later epoch has nothing that we would roll back**, even if it is down. It had executed all it
+/// received when it claimed the role. That set became the floor, which every later leader had to have (C4 excludes
+/// forced promotions). The current primary lacks the transactions to roll back, so no leader after us had them or can
+/// pass them on. Without this rule, primaries killed in succession would wait for each other, time out and diverge.
 fn unknown_server(ensemble: &Ensemble, topology: &Topology, primary: &str, ours: Ours<'_>) -> Option<String> {
     let Ours { name: me, seen, wrote, told_from } = ours;
     let server = |name: &String| ensemble.agents.get(name).and_then(|agent| agent.record.server.as_ref());
@@ -253,7 +256,7 @@ fn unknown_server(ensemble: &Ensemble, topology: &Topology, primary: &str, ours:
     let our_address = topology.members.get(me).map(|member| &member.address);
     let from_us = |source: &SourceRecord| match &source.server_uuid {
         Some(uuid) => uuid.eq_ignore_ascii_case(&seen.server_uuid),
-        // It has not been let in there yet.
+        // The channel has never connected, so only the address is known.
         None => Some(&source.address) == our_address,
     };
     let may_receive =
@@ -268,9 +271,9 @@ fn unknown_server(ensemble: &Ensemble, topology: &Topology, primary: &str, ours:
     let members = topology.members.iter().filter(|(name, member)| !known(name, &member.server_uuid));
     let strangers = ensemble.agents.keys().filter(|name| !topology.members.contains_key(*name));
     let strangers = strangers.filter(|name| server(name).is_some_and(|server| !read_since(server)));
-    // That we have shut one out (`Durability::shut_out`) does not show what it has received: it is recorded before its account is locked, and
-    // whoever claims the role next counts it in the sync set again, however far we had come.
+    // An eviction (`Durability::shut_out`) does not limit what a member has received. It is recorded before the account
+    // is locked, and the next primary counts the member in the sync set again.
     let unknown = members.map(|(name, _)| name).chain(strangers).filter(|name| *name != me && *name != primary);
-    // One without an agent that has seen its server is named first: it is the one that may never tell.
+    // Prefer a server without a published observation: it may never report.
     unknown.min_by_key(|name| server(name).is_some()).cloned()
 }

@@ -1,6 +1,6 @@
-//! The decision table: asked from top to bottom, the first row that does not pass decides.
+//! The decision table. Rules are evaluated in order, and the first match decides.
 //!
-//! The ids are stable: they stand in logs, in `agents/<name>` and in tests. A new row gets a new id.
+//! Rule ids are stable: they appear in logs, in `agents/<name>` and in tests. A new rule gets a new id.
 
 use super::action::{Action, MysqlAction};
 use super::case::Case;
@@ -22,11 +22,11 @@ use super::time::Moment;
 use super::unmanaged;
 use super::view::View;
 
-/// A row: decides or passes.
+/// A rule, which either decides or defers to the next one.
 pub struct Row {
-    /// Stable.
+    /// The stable rule id.
     pub id: &'static str,
-    /// When it decides and what, in one line.
+    /// The condition and the action, in one line.
     pub says: &'static str,
     decide: fn(&Case<'_>, &mut Memory) -> Option<Outcome>,
 }
@@ -35,7 +35,7 @@ const fn row(id: &'static str, says: &'static str, decide: fn(&Case<'_>, &mut Me
     Row { id, says, decide }
 }
 
-/// All rows in their order.
+/// All rules in evaluation order.
 pub static TABLE: &[Row] = &[
     row("S1", "unsupported server: exit without changes", safety::unsupported),
     row("S2", "duplicate server_uuid: exit without changes", safety::duplicate_uuid),
@@ -127,7 +127,7 @@ pub static TABLE: &[Row] = &[
     row("F8", "roles are changing: wait", replica::between),
 ];
 
-/// One step: what is to be done now, given what was observed.
+/// Decides what to do next, given the current observations.
 pub fn step(memory: &mut Memory, view: &View, now: Moment) -> Decision {
     match view.own.mode {
         Mode::Observe => observe::step(memory, view, now),
@@ -135,7 +135,7 @@ pub fn step(memory: &mut Memory, view: &View, now: Moment) -> Decision {
     }
 }
 
-/// The table, asked from top to bottom.
+/// Evaluates the table.
 pub(super) fn decide(memory: &mut Memory, view: &View, now: Moment) -> Decision {
     let case = Case { view, now };
     consent::note_opened(&case, memory);
@@ -153,16 +153,16 @@ pub(super) fn decide(memory: &mut Memory, view: &View, now: Moment) -> Decision 
         .iter()
         .find_map(|row| Some((row.id, (row.decide)(&case, memory)?)))
         .unwrap_or_else(|| ("none", Outcome::wait(Role::Unknown, Reason::Starting, "no rule matched")));
-    // Beside whatever else is to be done: nothing of that waits for it.
+    // The hook runs alongside the other actions and does not delay them.
     let outcome = match permission::to_ask(&case, memory) {
         Some(occasion) => outcome.act(Action::AskHook(occasion)),
         None => outcome,
     };
     failsafe::note_decided(&case, memory, &outcome);
     let closing = memory.switch.as_ref().is_some_and(|switch| switch.closing.is_some());
-    // The keeper never takes `opened` back within a hold, so a decision from before the hold does no harm here.
+    // The lease keeper never clears `opened` during a lease, so a decision that predates the lease is harmless.
     let waited = (matches!(row, "P6" | "P7") && outcome.reason == Reason::Opening)
-        // A lease of our last process says nothing of the next one: recorded as opened at once, a claim would not wait for the old lease.
+        // Ignore an inherited lease. Otherwise a new claim would be marked opened before the old lease expires.
         || view.held.as_ref().is_some_and(|held| held.opened && !held.inherited);
     let decision = Decision {
         row,
@@ -184,7 +184,7 @@ pub(super) fn decide(memory: &mut Memory, view: &View, now: Moment) -> Decision 
     decision
 }
 
-/// The invariants of a decision, checked in release builds too: a fault here stops the agent, which fences.
+/// Checks a decision's invariants, in release builds too. A violation stops the agent, which fences the server.
 fn assert_safe(case: &Case<'_>, decision: &Decision) {
     for action in &decision.outcome.actions {
         if let Action::Mysql(MysqlAction::Open { not_after, .. }) = action {

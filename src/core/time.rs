@@ -1,9 +1,10 @@
-//! Moments on the one clock that decisions use.
+//! Time types for decisions.
 //!
-//! A [`Moment`] is a reading of a monotonic clock that also counts suspend (Linux `CLOCK_BOOTTIME`): a host that was
-//! suspended must find its lease over when it wakes. A virtual machine whose hypervisor stops its clock with it (QEMU restores
-//! kvm-clock when it resumes) cannot: there the new primary's fence over the network is what closes it. The core never reads a
-//! clock; the shell passes moments in. Wall-clock time ([`Wall`]) is for people and never compared.
+//! A [`Moment`] comes from a monotonic clock that includes suspend (Linux `CLOCK_BOOTTIME`), so a resumed host sees
+//! that its lease has expired. That fails if a hypervisor stops the guest's clock (QEMU restores kvm-clock on resume).
+//! The new primary's remote fence covers that case.
+//!
+//! The core never reads a clock: callers pass the time in. Wall-clock time ([`Wall`]) is only for display.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
@@ -14,20 +15,20 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Moment(pub u64);
 
-/// A length of time as the log has it: in ms, with two decimals at the most.
+/// Converts a duration to milliseconds for the log, rounded to two decimals.
 #[must_use]
 pub fn in_ms(length: Duration) -> f64 {
     (length.as_secs_f64() * 100_000.0).round() / 100.0
 }
 
 impl Moment {
-    /// How long ago `earlier` was; zero where it lies ahead.
+    /// Returns the time since `earlier`, or zero if that is in the future.
     #[must_use]
     pub fn since(self, earlier: Moment) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 
-    /// How long until this moment, seen from `now`; zero where it has passed.
+    /// Returns the time from `now` until this moment, or zero if it has passed.
     #[must_use]
     pub fn until(self, now: Moment) -> Duration {
         self.since(now)

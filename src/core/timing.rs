@@ -1,9 +1,8 @@
-//! The arithmetic that makes a lease safe: how long it lasts, and what must fit into it.
+//! Lease timing: how long a lease lasts, and what must fit into its TTL, T.
 //!
-//! Between two renewals that reach ZooKeeper there may lie one interval and up to three calls that run into their
-//! limit (the call on a member that has just died, the connection to the next one, the call there). If all that, the
-//! time for making the server read-only and the drift of clocks do not fit into T, one dead ZooKeeper member costs a
-//! healthy primary its lease.
+//! Two successful renewals can be one interval and three timeouts apart: the call to a ZooKeeper member that just died,
+//! the connection to the next member, and the call there. These, the fencing budget and clock drift must fit into T.
+//! Otherwise one dead ZooKeeper member costs a healthy primary its lease.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,29 +14,31 @@ use super::view::Seen;
 /// How many timed-out calls a renewal must survive (`docs/protocol.md#lease`).
 const SLOW_CALLS: u32 = 3;
 
-/// The part of T that clocks of two hosts may drift apart while a lease runs: 2 %.
+/// Returns the clock drift allowed between two hosts during a lease: 2% of the TTL.
 ///
-/// Crystals are off by some 0.01 %; the rest is for hosts whose clock is being slewed.
+/// Crystals are off by about 0.01%. The rest allows for clocks that are being slewed.
 #[must_use]
 pub fn drift(session_timeout: Duration) -> Duration {
     session_timeout / 50
 }
 
-/// How long the holder counts on its lease, from the moment the acknowledged renewal was *sent*: T − drift.
+/// Returns how long the holder may use its lease after it *sent* the last confirmed renewal: T − drift.
 ///
-/// The others wait the whole of T from the moment they *saw* it, which is later; hence the holder ends first.
+/// The others wait the full TTL after they *saw* the renewal, so the lease expires first for its holder.
 #[must_use]
 pub fn lease_length(session_timeout: Duration) -> Duration {
     session_timeout.saturating_sub(drift(session_timeout))
 }
 
-/// P: how long a heartbeat that was acknowledged lets a primary write on that has lost ZooKeeper (`failover.failsafe`, see
-/// [`super::failsafe`]), and how long a winner waits after its quorum was frozen. None where none fits into T: then there is no
-/// failsafe.
+/// Returns the failsafe window P (`failover.failsafe`, [`super::failsafe`]). `None` means that it does not fit into the
+/// lease TTL, which disables the failsafe.
 ///
-/// A healthy primary must have its next proof before it fences for want of it: one interval, the reading of the server and the
-/// heartbeat at their limits, the budget, the drift. Up to a third more where half of T allows it, so that one slow
-/// heartbeat costs nothing. Never more than T: ensemble and replicas gone, the server is read-only within the session timeout.
+/// Without ZooKeeper, a primary may write for this long after an acknowledged heartbeat. An election winner waits this
+/// long after its quorum stopped their IO threads.
+///
+/// A healthy primary must get its next acknowledgement before fencing starts. That needs one interval, the probe and
+/// heartbeat timeouts, the fencing budget and drift. Up to a third is added, within half the TTL, to tolerate one slow
+/// heartbeat. The TTL cap ensures that a fully isolated server is read-only within the session timeout.
 #[must_use]
 pub fn proof_length(
     session_timeout: Duration,
@@ -55,17 +56,18 @@ pub fn proof_length(
     (length <= session_timeout).then_some(length)
 }
 
-/// The latest moment of our clock at which the holder can have sent `lease`: waiting out a lease counts from it.
+/// Returns the latest local time at which the holder can have sent `lease`. The wait for its expiry starts there.
 ///
-/// While we watch, that is when we saw it: a version is seen a network's delay after it was sent. After a break of our own
-/// sight it would be when we came back, seconds later: the ensemble's leader died together with the primary's host, a
-/// renewal that only its followers had logged is seen after their election, and the replicas would wait a whole T from
-/// there (measured: 5.5 s instead of 3.1 s), or, where one of two had seen it before, for each other. The version seen
-/// *before* the break bounds it as well: it was sent before we saw it, and how much later this one was sent the holder's
-/// own clock says, if both come from one process. Two clocks differ by at most the drift over that time, too.
+/// Normally that is when we saw it, one network delay after it was sent. After a reconnect, that could be seconds too
+/// late. For example, the ZooKeeper leader dies with the primary's host, and a renewal logged by its followers appears
+/// only after their election. Replicas would wait a full TTL from then (measured: 5.5 s instead of 3.1 s), or wait for
+/// each other if only one had seen it earlier.
 ///
-/// Only what the first reading after a break shows (`back`): the sight of a watching agent is as good, and is right even for
-/// a holder whose clock stood still (the virtual machine was paused), of which every later renewal is seen as it comes.
+/// The version seen before the disconnect gives a second bound. It was sent before we saw it. If one process sent both
+/// versions, its clock gives the time between them, to within the drift.
+///
+/// This bound applies only to the first read after a reconnect (`back`). While connected, the time seen is as tight,
+/// and stays correct even if the holder's clock stopped in a paused virtual machine.
 #[must_use]
 pub fn sent_by(before: Option<&Seen<Lease>>, lease: &Lease, back: bool, seen: Moment) -> Moment {
     let Some(before) = before else { return seen };
@@ -74,7 +76,7 @@ pub fn sent_by(before: Option<&Seen<Lease>>, lease: &Lease, back: bool, seen: Mo
     if !back || !one_process || this.at_us < earlier.at_us {
         return seen;
     }
-    // Both are rounded down: they may lie a microsecond further apart.
+    // Both are rounded down, so the real gap may be a microsecond longer.
     let between = Duration::from_micros((this.at_us - earlier.at_us).saturating_add(1));
     seen.min(before.first_seen + between + drift(between))
 }
@@ -82,7 +84,7 @@ pub fn sent_by(before: Option<&Seen<Lease>>, lease: &Lease, back: bool, seen: Mo
 /// What has to fit into one lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// T: `zookeeper.session_timeout` as asked for or, once connected, as the ensemble granted it.
+    /// The lease TTL, T: `zookeeper.session_timeout` or, once connected, the timeout that ZooKeeper granted.
     pub session_timeout: Duration,
     /// `zookeeper.renew_interval`.
     pub renew_interval: Duration,
@@ -99,15 +101,15 @@ impl Timing {
         self.without_drift().saturating_add(drift(self.session_timeout))
     }
 
-    /// Whether the sum fits into T.
+    /// Checks that the sum fits into the lease TTL.
     ///
     /// # Errors
-    /// [`TimingFault`] where it does not; its text holds the sum and the keys to change.
+    /// [`TimingFault`] if it does not. The message shows the sum and the keys to change.
     pub fn check(&self) -> Result<(), TimingFault> {
         if self.sum() <= self.session_timeout { Ok(()) } else { Err(TimingFault { timing: *self }) }
     }
 
-    /// The least T into which this renew interval, call limit and budget fit, in whole tenths of a second.
+    /// Returns the smallest session timeout that fits the other settings, rounded up to 100 ms.
     #[must_use]
     pub fn least_session_timeout(&self) -> Duration {
         // sum ≤ T with drift = T / 50 means: the rest ≤ 49/50 T.
@@ -117,7 +119,7 @@ impl Timing {
         step.saturating_mul(u32::try_from(steps).unwrap_or(u32::MAX))
     }
 
-    /// The largest call limit that fits into this T, in whole hundredths of a second; none where nothing fits.
+    /// Returns the largest `op_timeout` that fits, rounded down to 10 ms, or `None` if none does.
     #[must_use]
     pub fn largest_op_timeout(&self) -> Option<Duration> {
         let room =
@@ -135,15 +137,15 @@ impl Timing {
     }
 }
 
-/// The sum does not fit into T.
+/// The timing settings do not fit into the lease TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimingFault {
-    /// What was added up.
+    /// The rejected settings.
     pub timing: Timing,
 }
 
 impl TimingFault {
-    /// The sum, term by term, beside T.
+    /// Formats the violated inequality, term by term.
     #[must_use]
     pub fn what(&self) -> String {
         let t = self.timing;
@@ -159,7 +161,7 @@ impl TimingFault {
         )
     }
 
-    /// Which key to change, and to what, written as the file takes it.
+    /// Returns a hint with the keys and values to set, in configuration syntax.
     #[must_use]
     pub fn mend(&self) -> String {
         let raise = format!(
@@ -183,7 +185,7 @@ impl fmt::Display for TimingFault {
 
 impl std::error::Error for TimingFault {}
 
-/// A duration in seconds with as many decimals as it needs: all terms of a sum in one unit.
+/// Formats a duration in seconds, so that all terms of a sum share a unit.
 struct Seconds(Duration);
 
 impl fmt::Display for Seconds {
@@ -275,28 +277,27 @@ mod tests {
         let before = seen_at(50_000, lease("a", 7000));
         let back = true;
         let by = |before, lease: &Lease, back| sent_by(before, lease, back, ms(52_600));
-        // Half a second and a microsecond after the other by its holder's clock, which may be 2 % off.
+        // Sent 500 ms + 1 µs later by the holder's clock, which may be 2% off.
         let bound = Moment(ms(50_510).0 + 1_020);
         assert_eq!(by(Some(&before), &lease("a", 7500), back), bound);
         // Never later than it was seen.
         assert_eq!(by(Some(&before), &lease("a", 9900), back), ms(52_600));
-        // Nothing to measure by: another process, no mark, nothing seen before.
+        // No reference point: another process, no timestamp, or no earlier version.
         assert_eq!(by(Some(&before), &lease("b", 7500), back), ms(52_600));
         assert_eq!(by(Some(&before), &Lease { name: "db2".into(), ..lease("a", 7500) }, back), ms(52_600));
         assert_eq!(by(Some(&before), &Lease { sent: None, ..lease("a", 7500) }, back), ms(52_600));
         assert_eq!(by(None, &lease("a", 7500), back), ms(52_600));
-        // Watched all the while: its sight counts, even though the holder's clock (that of a machine that was paused)
-        // says that it was sent earlier.
+        // Without a reconnect the time seen applies, even if the holder's paused clock suggests an earlier one.
         assert_eq!(by(Some(&before), &lease("a", 7500), false), ms(52_600));
     }
 
-    /// Waiting T from the bound outlasts the holder's T − drift from sending, at any two clocks within the assumed drift
-    /// and at any distance of the two versions. Without the drift in the bound this fails from a distance of T on.
+    /// Waiting T from the bound outlasts the holder's T − drift, for any gap between the two versions and any clocks
+    /// within the assumed drift. Without drift in the bound, this fails for gaps of T or more.
     #[test]
     fn the_holder_ends_before_whoever_waits_from_the_bound() {
         let t = Duration::from_secs(3);
         for distance in [1, 500, 3000, 60_000] {
-            // The waiting clock is 2 % faster than the holder's: true time is the holder's.
+            // The waiter's clock runs 2% faster than the holder's, which is taken as true time.
             let before = seen_at(0, lease("a", 0));
             let bound = sent_by(Some(&before), &lease("a", distance), true, ms(2_000_000));
             let waited_true = (bound + t).0 as f64 / 1.02;

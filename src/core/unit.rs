@@ -4,26 +4,26 @@
 use super::time::Moment;
 use super::view::{Process, Server};
 
-/// Which hand of ours has ended a mysqld.
+/// Which of our operations terminated mysqld.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hand {
-    /// A fence of the agent or of the guard, by `fencing.command` or SIGKILL.
+    /// A fence by the agent or the guard, using `fencing.command` or SIGKILL.
     Fence,
-    /// A copy that is complete: mysqld then ends where nothing restarts it (error 3707).
+    /// A completed clone. mysqld then exits if no supervisor restarts it (error 3707).
     Copy,
 }
 
-/// A life of mysqld that our own hand has ended.
+/// A mysqld process that we terminated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnEnd {
-    /// Whose.
+    /// What terminated it.
     pub hand: Hand,
-    /// Which ([`super::view::ServerFacts::incarnation`]).
+    /// Its [`super::view::ServerFacts::incarnation`].
     pub life: String,
 }
 
 impl OwnEnd {
-    /// As it is noted for the next process.
+    /// Serializes it for the next agent process.
     #[must_use]
     pub fn text(&self) -> String {
         let hand = match self.hand {
@@ -33,7 +33,7 @@ impl OwnEnd {
         format!("{hand} {}", self.life)
     }
 
-    /// What a note says; none where it is of another boot, in which every mysqld was started anew, or makes no sense.
+    /// Parses the persisted form. Returns `None` if it is malformed or from another boot.
     #[must_use]
     pub fn of(text: &str, boot_id: &str) -> Option<Self> {
         let (hand, life) = text.split_once(' ')?;
@@ -53,30 +53,30 @@ pub fn property<'a>(text: &'a str, key: &str) -> Option<&'a str> {
     line.map(|(_, value)| value.trim())
 }
 
-/// What systemd says of a unit.
+/// A unit's state as systemd reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unit {
-    /// It gave no answer. Why, in words.
+    /// systemd did not answer. Holds the reason.
     Silent(String),
-    /// No unit that can be started: unknown, masked, faulty. In systemd's words.
+    /// The unit is unknown, masked or invalid. Holds its `LoadState`.
     Unusable(String),
-    /// Something is being done with it: it starts, stops, waits for its restart, or a job for it waits. In systemd's words.
+    /// The unit is starting, stopping, awaiting a restart, or has a pending job. Holds its state.
     Busy(String),
-    /// It runs.
+    /// The unit is running.
     Active,
-    /// It has ended otherwise than it should have: killed, a start that failed, too many starts.
+    /// The unit was killed, failed to start, or hit its start limit.
     Failed,
-    /// It has ended as it should have, or was stopped.
+    /// The unit exited cleanly or was stopped.
     Inactive,
 }
 
 impl Unit {
-    /// From the lines of `systemctl show -p LoadState,ActiveState,SubState,Job`.
+    /// Parses the output of `systemctl show -p LoadState,ActiveState,SubState,Job`.
     #[must_use]
     pub fn of(text: &str) -> Self {
         let value = |key| property(text, key).unwrap_or_default();
         let (load, active, sub, job) = (value("LoadState"), value("ActiveState"), value("SubState"), value("Job"));
-        // A job that waits is somebody's wish already: a stop above all.
+        // Do not override a pending job, especially a stop.
         let waits = !matches!(job, "" | "0");
         match active {
             "" => Self::Silent(format!("no ActiveState in '{}'", text.trim().replace('\n', " "))),
@@ -89,8 +89,8 @@ impl Unit {
         }
     }
 
-    /// Whether a unit whose mysqld was ended by this hand is to be started as it stands. One that is merely inactive after a fence was
-    /// stopped by somebody since: what is killed ends as failed.
+    /// Whether the agent may start the unit after `hand` terminated mysqld. A killed unit ends as failed, so one that
+    /// is inactive after a fence was stopped deliberately.
     #[must_use]
     pub fn may_start(&self, hand: Hand) -> bool {
         match self {
@@ -101,41 +101,41 @@ impl Unit {
     }
 }
 
-/// The same as it was seen.
+/// An observation of the unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitSeen {
-    /// What was said.
+    /// The reported state.
     pub unit: Unit,
-    /// When that was asked for.
+    /// When it was queried.
     pub at: Moment,
 }
 
-/// What became of the last start of the unit that was asked for.
+/// The result of the last attempt to start the unit.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Start {
-    /// None was.
+    /// No start was requested.
     #[default]
     None,
-    /// `systemctl` has not come back.
+    /// `systemctl` is still running.
     UnderWay,
-    /// It came back: with success, or with words.
+    /// `systemctl` has returned.
     Answered {
-        /// When.
+        /// When it returned.
         at: Moment,
-        /// How.
+        /// Success, or the error message.
         answer: Result<(), String>,
     },
 }
 
 impl Server {
-    /// A mysqld of this life is there: what ended another is over.
+    /// Records that incarnation `life` is running, and forgets the termination of any other.
     pub fn found_life(&mut self, life: &str) {
         if self.own_end.as_ref().is_some_and(|end| end.life != life) {
             (self.own_end, self.unit, self.start) = (None, None, Start::None);
         }
     }
 
-    /// Whether no mysqld runs as far as is known: it was seen to exit, or none has answered since this agent started.
+    /// Whether mysqld appears to be down: it was seen to exit, or has not answered since this agent started.
     #[must_use]
     pub fn is_down(&self) -> bool {
         match self.process {

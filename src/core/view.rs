@@ -1,4 +1,4 @@
-//! What an agent has observed: everything a decision may look at, with its age. Filled by the shell.
+//! The agent's timestamped observations. The I/O layer fills them in, and decisions read them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,18 +21,18 @@ use super::time::{Moment, Wall};
 use super::unit::{OwnEnd, Start, UnitSeen};
 use super::unmanaged::DumpThread;
 
-/// All that one step may look at.
+/// The input to one decision.
 #[derive(Debug, Clone)]
 pub struct View {
-    /// Who we are and what the operator asked for.
+    /// This node's identity and configuration.
     pub own: Own,
     /// ZooKeeper as last seen.
     pub ensemble: Ensemble,
     /// Our server as last seen.
     pub server: Server,
-    /// Our lease as the renewals left it.
+    /// The local lease state after the last renewal.
     pub held: Option<Held>,
-    /// For records that people read; never compared.
+    /// The wall-clock time, for display only.
     pub wall: Wall,
 }
 
@@ -49,11 +49,11 @@ pub struct Own {
     pub zone: Option<String>,
     /// `tags`.
     pub tags: BTreeMap<String, String>,
-    /// The boot of this host.
+    /// The host's boot id.
     pub boot_id: String,
     /// Which `state_dir` this agent holds ([`AgentRecord::home`]).
     pub home: Option<String>,
-    /// This agent process; new at every start.
+    /// The id of this agent process. Changes at every start.
     pub instance: String,
     /// The program's version.
     pub agent_version: String,
@@ -95,19 +95,19 @@ pub struct Own {
     pub service_unit: Option<String>,
     /// `hooks.pre_promote` is set.
     pub pre_promote: bool,
-    /// This server was under our care before (a marker in `state_dir`): writable without a lease is then a fault
-    /// even while ZooKeeper cannot be asked.
+    /// A marker in `state_dir` shows that this server is already managed. It must then not be writable without a lease,
+    /// even while ZooKeeper is unreachable.
     pub managed: bool,
 }
 
 impl Own {
-    /// What the file asks for.
+    /// Returns the configured durability settings.
     #[must_use]
     pub fn terms(&self) -> Terms {
         Terms { durability: self.durability, sync_replicas: self.sync_replicas }
     }
 
-    /// What our promotion goes by.
+    /// Returns the configured limits on promoting this node.
     #[must_use]
     pub fn limits(&self) -> Limits {
         Limits { cooldown_ms: milliseconds(self.cooldown), max_lag_ms: milliseconds(self.max_lag) }
@@ -117,9 +117,9 @@ impl Own {
 /// ZooKeeper as last seen.
 #[derive(Debug, Clone, Default)]
 pub struct Ensemble {
-    /// The session and since when it is in this state.
+    /// The session state.
     pub session: Session,
-    /// Everything below was read in the present connection. Until then nothing below may be acted on.
+    /// All nodes below were read on the current connection. Do not act on them otherwise.
     pub complete: bool,
     /// `topology`.
     pub topology: Node<Topology>,
@@ -138,13 +138,13 @@ pub struct Ensemble {
 }
 
 impl Ensemble {
-    /// Connected, and everything read in this connection: what stands here is how it is.
+    /// Whether the snapshot is current: the session is connected, and all nodes were read on this connection.
     #[must_use]
     pub fn is_usable(&self) -> bool {
         self.complete && matches!(self.session, Session::Connected { .. })
     }
 
-    /// For how long there has been no connection; none while there is one.
+    /// Returns how long the session has been disconnected, or `None` if it is connected.
     #[must_use]
     pub fn lost_for(&self, now: Moment) -> Option<Duration> {
         match self.session {
@@ -153,9 +153,10 @@ impl Ensemble {
         }
     }
 
-    /// Who took writes last. A holder records `opened` in the lease before it opens, and itself in `topology` only after:
-    /// one that died in between has taken writes that `topology` knows nothing of, and the writer before it must not
-    /// pass for the last one (found by simulation).
+    /// Returns the last server that was allowed to enable writes.
+    ///
+    /// A holder records `opened` in the lease before it enables writes, and updates `topology` afterwards. If it dies
+    /// in between, it may have accepted writes while `topology` still names its predecessor (found by simulation).
     #[must_use]
     pub fn last_writer(&self) -> Option<&str> {
         let topology = &self.topology.here()?.record;
@@ -164,7 +165,7 @@ impl Ensemble {
         opened.map(|lease| lease.name.as_str()).or(topology.last_writer.as_deref())
     }
 
-    /// The node of the agent `name`, as taken in the session `id`: a former session's says nothing of this one.
+    /// Returns the node of agent `name` if session `id` owns it.
     #[must_use]
     pub fn agent_in(&self, name: &str, id: i64) -> Option<&Seen<AgentRecord>> {
         self.agents.get(name).filter(|agent| agent.owner == id)
@@ -174,18 +175,18 @@ impl Ensemble {
 /// The state of the ZooKeeper session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Session {
-    /// Connected since then.
+    /// Connected.
     Connected {
-        /// Since when without a break.
+        /// When the current connection was established.
         since: Moment,
-        /// T, as the ensemble granted it.
+        /// The session timeout that ZooKeeper granted, which is the lease TTL.
         granted: Duration,
         /// The session's id: the owner of our ephemeral nodes.
         id: i64,
     },
-    /// Not connected since then.
+    /// Disconnected.
     Lost {
-        /// Since when.
+        /// When the connection was lost.
         since: Moment,
     },
 }
@@ -196,15 +197,15 @@ impl Default for Session {
     }
 }
 
-/// A node that may be absent or hold what cannot be read.
+/// A znode that may be absent or unparsable.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum Node<T> {
     /// No such node (or not read yet: see [`Ensemble::complete`]).
     #[default]
     Absent,
-    /// Read.
+    /// The node holds a valid record.
     Here(Seen<T>),
-    /// There, and no valid record.
+    /// The node exists but holds no valid record.
     Unreadable {
         /// What is wrong with it.
         why: String,
@@ -214,7 +215,7 @@ pub enum Node<T> {
 }
 
 impl<T> Node<T> {
-    /// The record with its versions, where it could be read.
+    /// Returns the record and its metadata, if valid.
     #[must_use]
     pub fn here(&self) -> Option<&Seen<T>> {
         match self {
@@ -223,14 +224,14 @@ impl<T> Node<T> {
         }
     }
 
-    /// The record alone.
+    /// Returns the record without metadata.
     #[must_use]
     pub fn record(&self) -> Option<&T> {
         self.here().map(|seen| &seen.record)
     }
 }
 
-/// A record as it was read.
+/// A record with its znode metadata.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Seen<T> {
     /// The record.
@@ -239,116 +240,115 @@ pub struct Seen<T> {
     pub version: i32,
     /// The session that owns an ephemeral node; 0 for a persistent one.
     pub owner: i64,
-    /// The transaction that created the node: tells a node created anew from the one seen before.
+    /// The zxid that created the node. Distinguishes a recreated node from its predecessor.
     pub created: i64,
-    /// When this version was first seen here. Waiting for a lease counts from this; for one that came while we were cut off
-    /// it may lie earlier ([`super::timing::sent_by`]).
+    /// When this version was first seen locally. The wait for a lease starts here. It may be backdated for a lease
+    /// renewed while we were disconnected ([`super::timing::sent_by`]).
     pub first_seen: Moment,
 }
 
 /// Our own server as last seen.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Server {
-    /// What the probes say.
+    /// The failure detector's verdict.
     pub health: Health,
     /// The process behind the socket.
     pub process: Process,
-    /// The last complete reading, and when it was asked for.
+    /// The last complete probe result, and when that probe started.
     pub facts: Option<(ServerFacts, Moment)>,
-    /// All that it has shown to hold.
+    /// The server's GTID high-water mark.
     pub holdings: Holdings,
-    /// It has applied less than it received; none where that was never seen of its data.
+    /// Evidence that the server applied less than it received. `None` if never observed for this data.
     pub left_out: Option<LeftOut>,
-    /// What the last `Follow` or `Compare` found that the primary does not have.
+    /// The errant GTIDs found by the last `Follow` or `Compare`.
     pub errant: GtidSet,
-    /// What is known of these: none until they have been looked for in the binary log.
+    /// Details of the errant transactions. `None` until the binary log has been searched.
     pub examined: Option<Examined>,
-    /// Heartbeats that our server alone held and that a primary has got from it.
+    /// Errant heartbeats that have been copied to a primary.
     pub given: GtidSet,
     /// Transactions that change no data and that the primary is not yet known to have. Never part of `errant`.
     pub no_ops: GtidSet,
     /// A binary log scan is running, which may move transactions from `errant` to `no_ops`.
     pub scanning_no_ops: bool,
-    /// How much room the disk has that the server writes to; none where that is not known.
+    /// Space on the disk that the server writes to, if known.
     pub room: Option<Room>,
-    /// Why it would not let our agent in anew, in words; what is open may go on.
+    /// Why the server refuses new logins from the agent. Existing connections may still work.
     pub login_refused: Option<String>,
-    /// The last try of a probe failed, though its process lived; what comes of it is for `health` to say.
+    /// The last probe attempt failed while mysqld was alive. `health` has the verdict.
     pub wavering: bool,
     /// `health` is still failed, but the server has started to pass its probes again.
     pub recovering: bool,
-    /// A server this agent cannot manage, in words (MariaDB, Group Replication, `gtid_mode` not ON).
+    /// Why this agent cannot manage the server (MariaDB, Group Replication, `gtid_mode` not ON).
     pub unsupported: Option<String>,
     /// This process, its predecessor or the guard made the server read-only, and the statement has returned. Otherwise
     /// a read-only primary is attributed to an operator (`docs/hazards.md#13-last-writer-lockout`). See
     /// [`super::fenced`].
     pub fenced: Option<Reason>,
-    /// A fence of ours, or of the guard, has begun since the server was opened last, and may have come to its end or not: a
-    /// read-only that is found is ours, and nothing is proven by it.
+    /// When the agent or the guard began a fence, if writes have not been enabled since. A read-only state is then
+    /// attributed to that fence, but does not prove that it finished.
     pub fence_begun: Option<Moment>,
-    /// Why that fence was begun, where a cause has led to it: a mysqld that it ends at the last was not lost by itself.
+    /// The cause of that fence, if any. If the fence kills mysqld, the exit is not a crash.
     pub fence_for: Option<Reason>,
-    /// When a fence was last known to have returned. Commits that it waited for have ended until then, so an earlier
-    /// reading lacks them.
+    /// When a fence was last known to have returned. Earlier probes lack the commits that it waited for.
     pub fenced_at: Option<Moment>,
-    /// When a fence was lifted last: the server was opened, made a replica, or seen to take writes.
+    /// When a fence was last lifted: the server was made writable, made a replica, or seen to be writable.
     pub lifted: Option<Moment>,
-    /// The last heartbeat that came back. Whether it was acknowledged stands in it.
+    /// The last heartbeat that returned, acknowledged or not.
     pub heartbeat: Option<Heartbeat>,
     /// The heartbeats before it, newest first and without GTID sets. The failsafe relies on them while the ack count
     /// is being raised for an unmanaged replica.
     pub earlier_heartbeats: Vec<Heartbeat>,
-    /// When the heartbeat was sent that waits for its acknowledgement still; none where none does.
+    /// The send time of the heartbeat that still awaits its acknowledgement, if any.
     pub unacknowledged: Option<Moment>,
-    /// Fenced by hand: the marker of the verb `fence` stands in `state_dir`.
+    /// The `fence` subcommand has left its marker in `state_dir`.
     pub fenced_by_hand: bool,
     /// The last action on MySQL that succeeded, and when.
     pub done: Option<(MysqlKind, Moment)>,
-    /// When our hand made it writable last.
+    /// When the agent last enabled writes.
     pub opened: Option<Moment>,
-    /// Until when a statement of ours that makes it writable may still take effect; none once that has an answer.
+    /// Until when a pending statement that enables writes may take effect. `None` once it has been answered.
     pub opening: Option<Moment>,
-    /// When our hand started its applier last.
+    /// When the agent last started the applier.
     pub applier_started: Option<Moment>,
-    /// The last action on MySQL that failed, until one succeeds; not a fence over the network.
+    /// The last failed MySQL action other than a remote fence. Cleared when an action succeeds.
     pub failure: Option<Failure>,
-    /// The last fence over the network that failed, until an action succeeds. It is tried all the time while that host is off: noted in
-    /// `failure`, it and another action that goes on failing would end each other's rests.
+    /// The last failed remote fence. Cleared when an action succeeds. It is retried for as long as the host is down. If
+    /// it shared `failure` with another failing action, each would reset the other's backoff.
     pub remote_failure: Option<Failure>,
-    /// The last fence over the network that succeeded: which server is proven read-only, and when that action was *begun*.
+    /// The last successful remote fence: the UUID of the server proven read-only, and when the action *started*.
     pub fenced_remote: Option<(String, Moment)>,
-    /// The last change of a member's accounts on our server, as long as no other has begun since ([`Server::action_succeeds`]).
+    /// The last local change to a member's accounts ([`Server::action_succeeds`]). Cleared when another starts.
     pub accounts: Option<AccountChange>,
-    /// The members for which accounts are locked on our server, as [`MysqlAction::FindLocked`] has found them last.
+    /// The members whose accounts are locked locally, from the last [`MysqlAction::FindLocked`].
     pub locked: Option<LockedFor>,
-    /// Whether an action may be switching acknowledgements on at this moment.
+    /// Whether an action may currently be enabling semi-sync acknowledgements.
     pub enabling: Enabling,
-    /// What `rejoin` has asked for on this host.
+    /// The pending `rejoin` request on this host.
     pub rejoin: Option<Wish>,
-    /// A copy of another server's data that was begun; while it stands here this server's data counts for nothing.
+    /// A clone that has started. While it is set, the local data must not be relied on.
     pub copy: Option<Copy>,
-    /// What the server says of its last copy; read while one stands there.
+    /// The server's clone status. Read only while `copy` is set.
     pub copying: Option<CopySeen>,
-    /// How the last wish has ended.
+    /// The result of the last `rejoin` request.
     pub rejoined: Option<Ended>,
-    /// The mysqld that our own hand has ended last, until another is seen.
+    /// The mysqld that we last terminated. Cleared when another one is seen.
     pub own_end: Option<OwnEnd>,
-    /// What systemd says of `mysql.service_unit`; looked at only while a mysqld of `own_end` is down.
+    /// The state of `mysql.service_unit`. Queried only while the mysqld in `own_end` is down.
     pub unit: Option<UnitSeen>,
-    /// What became of the last start of it.
+    /// The result of the last attempt to start the unit.
     pub start: Start,
-    /// What the hook `pre_promote` was asked for last.
+    /// The last invocation of the `pre_promote` hook.
     pub asked: Option<Asked>,
 }
 
-/// The room on a disk.
+/// Disk space.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Room {
-    /// What of the server lies there.
+    /// The server's path on that disk.
     pub path: String,
-    /// Unit: bytes.
+    /// Free space in bytes.
     pub free: u64,
-    /// Unit: bytes.
+    /// Total space in bytes.
     pub total: u64,
 }
 
@@ -357,32 +357,32 @@ pub struct Room {
 /// returned (`docs/hazards.md#18-stale-membership`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Enabling {
-    /// None.
+    /// No such action has run.
     #[default]
     No,
-    /// It has begun.
+    /// The action is running.
     UnderWay,
-    /// It came back then, with or without an answer.
+    /// The action returned at this time, with or without an answer.
     Returned(Moment),
 }
 
-/// A member was shut out or let in: what was done and when.
+/// A completed eviction or readmission of a member.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AccountChange {
-    /// The action whole: whose accounts, and which.
+    /// The action, which identifies the member and its accounts.
     pub action: MysqlAction,
-    /// When it was begun.
+    /// When it started.
     pub begun: Moment,
-    /// When it had come to its end.
+    /// When it finished.
     pub ended: Moment,
 }
 
-/// For which members accounts are locked on our server. Who has been let in since is not among them.
+/// The members whose accounts are locked on this server, minus those readmitted since the query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LockedFor {
     /// The members.
     pub members: BTreeSet<String>,
-    /// When that look was begun.
+    /// When the query started.
     pub begun: Moment,
 }
 
@@ -396,8 +396,8 @@ impl Server {
         }
     }
 
-    /// An action begins: what it switches on may be on from here on, and nothing is known of the accounts that an earlier one has locked or unlocked, so that a
-    /// member that is being let in can never pass for one that is shut out.
+    /// Records the start of an action. Whatever it enables may be in effect from now on. An eviction or readmission
+    /// discards the previous account change, so that a member being readmitted never counts as evicted.
     pub fn action_begins(&mut self, action: &MysqlAction) {
         if matches!(action.kind(), MysqlKind::ShutOut | MysqlKind::LetIn) {
             self.accounts = None;
@@ -410,50 +410,51 @@ impl Server {
         }
     }
 
-    /// When an action on our own server failed last. That another cannot be fenced says nothing of ours.
+    /// Returns when a local action last failed. A failed remote fence says nothing about this server.
     #[must_use]
     pub fn failed_at(&self) -> Option<Moment> {
         self.failure.as_ref().map(|failure| failure.at)
     }
 
-    /// How an action of this kind failed last, as long as no other failure has taken its place.
+    /// Returns the last failure of this kind, unless a later result has replaced it.
     #[must_use]
     pub fn failure_of(&self, kind: MysqlKind) -> Option<&Failure> {
         let last = if kind == MysqlKind::FenceRemote { &self.remote_failure } else { &self.failure };
         last.as_ref().filter(|failure| failure.kind == kind)
     }
 
-    /// When an action came back last, whatever became of it.
+    /// Returns when an action last returned, successfully or not.
     #[must_use]
     pub fn returned_at(&self) -> Option<Moment> {
         let remote = self.remote_failure.as_ref().map(|failure| failure.at);
         self.done.map(|(_, at)| at).max(self.failed_at()).max(remote)
     }
 
-    /// What an action of this kind came to that was asked for at `since`: when it succeeded, or how it failed. None: no answer is
-    /// noted, and it may have been dropped, since a busy lane takes none.
+    /// Returns the result of an action requested at `since`: its time of success, or its failure. `None` means that no
+    /// result is recorded. A busy executor may have dropped the action.
     #[must_use]
     pub fn came_of(&self, kind: MysqlKind, since: Moment) -> Option<Result<Moment, &Failure>> {
-        // A success clears the failure before it: where both are noted the failure came later.
+        // A success clears the previous failure, so if both are set the failure is newer.
         let failed = self.failure_of(kind).filter(|failure| failure.at >= since).map(Err);
         let done = || self.done.filter(|(done, at)| *done == kind && *at >= since).map(|(_, at)| Ok(at));
         failed.or_else(done)
     }
 
-    /// It has come back, or is given up.
+    /// Records that an action has returned or was abandoned.
     pub fn action_returns(&mut self, now: Moment) {
         if self.enabling == Enabling::UnderWay {
             self.enabling = Enabling::Returned(now);
         }
     }
 
-    /// An action has failed.
+    /// Records a failed action.
     pub fn action_fails(&mut self, failure: Failure) {
         let last = if failure.kind == MysqlKind::FenceRemote { &mut self.remote_failure } else { &mut self.failure };
         *last = Some(failure);
     }
 
-    /// An action begun at `begun` has succeeded. `extra`: the transactions of our own that it has found instead of doing its work.
+    /// Records a successful action that started at `begun`. `extra` holds any errant GTIDs that it found instead of
+    /// making its change.
     pub fn action_succeeds(&mut self, action: &MysqlAction, extra: Option<GtidSet>, begun: Moment, now: Moment) {
         let kind = action.kind();
         (self.failure, self.remote_failure) = (None, None);
@@ -478,18 +479,18 @@ impl Server {
         }
         match (extra, kind) {
             (Some(extra), _) => self.errant = extra.subtract(&self.no_ops),
-            // What an opened server holds is what everybody goes on from: told apart from a claim before it that was never opened, it
-            // would take no part in the next race (found by simulation, seed 505313).
+            // A writable server's data is authoritative. GTIDs found errant against an earlier, unfinished promotion
+            // would otherwise exclude it from the next election (found by simulation, seed 505313).
             (None, MysqlKind::Follow | MysqlKind::FollowTarget | MysqlKind::Open) => self.errant = GtidSet::new(),
             (None, _) => {}
         }
     }
 }
 
-/// A heartbeat that has come back.
+/// A heartbeat whose commit has returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// When its commit was about to be sent. What its acknowledgement proves, it proves of this moment.
+    /// The time just before the commit was sent. The acknowledgement is evidence about this moment.
     pub sent: Moment,
     /// The set executed before the heartbeat, which its acknowledgement also covers
     /// (`docs/hazards.md#17-inflated-watermark`).
@@ -508,42 +509,42 @@ pub struct Heartbeat {
 pub struct Failure {
     /// Its kind.
     pub kind: MysqlKind,
-    /// Why, in words.
+    /// The error message.
     pub why: String,
-    /// When.
+    /// When it failed.
     pub at: Moment,
     /// Whether anything may have been changed on the server before it failed.
     pub touched: bool,
 }
 
-/// What the probes say of our server (made by [`super::health`]).
+/// The local server's health, as determined by [`super::health`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Health {
-    /// No probe has come to an end yet.
+    /// No probe has finished yet.
     #[default]
     Unknown,
-    /// Answers.
+    /// The server passes its probes.
     Healthy,
     /// Answers, but the probe does not finish in time. The server keeps its role.
     Slow {
         /// What does not finish.
         why: String,
     },
-    /// Lives, but a write does not finish for a reason that is not its fault.
+    /// The server is alive, but an external cause blocks writes.
     Blocked {
-        /// Which, in words.
+        /// What blocks them.
         by: String,
     },
-    /// Reported and left alone: a refused password, all connections taken. No reason to switch.
+    /// The server refuses the agent (wrong password, too many connections). This is reported but causes no failover.
     Unreachable {
-        /// Why, in words.
+        /// The error message.
         why: String,
     },
-    /// Failed for longer than its retries allow, or not yet back for `recover_after` successes.
+    /// The retries are exhausted, and the server has not yet passed `recover_after` probes in a row.
     Failed {
-        /// Since when.
+        /// When it failed.
         since: Moment,
-        /// Why, in words.
+        /// The error message.
         why: String,
     },
 }
@@ -564,16 +565,16 @@ pub enum Process {
     Unknown,
     /// Alive as far as is known.
     Alive,
-    /// Another process than before, which has not answered yet: what was read last is of a former life.
+    /// A new process that has not answered yet. The last probe result describes its predecessor.
     Started,
     /// Certainly gone: the process has exited or closed all its sockets, and no other has answered since.
     Exited {
-        /// Since when.
+        /// When the exit was detected.
         at: Moment,
     },
 }
 
-/// One complete reading of our server.
+/// The result of one complete probe of the local server.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ServerFacts {
     /// `@@server_uuid`.
@@ -584,18 +585,18 @@ pub struct ServerFacts {
     pub version: String,
     /// `@@read_only`.
     pub read_only: bool,
-    /// `@@super_read_only`, in force: one that waits still does not count (`mysql/close.rs`).
+    /// `@@super_read_only` is in effect. A `SET` that is still blocked does not count (`mysql/close.rs`).
     pub super_read_only: bool,
     /// `@@offline_mode`.
     pub offline_mode: bool,
-    /// For how long it has run, in whole seconds; read only where the host does not know the process, whose lives then all look alike.
+    /// Uptime in whole seconds. Read only if the process is unknown, since restarts are otherwise undetectable.
     pub uptime: Option<Duration>,
-    /// `super_read_only`, `skip_replica_start`, and semi-sync's replica side as off are persisted: a restart comes up read-only,
-    /// stopped, and acknowledges nothing.
+    /// `super_read_only`, `skip_replica_start` and disabled replica-side semi-sync are persisted. After a restart the
+    /// server is read-only, does not replicate, and acknowledges nothing.
     pub persisted_read_only: bool,
     /// `@@gtid_executed`.
     pub executed: GtidSet,
-    /// What sessions are about to commit. One that waits for its acknowledgement stands in the binary log and is not executed yet.
+    /// GTIDs being committed. A commit that awaits its acknowledgement is in the binary log but not yet executed.
     pub committing: GtidSet,
     /// The default replication channel, where one is configured.
     pub channel: Option<Channel>,
@@ -607,7 +608,7 @@ pub struct ServerFacts {
     pub no_replica_updates: bool,
     /// `@@performance_schema` is OFF.
     pub no_performance_schema: bool,
-    /// Filters of the binary log (`binlog_do_db` and such), in words.
+    /// Descriptions of the binary log filters, such as `binlog_do_db`.
     pub log_filters: Vec<String>,
     /// Why `log_filters` exclude the heartbeat, and the fix. `None` if heartbeats are logged.
     pub heartbeat_not_logged: Option<(String, String)>,
@@ -617,37 +618,37 @@ pub struct ServerFacts {
     pub replicas: Vec<String>,
     /// The connections that read its binary log.
     pub dump_threads: Vec<DumpThread>,
-    /// The life of this server: boot id and mysqld's start.
+    /// Identifies this mysqld process by the boot id and its start.
     pub incarnation: String,
-    /// How often this server has held less than it had shown before ([`super::holdings`]).
+    /// How often this server has fallen below its GTID high-water mark ([`super::holdings`]).
     pub losses: u64,
-    /// `@@relay_log_recovery`: each start throws away what was received and not applied.
+    /// `@@relay_log_recovery`: each start discards transactions that were received but not applied.
     pub relay_log_recovery: bool,
     /// `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1: a crash of the host loses no commit.
     pub synced_commits: bool,
-    /// Where it keeps its files; none where that is not told by its variables.
+    /// The server's file locations, if its variables reveal them.
     pub files: Option<ServerFiles>,
     /// Age of the newest heartbeat seen in the table; none when unknown.
     pub heartbeat_age: Option<Duration>,
-    /// Whether the heartbeat table is there.
+    /// Whether the heartbeat table exists.
     pub heartbeat_table: bool,
     /// Semi-synchronous replication, both sides.
     pub semi_sync: SemiSync,
 }
 
-/// Semi-synchronous replication as a server has it at this moment.
+/// A server's current semi-sync state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SemiSync {
-    /// The source side: commits wait. None where the plugin is not loaded.
+    /// The source side, which makes commits wait. `None` if the plugin is not loaded.
     pub source: Option<SemiSyncSource>,
-    /// The replica side: what is received is acknowledged. None where the plugin is not loaded.
+    /// The replica side, which sends acknowledgements. `None` if the plugin is not loaded.
     pub replica: Option<SemiSyncReplica>,
 }
 
 /// The source side (`rpl_semi_sync_source_*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SemiSyncSource {
-    /// `enabled`, and the status ON: it has not given up by itself.
+    /// `enabled` is set and the status is ON, so it has not fallen back to asynchronous replication.
     pub on: bool,
     /// `wait_for_replica_count`.
     pub count: u32,
@@ -659,26 +660,26 @@ pub struct SemiSyncSource {
 /// The replica side (`rpl_semi_sync_replica_*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SemiSyncReplica {
-    /// `enabled`: from the next start of the IO thread on it acknowledges.
+    /// `enabled`. Takes effect when the IO thread next starts.
     pub enabled: bool,
-    /// The status: the IO thread that runs was started as one that acknowledges.
+    /// The status: the running IO thread was started with semi-sync.
     pub active: bool,
 }
 
 impl SemiSync {
-    /// Every commit waits for `count` acknowledgements at least, whatever comes.
+    /// Whether every commit waits for at least `count` acknowledgements, with no fallback.
     #[must_use]
     pub fn waits_for(&self, count: u32) -> bool {
         self.source.is_some_and(|source| source.on && source.strict && source.count >= count)
     }
 
-    /// The same, and for not one more.
+    /// Whether every commit waits for exactly `count` acknowledgements, with no fallback.
     #[must_use]
     pub fn waits_for_exactly(&self, count: u32) -> bool {
         self.waits_for(count) && !self.waits_for(count.saturating_add(1))
     }
 
-    /// How many acknowledgements every commit waits for, whatever comes; none where one may return without.
+    /// Returns the enforced ack count, or `None` if a commit can return unacknowledged.
     #[must_use]
     pub fn waits_for_any(&self) -> Option<u32> {
         self.source.filter(|source| source.on && source.strict).map(|source| source.count)
@@ -695,10 +696,10 @@ impl ServerFacts {
     /// Returns the incarnation within which this server keeps what it has received
     /// (`docs/hazards.md#7-relay-log-loss`).
     ///
-    /// Nothing syncs a relay log before the acknowledgement, so a new boot may have lost its tail. What the kernel has been given
-    /// outlives mysqld, so its restart alone loses nothing, unless it is told to throw relay logs away.
+    /// Relay logs are not synced before the acknowledgement, so a reboot may lose their tail. The page cache survives a
+    /// mysqld restart, which loses nothing unless `relay_log_recovery` is set. Replacing the data always starts a new
+    /// incarnation, marked by `+` and a counter.
     #[must_use]
-    /// And data that was replaced is another life in either case: `+` and how often.
     pub fn life(&self) -> String {
         let host_or_process = match self.incarnation.split_once('/') {
             Some((boot, _)) if !self.relay_log_recovery => boot,
@@ -710,19 +711,19 @@ impl ServerFacts {
         }
     }
 
-    /// Whether a client without special privileges could write.
+    /// Whether both `super_read_only` and `offline_mode` are off. Ignores `read_only`.
     #[must_use]
     pub fn writable(&self) -> bool {
         !self.super_read_only && !self.offline_mode
     }
 
-    /// Whether applications can: `read_only` alone refuses them, and lets accounts with CONNECTION_ADMIN write, such as ours.
+    /// Whether applications can write. `read_only` alone blocks them, but not CONNECTION_ADMIN accounts like ours.
     #[must_use]
     pub fn takes_writes(&self) -> bool {
         self.writable() && !self.read_only
     }
 
-    /// Executed and retrieved together: what this server cannot lose any more.
+    /// Returns the received set: the union of the executed and retrieved GTIDs.
     #[must_use]
     pub fn received(&self) -> GtidSet {
         match &self.channel {
@@ -739,7 +740,7 @@ pub struct Channel {
     pub source: String,
     /// `Source_User`.
     pub user: String,
-    /// `Source_UUID`, empty until it was connected once.
+    /// `Source_UUID`. Empty until the first connection.
     pub source_uuid: String,
     /// `Replica_IO_Running`.
     pub io: IoThread,
@@ -755,18 +756,18 @@ pub struct Channel {
     pub auto_position: bool,
     /// `SQL_Delay` (`SOURCE_DELAY`).
     pub delay: Duration,
-    /// Replication filters that are set for it, in words.
+    /// Descriptions of the channel's replication filters.
     pub filters: Vec<String>,
     /// `Last_IO_Error`, empty for none.
     pub io_error: String,
     /// `Last_SQL_Error`, empty for none.
     pub sql_error: String,
-    /// `Last_SQL_Errno`, 0 for none; of several workers the first one's.
+    /// `Last_SQL_Errno`, 0 for none. With several workers, the first worker's error.
     pub sql_errno: u32,
 }
 
 impl Channel {
-    /// The source has no binary logs any more of what this server lacks (error 1236, in the words of 8.0 and later).
+    /// Whether the source has purged binary logs that this server needs (error 1236, as worded in 8.0 and later).
     #[must_use]
     pub fn is_purged(&self) -> bool {
         self.io == IoThread::No && self.io_error.contains("error 1236") && self.io_error.contains("purged")
@@ -784,17 +785,17 @@ pub enum IoThread {
     No,
 }
 
-/// Our own lease, as the renewals left it.
+/// The local lease state after the last renewal.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Held {
     /// The epoch it was taken for.
     pub epoch: u64,
     /// sent(last acknowledged renewal) + T − drift. The server must be read-only by then.
     pub until: Moment,
-    /// The record says `opened`, acknowledged by the ensemble.
+    /// ZooKeeper has confirmed `opened` in the lease record.
     pub opened: bool,
-    /// Read from the file our predecessor left; no transaction of this process has confirmed it yet.
+    /// Read from the previous agent's lease file, and not yet confirmed in ZooKeeper by this process.
     pub inherited: bool,
-    /// P as the others know it from our record, acknowledged by the ensemble: zero, and nothing may rely on acknowledgements.
+    /// The failsafe window that ZooKeeper has confirmed in our lease record. Zero disables the failsafe.
     pub proof: Duration,
 }

@@ -1,4 +1,4 @@
-//! A connection that knows which server it leads to, and when that server is lost.
+//! A MySQL connection that tracks its server's state.
 
 use std::fmt;
 use std::future::Future;
@@ -22,19 +22,19 @@ use super::source::{NamedDataSource, StateDataSource, ZkStateDataSource};
 use super::statement::{Shown, shown};
 use crate::driver::contained;
 
-/// How long a server may take to hear that a connection ends.
+/// The timeout for a graceful disconnect.
 const CLOSING: Duration = Duration::from_secs(1);
-/// Before another attempt, unless `topology` changes.
+/// The delay before a retry, unless the server is lost first.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A connection from a data source. It takes statements as the client crate's own do (`mysql_async::prelude::Queryable`).
+/// A connection from a data source. Implements `mysql_async::prelude::Queryable`.
 ///
-/// Where its server is lost (`NA`, or read-only where the connection was given for writes) it stays in the caller's hands and is
-/// closed afterwards. A statement that waits for a frozen host's answer waits on, unless the connection was told to end when lost: then it
-/// fails as soon as the server is `NA`.
+/// Its server is *lost* when it becomes `NA` or, for a write connection, read-only. The caller keeps the connection,
+/// which is closed when dropped. A statement on a stalled host keeps waiting. With `ending_when_lost`, it fails as soon
+/// as the server is `NA`.
 ///
-/// Where only the network between here and the server is cut, `topology` does not change. A statement that waits for its answer fails then after
-/// some 12 minutes with the kernel's settings: 30 s (`tcp_keepalive` of the account's options), and `net.ipv4.tcp_keepalive_probes` times
+/// A partition between only this client and the server does not change `topology`. A pending statement then fails after
+/// about 12 minutes with kernel defaults: 30 s (the account's `tcp_keepalive`) plus `net.ipv4.tcp_keepalive_probes` ×
 /// `net.ipv4.tcp_keepalive_intvl`.
 ///
 /// ```
@@ -42,7 +42,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// # use mysql_ha_agent::datasource::*;
 /// # #[tokio::main]
 /// # async fn main() {
-/// #     // Nobody listens there.
+/// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     let group = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
 /// #     assert!(example(&group).await.unwrap_err().to_string().contains("timed out after"));
@@ -54,12 +54,12 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// # Ok(()) }
 /// ```
 pub struct Connection {
-    /// None only while it is dropped.
+    /// `None` only during drop.
     held: Option<Held>,
     ends_when_lost: bool,
-    /// Given inside a scope for reading.
+    /// Set if obtained in a read-only scope.
     reading: Option<Reading>,
-    /// Whose scopes a transaction on it binds.
+    /// The routing data source whose key is pinned during a transaction on this connection.
     route: Option<RoutingDataSource>,
 }
 
@@ -68,22 +68,23 @@ enum Held {
     Pooled(Object<Maker>),
 }
 
-/// A connection as a pool keeps it.
+/// A connection as stored in a pool.
 pub(super) struct Opened {
     pub(super) conn: Conn,
-    /// None for a connection that somebody else's data source has made.
+    /// `None` if a custom data source opened it.
     pub(super) origin: Option<Origin>,
     /// When it was opened.
     pub(super) since: Instant,
 }
 
-/// Which server a connection leads to, and whether it is still the one that was wanted ([`GroupDataSource::open`](super::GroupDataSource::open)).
+/// Identifies a connection's server and tracks whether it is still suitable. Returned by
+/// [`GroupDataSource::open`](super::GroupDataSource::open).
 ///
 /// ```
 /// # use mysql_ha_agent::datasource::*;
 /// # #[tokio::main]
 /// # async fn main() {
-/// #     // Nobody listens there.
+/// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     let primary = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
 /// #     assert!(matches!(example(&primary).await, Err(Error::NoneInTime { .. })));
@@ -97,9 +98,9 @@ pub(super) struct Opened {
 #[derive(Debug)]
 pub struct Origin {
     pub(super) source: ZkStateDataSource,
-    /// The number of the picture by which it was opened.
+    /// The number of the snapshot under which it was opened.
     pub(super) opened: u64,
-    /// Whether it was given for writes.
+    /// Whether it was opened for writes.
     pub(super) writes: bool,
 }
 
@@ -108,7 +109,7 @@ impl Opened {
         self.origin.as_ref().map(|origin| origin.source.name())
     }
 
-    /// Asks its server for a sign of life, until that is gone.
+    /// Pings the server. Fails early if the server becomes unavailable.
     pub(super) async fn ping(&mut self) -> mysql_async::Result<()> {
         match &self.origin {
             Some(origin) => origin.during(contained(self.conn.ping())).await,
@@ -128,44 +129,45 @@ impl Origin {
         &self.source
     }
 
-    /// Whether the server has been there since, and as it was wanted, all the time.
+    /// Whether the server has stayed available, and writable if required, since the connection was opened.
     #[must_use]
     pub fn is_good(&self) -> bool {
         let pictures = self.source.watcher().picture();
         pictures.borrow().still_good(self.source.name(), self.opened, self.writes)
     }
 
-    /// Returns in the moment in which it is good no more.
+    /// Waits until `is_good` becomes false.
     pub async fn lost(&self) {
         self.no_good_any_more(self.writes).await;
     }
 
-    /// The same whatever it was opened for: returns when not even the answer to a statement under way is to be had from there.
+    /// Waits until the server becomes unavailable, so that pending statements may never be answered. Unlike `lost`, it
+    /// ignores a change to read-only.
     pub async fn gone(&self) {
         self.no_good_any_more(false).await;
     }
 
-    /// For a connection that reads: returns once it leads to the primary and there is a replica to read from instead, since the server was promoted
-    /// or, where it was the last resort, a replica has come. Those that stay there gather on the primary, fault by fault. Never returns for one that
-    /// was opened for writes.
+    /// Waits until a read connection should move from the primary to a replica. Either its server was promoted, or it
+    /// fell back to the primary and a replica has appeared. Readers that never move accumulate on the primary with each
+    /// failure. Never returns for a write connection.
     pub async fn outgrown(&self) {
         let mut pictures = self.source.watcher().picture();
         let outgrown = pictures.wait_for(|now| !self.writes && now.outgrown(self.source.name(), self.opened));
-        // There is no error, as in `no_good_any_more`.
+        // Cannot fail: see `no_good_any_more`.
         let _ = outgrown.await.map(drop);
     }
 
     async fn no_good_any_more(&self, for_writes: bool) {
         let mut pictures = self.source.watcher().picture();
         let lost = pictures.wait_for(|now| !now.still_good(self.source.name(), self.opened, for_writes));
-        // An error would mean that nobody follows `topology` any more; our own source does.
+        // Cannot fail, because our own source keeps the watcher alive.
         let _ = lost.await.map(drop);
     }
 
-    /// The call's result, or an error in the moment in which the server is gone. The client crate closes a connection whose call
-    /// was given up: the answer that is still to come would be taken for that to the next statement.
+    /// Runs `call`, and fails as soon as the server becomes unavailable. `mysql_async` closes a connection whose call
+    /// was cancelled, so a late response cannot be mistaken for the next one.
     ///
-    /// Not when it is lost for writes alone, as in a planned switch: it answers by itself then, and may still commit what was given up here.
+    /// A change to read-only, as in a switchover, does not cancel the call. The server still answers and may commit.
     async fn during<T>(&self, call: impl Future<Output = mysql_async::Result<T>>) -> mysql_async::Result<T> {
         tokio::select! {
             biased;
@@ -191,7 +193,7 @@ impl Connection {
         Self { held: Some(held), ends_when_lost, reading: None, route: None }
     }
 
-    /// Given by `route`, for reading where that stands in a scope `reading`.
+    /// Marks the connection as obtained from `route`. `reading` is the key of the read-only scope, if any.
     pub(super) fn routed(mut self, route: &RoutingDataSource, reading: Option<Arc<str>>) -> Self {
         self.route = Some(route.clone());
         self.reading = reading.map(Reading::new);
@@ -202,12 +204,11 @@ impl Connection {
         self.route.as_ref()
     }
 
-    /// How a transaction begins on it.
     pub(super) fn begin(&self) -> &'static str {
         if self.reading.is_some() { "START TRANSACTION READ ONLY" } else { "START TRANSACTION" }
     }
 
-    /// Returns when its server is lost, or after a moment.
+    /// Waits until the server is lost, for at most `PAUSE`.
     pub(super) async fn lost_or_pause(&self) {
         let lost = async {
             match &self.opened().origin {
@@ -215,11 +216,10 @@ impl Connection {
                 None => std::future::pending().await,
             }
         };
-        // Which of the two it was does not matter.
         let _ = timeout(PAUSE, lost).await;
     }
 
-    /// For a pool to keep; one of another pool leaves that.
+    /// Unwraps the connection for a pool, detaching it from any other pool.
     pub(super) fn into_opened(mut self) -> Opened {
         match self.held.take().expect(HELD) {
             Held::Own(opened) => opened,
@@ -234,32 +234,32 @@ impl Connection {
         }
     }
 
-    /// The name of its server in `topology`; none where somebody else's data source has made it.
+    /// Returns the server's name in `topology`, or `None` if a custom data source opened the connection.
     #[must_use]
     pub fn server(&self) -> Option<&str> {
         self.opened().server()
     }
 
-    /// Whether its server is still what it was given for, as far as is known.
+    /// Whether the connection is open and its server is not known to be lost.
     #[must_use]
     pub fn is_good(&self) -> bool {
         self.opened().is_good()
     }
 
-    /// From now on a statement under way fails in the moment in which the server is `NA`, instead of waiting for an answer. One that has become
-    /// read-only gives it.
+    /// Makes a pending statement fail as soon as the server is `NA`. If the server only becomes read-only, the
+    /// statement still waits for its response.
     #[must_use]
     pub fn ending_when_lost(mut self) -> Self {
         self.ends_when_lost = true;
         self
     }
 
-    /// What a statement shows, where that matters.
+    /// Classifies a statement. Only read-only scopes need that.
     fn look(&self, statement: &[u8]) -> Shown {
         if self.reading.is_some() { shown(statement) } else { Shown::Read }
     }
 
-    /// One call, which is looked after while it lasts. `shown`: what its statement shows of itself.
+    /// Runs one call, enforcing a read-only scope and watching for server loss. `shown` classifies its statement.
     fn call<'a: 's, 's, T: 's, F>(
         &'a mut self,
         shown: Shown,
@@ -311,7 +311,7 @@ impl Queryable for Connection {
         self.call(self.look(&query.as_query()), |conn| conn.query_iter(query))
     }
 
-    // Those that collect rows are looked after until the last of them: a server may be lost in the midst of a large answer.
+    // Override the methods that collect rows too: the server may be lost in the middle of a large result.
 
     fn query<'a, T, Q>(&'a mut self, query: Q) -> Call<'a, Vec<T>>
     where
@@ -346,7 +346,7 @@ impl Queryable for Connection {
         self.call(self.look(&query.as_query()), |conn| conn.query_drop(query))
     }
 
-    // Those with parameters are always sent: `StatementLike` does not show its text. Inside a reading scope it is the server that refuses a write.
+    // `StatementLike` hides its text, so these are always sent. In a read-only scope the server rejects writes.
 
     fn exec<'a: 'b, 'b, T, S, P>(&'a mut self, statement: S, params: P) -> Call<'b, Vec<T>>
     where
@@ -420,7 +420,7 @@ impl Queryable for Connection {
     }
 }
 
-/// What the client crate tells of a connection; statements go through [`Queryable`].
+/// Exposes the `mysql_async` accessors. Statements go through [`Queryable`].
 impl Deref for Connection {
     type Target = Conn;
 
@@ -439,10 +439,10 @@ impl Drop for Connection {
     }
 }
 
-/// Says good-bye where that can be done, and closes the socket in any case. Left to itself the client crate rolls a transaction
-/// back first, and waits for that as long as a frozen server takes.
+/// Disconnects gracefully if possible, and always closes the socket. A plain drop would make `mysql_async` roll back
+/// first, which hangs on a stalled server.
 pub(super) fn close(conn: Conn) {
-    // Where a panic is on its way nothing is started any more: the socket is closed without a word.
+    // Spawn nothing during a panic. The socket is simply closed.
     if let Some(runtime) = Handle::try_current().ok().filter(|_| !std::thread::panicking()) {
         runtime.spawn(timeout(CLOSING, contained(conn.disconnect())));
     }

@@ -1,10 +1,10 @@
-//! What can go wrong, sorted by whether a role change is behind it.
+//! Data source errors, and which of them a role change can cause.
 
 use std::time::Duration;
 
 use mysql_async::{DriverError, Error as Mysql};
 
-/// Why there is no connection, or why work on one has failed.
+/// A failure to obtain or use a connection.
 ///
 /// ```
 /// # use mysql_ha_agent::datasource::*;
@@ -23,49 +23,49 @@ use mysql_async::{DriverError, Error as Mysql};
 /// ```
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Nothing of the kind came up in time.
+    /// No suitable server or connection became available in time.
     #[error("timed out after {:.1} s waiting for {wanted}: {seen}", .waited.as_secs_f64())]
     NoneInTime {
         /// What was asked for.
         wanted: String,
-        /// How long the caller let us wait.
+        /// How long the call waited.
         waited: Duration,
-        /// What is known of the cluster, and what went wrong last.
+        /// The known cluster state and the last error.
         seen: String,
     },
-    /// What MySQL or its client says.
+    /// An error from MySQL or the client library.
     #[error("{at}: {error}")]
     Mysql {
-        /// The server's name in `topology`, where that is known.
+        /// The server's name in `topology`, if known.
         at: String,
-        /// In its own words.
+        /// The underlying error.
         #[source]
         error: Mysql,
     },
     /// No data source is known under this key.
     #[error("unknown data source `{key}` (known: {known})")]
     UnknownKey {
-        /// What was asked for.
+        /// The requested key.
         key: String,
-        /// What could have been.
+        /// The known keys.
         known: String,
     },
-    /// A transaction is under way, on its own connection.
+    /// A scope tried to change the key inside a transaction.
     #[error(
         "cannot switch to `{key}` inside a transaction on `{to}`; hint: open the scope before the transaction begins"
     )]
     Bound {
-        /// What was asked for.
+        /// The requested key.
         key: String,
-        /// Where the transaction is.
+        /// The transaction's key.
         to: String,
     },
-    /// A write inside a scope for reading. It comes inside of `mysql_async::Error::Other`.
+    /// A write in a read-only scope. Arrives wrapped in `mysql_async::Error::Other`.
     #[error("cannot write in read-only scope `{key}`: {what}")]
     WriteWhileReading {
-        /// The scope's.
+        /// The scope's key.
         key: String,
-        /// Who refused it.
+        /// How the write was rejected.
         what: String,
     },
 }
@@ -76,13 +76,13 @@ impl From<Mysql> for Error {
     }
 }
 
-/// Whoever it was.
+/// The placeholder for an unknown server name.
 pub(super) const UNNAMED: &str = "the server";
 
-/// The server refuses writes: where `topology` says that it takes them, that may not be true any more.
+/// Whether the server rejected a write because it is read-only. The cached `topology` may then be stale.
 pub(super) fn is_read_only(error: &Mysql) -> bool {
     match error {
-        // 1290 is said for every option that forbids a statement; only read-only is meant here.
+        // Error 1290 covers every option that forbids a statement, not just read-only.
         Mysql::Server(refusal) => match refusal.code {
             1290 => refusal.message.contains("read-only") || refusal.message.contains("read_only"),
             code => code == 1836,
@@ -91,8 +91,8 @@ pub(super) fn is_read_only(error: &Mysql) -> bool {
     }
 }
 
-/// Whether a role change, or a server that has gone, can be behind it: then another try finds another server. What the server says
-/// of the account or of the statement itself would be said again.
+/// Whether a role change or server loss could explain the error, so that a retry may succeed. Errors about the account
+/// or the statement would recur.
 pub(super) fn may_pass(error: &Mysql) -> bool {
     match error {
         Mysql::Io(_) => true,
@@ -105,7 +105,7 @@ pub(super) fn may_pass(error: &Mysql) -> bool {
     }
 }
 
-/// Whether the account is refused, and would be wherever it logs in. All else can be that one server's own.
+/// Whether every server would reject this account. Any other error may be specific to one server.
 pub(super) fn is_of_the_account(error: &Mysql) -> bool {
     match error {
         // No access to the database, wrong password, no such database, no password, password expired, account locked.

@@ -22,13 +22,13 @@ use super::source::{
 use super::watcher::{Sink, ZkWatcher};
 use crate::driver;
 
-/// What [`GroupDataSource::open`] opens, with the server that it leads to.
+/// The future returned by [`GroupDataSource::open`]. Yields the connection and its origin.
 pub type Opening<'a, T> = Pin<Box<dyn Future<Output = Result<(T, Origin), Error>> + Send + 'a>>;
 
-/// A cluster as one data source: which of its servers gives a connection is its selector's choice.
+/// A cluster as one data source. A selector chooses the server for each connection.
 ///
-/// Where there is none to choose, as during a failover, `get_connection` waits (30 s, or what
-/// [`GroupDataSource::waiting_up_to`] says) and goes on in the moment in which `topology` changes.
+/// If no server matches, as during a failover, `get_connection` waits and retries as soon as `topology` changes. The
+/// timeout is 30 s unless set with [`GroupDataSource::waiting_up_to`].
 ///
 /// ```
 /// use std::time::Duration;
@@ -36,7 +36,7 @@ pub type Opening<'a, T> = Pin<Box<dyn Future<Output = Result<(T, Origin), Error>
 /// # use mysql_ha_agent::datasource::*;
 /// # #[tokio::main]
 /// # async fn main() {
-/// #     // Nobody listens there.
+/// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     assert!(example(&watcher).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
@@ -57,14 +57,14 @@ struct Group {
     watcher: ZkWatcher,
     account: Opts,
     selector: Box<dyn DsSelector>,
-    /// By name; made when they are first seen.
+    /// Keyed by name, and created on first use.
     servers: Mutex<BTreeMap<String, ZkStateDataSource>>,
     listeners: Listeners,
     doubts: Doubts,
 }
 
 impl GroupDataSource {
-    /// The cluster that `watcher` follows. Of the options everything counts but the address, which is that of `topology`.
+    /// Creates a data source for `watcher`'s cluster. The address in `account` is replaced by one from `topology`.
     #[must_use]
     pub fn new(watcher: &ZkWatcher, account: OptsBuilder, selector: impl DsSelector + 'static) -> Self {
         let group = Arc::new(Group {
@@ -80,33 +80,33 @@ impl GroupDataSource {
         Self { group, patience: PATIENCE }
     }
 
-    /// The same group, for a caller that waits so long for a server.
+    /// Returns a handle to the same group that waits up to `limit` for a server.
     #[must_use]
     pub fn waiting_up_to(&self, limit: Duration) -> Self {
         Self { group: Arc::clone(&self.group), patience: limit }
     }
 
-    /// The data sources of all servers of the newest `topology`, in the order of their names.
+    /// Returns a data source for each server in `topology`, sorted by name.
     #[must_use]
     pub fn servers(&self) -> Vec<ZkStateDataSource> {
         self.group.servers()
     }
 
-    /// The data source of one server; none where `topology` does not have it.
+    /// Returns the data source for one server, or `None` if it is not in `topology`.
     #[must_use]
     pub fn server(&self, name: &str) -> Option<ZkStateDataSource> {
         self.servers().into_iter().find(|server| server.name() == name)
     }
 
-    /// Connects by any other means than this library's: another client crate, another protocol. `open` is given the address of the
-    /// server that the selector chooses, `host:port`; it is called again where it fails, or where the server is lost meanwhile, for as
-    /// long as the caller waits. The [`Origin`] tells when the connection is of no use any more.
+    /// Connects using another client library or protocol. `open` receives the selected server's `host:port`. If it
+    /// fails or the server is lost meanwhile, it is retried until the timeout. The [`Origin`] reports when the
+    /// connection becomes unusable.
     ///
     /// ```
     /// # use mysql_ha_agent::datasource::*;
     /// # #[tokio::main]
     /// # async fn main() {
-    /// #     // Nobody listens there.
+    /// #     // An unreachable address.
     /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
     /// #     let primary = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
     /// #     assert!(matches!(example(&primary).await, Err(Error::NoneInTime { .. })));
@@ -153,7 +153,6 @@ impl GroupDataSource {
 }
 
 impl Group {
-    /// All servers of the newest `topology`, in the order of their names.
     fn servers(&self) -> Vec<ZkStateDataSource> {
         let pictures = self.watcher.picture();
         let names: Vec<String> = pictures.borrow().servers.keys().cloned().collect();
@@ -168,7 +167,7 @@ impl Group {
     fn select(&self) -> Option<ZkStateDataSource> {
         let servers = self.servers();
         let all = as_seen(&servers);
-        // Among the others first.
+        // Prefer servers without a recent connection failure.
         let others: Vec<_> = all.iter().copied().filter(|server| !self.doubts.doubts(server.name())).collect();
         let some = others.len() < all.len() && self.selector.takes_another();
         let other = some.then(|| self.selector.select(&others)).flatten();
@@ -177,7 +176,6 @@ impl Group {
     }
 }
 
-/// As selectors see them.
 fn as_seen(servers: &[ZkStateDataSource]) -> Vec<&dyn StateDataSource> {
     servers.iter().map(|server| server as &dyn StateDataSource).collect()
 }
@@ -191,7 +189,7 @@ impl DataSource for GroupDataSource {
         self.connect(with_user(&self.group.account, user, password))
     }
 
-    /// Tells it of the changes of all servers.
+    /// Registers a listener for state changes of all servers.
     fn add_listener(&self, listener: Arc<dyn DsListener>) {
         self.group.listeners.add(listener);
     }
@@ -201,14 +199,14 @@ impl DataSource for GroupDataSource {
         let servers = self.group.servers();
         let all = as_seen(&servers);
         let Some(server) = all.iter().copied().find(|other| other.name() == server) else { return false };
-        // Among the others, too, as `select` does. Else whoever reads from the last resort, since a replica cannot be connected to, would log in
-        // anew each time.
+        // Also check without the suspect servers, as `select` does. Otherwise a reader that fell back to the primary
+        // because a replica is unreachable would reconnect every time.
         let others: Vec<_> = all.iter().copied().filter(|other| !doubts.still_doubts(other.name())).collect();
         selector.keeps(server, &all) || selector.takes_another() && selector.keeps(server, &others)
     }
 }
 
-/// Its name is the cluster's.
+/// A group is named after its cluster.
 impl NamedDataSource for GroupDataSource {
     fn name(&self) -> &str {
         self.group.watcher.cluster()
@@ -217,11 +215,11 @@ impl NamedDataSource for GroupDataSource {
 
 impl Sink for Group {
     fn process(&self, runtime: &Handle, change: &DsChangeEvent) {
-        // Ahead of the listeners: a pool looks then whether it keeps what it has open to the last resort.
+        // Do this before notifying pools, which then decide whether to keep their fallback connections.
         if change.new.is_available() {
             self.doubts.forget(&change.name);
         }
-        // One that nobody has asked for yet has no listeners.
+        // A server whose data source was never created has no listeners.
         if let Some(server) = locked(&self.servers).get(&change.name) {
             server.notify_listeners(change);
         }

@@ -1,4 +1,4 @@
-//! Who is told of changes, and how, so that nobody can hold the others up.
+//! Delivers state changes to listeners so that none can delay another.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -23,18 +23,18 @@ use super::state::DsState;
 pub struct DsChangeEvent {
     /// The server's name in `topology`.
     pub name: String,
-    /// What it was.
+    /// The previous state.
     pub old: DsState,
-    /// What it is now.
+    /// The new state.
     pub new: DsState,
-    /// The epoch of the `topology` that says so.
+    /// The epoch of the `topology` that contained the change.
     pub epoch: u64,
 }
 
-/// Is told of changes. Each listener has a queue of its own and hears of every change in its order, on a thread where it may
-/// block; where it panics that is logged, and the next change comes all the same. Neither holds up anybody else.
+/// Receives state changes. Each listener has its own queue and gets every change in order, on a thread where it may
+/// block. A panic is logged, and delivery continues. Neither affects other listeners.
 ///
-/// Any `Fn(DsChangeEvent)` is one:
+/// Any `Fn(DsChangeEvent)` is a listener:
 ///
 /// ```
 /// use mysql_ha_agent::datasource::{DsChangeEvent, DsListener, DsState};
@@ -57,7 +57,7 @@ impl<F: Fn(DsChangeEvent) + Send + Sync> DsListener for F {
 #[derive(Default)]
 pub(super) struct Listeners(Mutex<Vec<Arc<Line>>>);
 
-/// A listener and what it has not heard yet. Unbounded: an event a role change is nothing, and none may be left out.
+/// A listener and its pending events. The queue is unbounded, because events are rare and must not be dropped.
 struct Line {
     listener: Arc<dyn DsListener>,
     waiting: Mutex<Waiting>,
@@ -66,7 +66,7 @@ struct Line {
 #[derive(Default)]
 struct Waiting {
     changes: VecDeque<DsChangeEvent>,
-    /// A thread is at it; it looks here again before it goes.
+    /// A thread is draining the queue, and checks it again before exiting.
     being_told: bool,
 }
 
@@ -75,7 +75,7 @@ impl Listeners {
         locked(&self.0).push(Arc::new(Line { listener, waiting: Mutex::default() }));
     }
 
-    /// Returns at once.
+    /// Queues the change without waiting for its delivery.
     pub(super) fn notify(&self, runtime: &Handle, change: &DsChangeEvent) {
         for line in locked(&self.0).iter() {
             let mut waiting = locked(&line.waiting);
@@ -106,7 +106,7 @@ impl Line {
     }
 }
 
-/// Nothing is left half done under these locks, whoever panicked.
+/// Locks `mutex`, ignoring poisoning. A panic cannot leave the data under these locks inconsistent.
 pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -121,7 +121,7 @@ mod tests {
         DsChangeEvent { name: "db1".into(), old: DsState::Read, new: DsState::Na, epoch }
     }
 
-    /// Without a queue and a thread for each, the second listener waits for ever; without the catch, the first hears once.
+    /// Without per-listener queues and threads, the second listener starves. Without `catch_unwind`, it gets one event.
     #[tokio::test]
     async fn one_that_blocks_or_panics_holds_nobody_up() {
         let listeners = Listeners::default();

@@ -1,13 +1,13 @@
-//! The client side: data sources that follow the published `topology`, so that an application's connections lead to the server
-//! that may be used, milliseconds after a role has changed.
+//! The client library. Its data sources watch `topology` and direct connections to the right server within milliseconds
+//! of a role change.
 //!
 //! ```text
-//! get connection:   GroupDataSource::get_connection → DsSelector::select, which asks each ZkStateDataSource is_available and
-//!                   is_writable → the connection to the one that is both; else it waits for the next change
-//! a role changes:   ZkWatcher sees the new `topology` → the group finds the server by name → DsListener::on_change
+//! connecting:   GroupDataSource::get_connection → DsSelector::select checks each ZkStateDataSource
+//!               → connect to the selected server, or wait for the next change
+//! role change:  ZkWatcher sees the new `topology` → the group finds the server by name → DsListener::on_change
 //! ```
 //!
-//! An application (`docs/applications.md` has a whole one):
+//! An example (`docs/applications.md` has a complete application):
 //!
 //! ```
 //! use std::time::Duration;
@@ -15,7 +15,7 @@
 //! use mysql_ha_agent::datasource::*;
 //! # #[tokio::main]
 //! # async fn main() {
-//! #     // Nobody listens there.
+//! #     // An unreachable address.
 //! #     assert!(example("127.0.0.1:1").await.unwrap_err().to_string().contains("timed out after"));
 //! # }
 //! # async fn example(hosts: &str) -> Result<(), Box<dyn std::error::Error>> {
@@ -35,31 +35,49 @@
 //! # Ok(()) }
 //! ```
 //!
-//! A [`ZkStateDataSource`] does the same without a group. What lives here: connections for applications. What may not: anything
-//! of the agent's ([`crate::zookeeper`] and the records of [`crate::core`] are all it uses; the feature `datasource` builds
-//! without the rest).
+//! A [`ZkStateDataSource`] does the same for a single server. This module must not depend on the agent. It uses
+//! [`crate::zookeeper`] and the records of [`crate::core`], and the `datasource` feature builds without the agent.
 //!
-//! What could break it, the rule against it, and the test that fails without the rule (`tests/live/datasource/`; the pure ones stand beside
-//! their functions in `picture`, `listener` and `search`):
+//! # Hazards
 //!
-//! | what happens | rule | test |
-//! | --- | --- | --- |
-//! | a `topology` of before arrives late, from a member that lags behind | what seems older than the one in use is only a reason to look again, until it has been all there is for 3 s | `an_old_topology_is_not_believed` |
-//! | a selector looks while states change one by one: two primaries, or none | the picture is replaced as a whole, before anybody is told | `a_new_topology_tells_whose_state_has_changed` |
-//! | a connection comes about just before its server is lost, or hangs at a frozen one | it knows the picture by which it was opened; a server that was lost since, even for a moment, makes it void | `a_connection_is_good_only_while_its_server_was_never_lost`, `a_connection_is_not_given_to_a_server_that_is_lost_meanwhile` |
-//! | the change comes between a waiter's look and its waiting | the present picture is marked as seen before the look | `a_waiter_is_woken_by_the_change` |
-//! | a listener blocks or panics | each has a queue and a thread of its own; connections and waiters depend on no listener | `one_that_blocks_or_panics_holds_nobody_up` |
-//! | a call is cancelled half way: its answer would be taken for that to the next statement | the client crate closes such a connection; we say good-bye within a limit and close the socket | `a_connection_is_not_given_to_a_server_that_is_lost_meanwhile` |
-//! | a pool gives out, or fills itself with, connections to a server that was lost meanwhile | each is judged when it is given, when it comes back, and after each change | `a_pool_is_emptied_and_filled_with_and_without_a_group` |
-//! | a reading scope ends by an error, a panic or a cancelled call, and its key stays on the worker | the key belongs to the scope's future, not to a thread or a connection | `nothing_of_a_scope_is_left_behind_whichever_way_it_ends` |
-//! | a planned switch comes: what begins on the primary now would be refused in a moment | nothing new begins there, neither writes nor reads, and what is under way is finished; where ZooKeeper is lost just then, it counts as the primary again | `work_under_way_is_finished_before_a_switch`, `without_zookeeper_the_last_topology_stays` |
-//! | `topology` has a replica that cannot be connected to from here | it is the last choice, also when the first caller has given up before its attempt did, and of the new connections one tries it again every 10 s; what a pool keeps open to others stays until one gets through, or `topology` tells that the replica is back | `a_replica_that_nobody_reaches_is_no_reason_to_wait`, `a_doubt_lasts_until_somebody_gets_through_and_one_at_a_time_tries` |
-//! | a server refuses: it is full, or it does not know the account | it is doubted for what can be its own, and not for one caller's wrong password | `a_server_is_doubted_that_is_full_but_not_for_a_wrong_password` |
-//! | all replicas lag too much, and one catches up: `topology` does not change by it | whoever waits looks again every 500 ms, where lag is followed | `readers_are_spread_over_who_does_not_lag` |
-//! | only the network to a server is cut, and `topology` stays as it is | TCP asks for a sign of life | `a_silent_server_is_asked_for_a_sign_of_life_when_the_account_says_or_after_30_s` |
-//! | a transaction is done twice | begun again only before its work has begun, or where the caller says that it may be | `only_what_does_no_harm_is_begun_again` |
-//! | an application starts with what it has kept, and roles have changed meanwhile | that is used only where ZooKeeper has not answered for 3 s, and no longer than until it does | `without_zookeeper_the_last_topology_stays` |
-//! | ZooKeeper is lost | the last picture stays in use, its age can be read; a server that refuses writes is a reason to look again, no truth | `without_zookeeper_the_last_topology_stays`, `a_refused_write_is_a_reason_to_look_again` |
+//! Each entry gives a hazard, its rule, and the tests that fail without the rule. The tests are in
+//! `tests/live/datasource/` or next to the code.
+//!
+//! - **A lagging ZooKeeper member returns an old `topology`.** It is reread, and accepted only after it has persisted
+//!   for 3 s (`an_old_topology_is_not_believed`).
+//! - **A selector sees a partial update, with two primaries or none.** The snapshot is replaced atomically before
+//!   listeners are notified (`a_new_topology_tells_whose_state_has_changed`).
+//! - **A server is lost or stalls during a connect.** The connection records its snapshot, and any later loss
+//!   invalidates it (`a_connection_is_good_only_while_its_server_was_never_lost`,
+//!   `a_connection_is_not_given_to_a_server_that_is_lost_meanwhile`).
+//! - **A change arrives between a check and the wait.** The snapshot is marked seen before the check
+//!   (`a_waiter_is_woken_by_the_change`).
+//! - **A listener blocks or panics.** Each has its own queue and thread. Connections and waiters do not depend on
+//!   listeners (`one_that_blocks_or_panics_holds_nobody_up`).
+//! - **A cancelled call's response is mistaken for the next one.** `mysql_async` closes that connection, and
+//!   disconnects have a timeout (`a_connection_is_not_given_to_a_server_that_is_lost_meanwhile`).
+//! - **A pool holds connections to a lost server.** They are validated on checkout, on return and after each change
+//!   (`a_pool_is_emptied_and_filled_with_and_without_a_group`).
+//! - **A scope's key leaks after an error, panic or cancellation.** The key belongs to the future, not to a thread or
+//!   connection (`nothing_of_a_scope_is_left_behind_whichever_way_it_ends`).
+//! - **A switchover is about to reject new work.** The primary is drained. If ZooKeeper is lost just then, it counts as
+//!   writable again (`work_under_way_is_finished_before_a_switch`, `without_zookeeper_the_last_topology_stays`).
+//! - **A replica is unreachable from this client.** It becomes *suspect* and is chosen last, even if the caller gave up
+//!   early. One new connection tries it every 10 s. Pools keep their other connections until that succeeds or
+//!   `topology` reports it back (`a_replica_that_nobody_reaches_is_no_reason_to_wait`,
+//!   `a_doubt_lasts_until_somebody_gets_through_and_one_at_a_time_tries`).
+//! - **A server refuses a login.** It becomes suspect if it is full, but not for a wrong password
+//!   (`a_server_is_doubted_that_is_full_but_not_for_a_wrong_password`).
+//! - **A lagging replica catches up, which does not change `topology`.** Waiters poll every 500 ms if lag is tracked
+//!   (`readers_are_spread_over_who_does_not_lag`).
+//! - **A client is partitioned from a server.** TCP keepalive detects it
+//!   (`a_silent_server_is_asked_for_a_sign_of_life_when_the_account_says_or_after_30_s`).
+//! - **A transaction runs twice.** It is retried only if it had not started or is declared idempotent
+//!   (`only_what_does_no_harm_is_begun_again`).
+//! - **An application starts with a stale cached topology.** It waits up to 3 s for ZooKeeper first, and uses the cache
+//!   only until it can read `topology` (`without_zookeeper_the_last_topology_stays`).
+//! - **ZooKeeper is lost.** The last snapshot stays in use, and its age is exposed. A rejected write only triggers a
+//!   refresh (`without_zookeeper_the_last_topology_stays`, `a_refused_write_is_a_reason_to_look_again`).
 
 mod connection;
 mod error;

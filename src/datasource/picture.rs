@@ -1,4 +1,4 @@
-//! What a client knows of the cluster, and what a new `topology` means for it. Pure: no clock, no I/O.
+//! The client's snapshot of the cluster, and how a new `topology` updates it. Uses no clock or I/O.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,24 +11,23 @@ use super::state::DsState;
 use crate::core::records::{Member, Topology};
 use crate::core::time::Moment;
 
-/// How long a `topology` that seems older than the one in use has to stand there, read again and again, before it is taken
-/// for true: it is then one that was made anew, and no member of the ensemble that lags behind.
+/// How long an apparently older `topology` must persist across rereads before it is accepted. By then it is taken to be
+/// recreated, not a stale read from a lagging ZooKeeper member.
 pub(super) const SETTLED: Duration = Duration::from_secs(3);
 
-/// Which `topology` it is.
+/// Identifies a version of `topology`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
-    /// The transaction that created the node.
+    /// The zxid that created the node.
     pub(super) created: i64,
-    /// How often it has been written since.
+    /// The node's data version.
     pub(super) version: i32,
-    /// The epoch that it tells of.
+    /// The epoch in the record.
     pub(super) epoch: u64,
 }
 
-/// A `topology` that was read, for an application that keeps it over its own restart: where ZooKeeper does not answer then, it begins with
-/// that one ([`WatchOptions::beginning_with`](super::WatchOptions::beginning_with)). How it is kept is the application's affair; it can be
-/// written and read by `serde`.
+/// A `topology` that an application can persist with `serde`. It lets the application restart while ZooKeeper is
+/// unreachable ([`WatchOptions::beginning_with`](super::WatchOptions::beginning_with)).
 ///
 /// ```
 /// # use mysql_ha_agent::datasource::LastTopology;
@@ -44,26 +43,25 @@ pub struct LastTopology {
 }
 
 impl LastTopology {
-    /// The same for a time without news. That the primary is about to be switched is true for milliseconds: whether it was, nobody tells then.
+    /// Clears `closing` for use without ZooKeeper. A drain lasts milliseconds, and no update would end it.
     pub(super) fn lasting(mut self) -> Self {
         self.topology.closing = false;
         self
     }
 }
 
-/// What is done with a `topology` that was read.
+/// What to do with a `topology` that was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// It is in use already.
     Known,
     /// It is newer.
     Take,
-    /// It seems to be older: the one in use stays, and ZooKeeper is asked again.
+    /// It appears older. Keep the current one and read again.
     LookAgain,
 }
 
-/// Judges what was `read` against what is in `use`. `doubted`: what was last refused here, and for how long that has been
-/// all there is to read.
+/// Compares `read` with the version in use. `doubted` is the last rejected version and how long it has persisted.
 pub(super) fn judge(in_use: Option<Stamp>, read: Stamp, doubted: Option<(Stamp, Duration)>) -> Verdict {
     let Some(in_use) = in_use else { return Verdict::Take };
     if read == in_use {
@@ -74,13 +72,13 @@ pub(super) fn judge(in_use: Option<Stamp>, read: Stamp, doubted: Option<(Stamp, 
     if newer || settled { Verdict::Take } else { Verdict::LookAgain }
 }
 
-/// The cluster as the newest accepted `topology` has it. Replaced as a whole, so that nobody ever sees two primaries, or the
-/// old one gone and the new one not there yet, because he looked while states changed one by one.
+/// A snapshot of the last accepted `topology`. It is replaced atomically, so that a partial update cannot show two
+/// primaries or none.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Picture {
-    /// Counts pictures.
+    /// The snapshot's sequence number.
     pub(super) number: u64,
-    /// What it was made from.
+    /// The `topology` it was built from.
     pub(super) last: Option<LastTopology>,
     pub(super) servers: BTreeMap<String, Server>,
 }
@@ -91,9 +89,9 @@ pub(super) struct Server {
     pub(super) address: String,
     uuid: String,
     pub(super) state: DsState,
-    /// The picture since which it has been available without a break.
+    /// The snapshot since which it has been continuously available.
     available_since: u64,
-    /// The picture since which it has taken writes without a break.
+    /// The snapshot since which it has been continuously writable.
     writable_since: u64,
 }
 
@@ -110,14 +108,15 @@ impl Picture {
         self.servers.get(name).map_or(DsState::Na, |server| server.state)
     }
 
-    /// Whether it is a primary that is about to be switched.
+    /// Whether `name` is a primary that is draining for a switchover.
     pub(super) fn is_closing(&self, name: &str) -> bool {
         self.last.as_ref().is_some_and(|last| is_closing(&last.topology, name))
     }
 
-    /// The next picture, and whose state has changed. A server that is gone from `topology` is `Na`; another server under the
-    /// same name (a new address or UUID) was `Na` in between, and so was one that takes writes in two epochs: changes that come
-    /// close together are read as one, and it was promoted anew. What was opened before is of no use.
+    /// Returns the next snapshot and the state changes. A server removed from `topology` becomes `Na`.
+    ///
+    /// A server passes through `Na`, which invalidates its connections, if its address or UUID changed. So does one
+    /// that is writable in both epochs: it was lost and promoted again, and the updates were coalesced.
     pub(super) fn next(&self, stamp: Stamp, topology: &Topology) -> (Picture, Vec<DsChangeEvent>) {
         let number = self.number + 1;
         let mut events = Vec::new();
@@ -155,14 +154,14 @@ impl Picture {
                 },
             );
         }
-        // Who is lost comes first: nobody is told of a new primary while he still trusts the old one.
+        // Report the loss of the old primary before the new primary.
         events.sort_by_key(|event| event.new.is_writable());
         let last = LastTopology { stamp, topology: topology.clone() };
         (Picture { number, last: Some(last), servers }, events)
     }
 
-    /// Whether a connection to the server `name` that was opened by the picture `opened` is still good, and for writes too
-    /// where `writes`. One that was lost in between is not, whatever it is now: its server was fenced or dead.
+    /// Whether a connection to `name` from snapshot `opened` is still valid, for writing if `writes` is set. Any loss
+    /// in between invalidates it, because the server was fenced or dead.
     pub(super) fn still_good(&self, name: &str, opened: u64, writes: bool) -> bool {
         self.servers.get(name).is_some_and(|server| {
             server.state.is_available()
@@ -171,8 +170,8 @@ impl Picture {
         })
     }
 
-    /// Whether the server `name` is the primary and there is a replica to read from instead, and one of the two has come to that since the picture
-    /// `opened`. Where both were so all the while, the replica may lag too much for who reads, or let nobody in.
+    /// Whether `name` is the primary, a readable replica exists, and either is new since snapshot `opened`. If neither
+    /// is new, the reader already passed over that replica, perhaps for lag or refused logins.
     pub(super) fn outgrown(&self, name: &str, opened: u64) -> bool {
         let primary = self.servers.get(name).filter(|server| server.state.is_writable());
         let mut replicas = self.servers.values().filter(|it| it.state.is_readable() && !it.state.is_writable());
@@ -180,8 +179,8 @@ impl Picture {
     }
 }
 
-/// What clients are to take a member for. A primary that is about to be switched takes writes for some milliseconds still: what is under way
-/// ends, and whatever began there now would be refused.
+/// Returns a member's state for clients. A draining primary counts as `Read`. It stays writable for a few milliseconds
+/// so that running work can finish, but new work would be rejected.
 fn state(topology: &Topology, name: &str, member: &Member) -> DsState {
     if is_closing(topology, name) { DsState::Read } else { DsState::from(member.state) }
 }
@@ -198,7 +197,7 @@ impl fmt::Display for Picture {
     }
 }
 
-/// The lag that an agent has published of its replica, and when that was seen.
+/// A replica's published lag, and when it was seen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Lag {
     pub(super) published: Duration,
@@ -206,7 +205,7 @@ pub(super) struct Lag {
 }
 
 impl Lag {
-    /// It grows until the agent publishes a smaller one: an agent that has stopped says nothing of a replica that falls behind.
+    /// Returns the lag plus the age of the report, since a stopped agent cannot report that its replica falls behind.
     pub(super) fn at(self, now: Moment) -> Duration {
         self.published + now.since(self.seen)
     }
@@ -243,7 +242,7 @@ mod tests {
         }
     }
 
-    /// `db1=READ_WRITE db2=READ@other`: the part after `@` is another server of that name.
+    /// Parses `db1=READ_WRITE db2=READ@other`. `@` puts a different server under that name.
     fn topology(text: &str) -> Topology {
         let member = |word: &str| {
             let (name, state) = word.split_once('=').unwrap();
@@ -259,7 +258,7 @@ mod tests {
         Tree::new("/mysql-ha", "orders").topology(json.as_bytes()).unwrap()
     }
 
-    /// The pictures that these lead to, one after the other, and the events of the last step. `!` begins a new epoch.
+    /// Applies the steps, and returns the final snapshot and the last step's events. `!` starts a new epoch.
     fn after(steps: &[&str]) -> (Picture, String) {
         let mut last = (Picture::default(), Vec::new());
         let mut epoch = 1;
@@ -278,12 +277,12 @@ mod tests {
             (&["db1=READ_WRITE db2=READ"][..], "db2 NA>READ, db1 NA>READ_WRITE"),
             (&["db1=READ_WRITE db2=READ", "db1=READ_WRITE db2=READ"], ""),
             (&["db1=READ_WRITE db2=READ", "db1=NA db2=READ"], "db1 READ_WRITE>NA"),
-            // The new primary sorts first by name, and is told of last.
+            // The new primary sorts first by name but is reported last.
             (&["db1=READ db2=READ_WRITE", "db1=READ_WRITE db2=NA"], "db2 READ_WRITE>NA, db1 READ>READ_WRITE"),
             (&["db1=READ_WRITE db2=READ", "db1=READ_WRITE"], "db2 READ>NA"),
             (&["db1=READ", "db1=READ@new"], "db1 READ>NA, db1 NA>READ"),
             (&["db1=NA", "db1=READ@new"], "db1 NA>READ"),
-            // Lost and promoted again, read as one.
+            // A loss and a new promotion, coalesced into one update.
             (&["db1=READ_WRITE", "!db1=READ_WRITE"], "db1 READ_WRITE>NA, db1 NA>READ_WRITE"),
             (&["db1=READ_WRITE db2=READ", "!db1=READ db2=READ_WRITE"], "db1 READ_WRITE>READ, db2 READ>READ_WRITE"),
         ] {
@@ -305,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_connection_is_good_only_while_its_server_was_never_lost() {
-        // Opened by the first picture, to db1.
+        // The connection to db1 was opened under the first snapshot.
         for (steps, reads, writes) in [
             (&["db1=READ_WRITE"][..], true, true),
             (&["db1=READ_WRITE", "db1=READ_WRITE db2=READ"], true, true),
@@ -326,15 +325,15 @@ mod tests {
 
     #[test]
     fn the_primary_is_outgrown_by_its_readers_once_there_is_a_replica_that_was_not_there() {
-        // Opened by the first picture, to db1.
+        // The connection to db1 was opened under the first snapshot.
         for (steps, outgrown) in [
             (&["db1=READ db2=READ_WRITE"][..], false),
             (&["db1=READ db2=READ_WRITE", "!db1=READ_WRITE db2=NA"], false),
             (&["db1=READ db2=READ_WRITE", "!db1=READ_WRITE db2=NA", "db1=READ_WRITE db2=READ"], true),
-            // The last resort, when it was opened.
+            // The reader fell back to the primary.
             (&["db1=READ_WRITE db2=NA", "db1=READ_WRITE db2=READ"], true),
             (&["db1=READ_WRITE db2=NA", "db1=READ_WRITE db2=NA"], false),
-            // The same where db2 lags too much for its selector.
+            // The reader fell back because db2 lags too much.
             (&["db1=READ_WRITE db2=READ", "db1=READ_WRITE db2=READ"], false),
         ] {
             assert_eq!(after(steps).0.outgrown("db1", 1), outgrown, "{steps:?}");

@@ -1,7 +1,7 @@
-//! Connections that stay open between two uses, and follow the servers' states.
+//! A connection pool that tracks server states.
 //!
-//! The pool itself is `deadpool`'s: it makes its connections by whatever data source it is given, and closes a chosen part of
-//! them at any moment, which the client crate's own pool (one address, all or nothing) does not.
+//! It uses `deadpool`, which can connect through any data source and close selected connections. The `mysql_async` pool
+//! has one address and can only close all of them.
 
 use std::fmt;
 use std::future::Future;
@@ -23,16 +23,16 @@ use super::routing::outside;
 use super::source::{Connecting, DataSource};
 use crate::driver::contained;
 
-/// A connection that was taken within this time is given again without asking whether its server is still there.
+/// A connection that was checked out within this time is reused without a ping.
 const FRESH: Duration = Duration::from_millis(500);
-/// Before a data source is asked again that has nothing to give.
+/// The delay before retrying a data source that timed out.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How long an answer may take of a connection that is idle.
+/// The timeout for pinging, resetting or replacing an idle connection.
 const ANSWER: Duration = Duration::from_secs(1);
-/// A connection is replaced after this time at the earliest, and after twice as long at the latest.
+/// A connection is due for replacement at between one and two times this age.
 const KEPT: Duration = Duration::from_secs(300);
 
-/// How many connections a pool holds, and what becomes of those in use.
+/// A pool's size, timeout and behaviour on server loss.
 ///
 /// ```
 /// use std::time::Duration;
@@ -49,26 +49,26 @@ pub struct PoolOptions {
 }
 
 impl Default for PoolOptions {
-    /// At the most 10 connections, none in advance, 30 s.
+    /// At most 10 connections, none opened in advance, and a 30 s timeout.
     fn default() -> Self {
         Self { max: 10, min: 0, patience: Duration::from_secs(30), ends_when_lost: false }
     }
 }
 
 impl PoolOptions {
-    /// So many connections at the most, idle or in use; at least one.
+    /// Sets the maximum number of connections, idle or in use. 0 is treated as 1.
     #[must_use]
     pub fn max(self, max: usize) -> Self {
         Self { max: max.max(1), ..self }
     }
 
-    /// So many are opened in advance, now and whenever a server becomes available.
+    /// Sets how many connections to open in advance, at creation and whenever a server becomes available.
     #[must_use]
     pub fn min(self, min: usize) -> Self {
         Self { min, ..self }
     }
 
-    /// How long a caller waits for a connection, a failover and busy connections included.
+    /// Sets how long a caller waits for a connection, including during a failover or while the pool is exhausted.
     #[must_use]
     pub fn waiting_up_to(self, limit: Duration) -> Self {
         Self { patience: limit, ..self }
@@ -78,19 +78,19 @@ impl PoolOptions {
         self.patience
     }
 
-    /// Ends statements under way when their server is `NA`, instead of waiting for an answer ([`Connection::ending_when_lost`]).
+    /// Fails pending statements as soon as their server is `NA` ([`Connection::ending_when_lost`]).
     #[must_use]
     pub fn ending_when_lost(self) -> Self {
         Self { ends_when_lost: true, ..self }
     }
 }
 
-/// A pool of connections from any data source; cheap to clone. When a server is lost its connections are closed: idle ones at
-/// once, those in use when they are returned. When one becomes available the pool is filled.
+/// A pool of connections from any data source. Cheap to clone. When a server is lost, its idle connections are closed
+/// at once and the others on return. When a server becomes available, the pool is refilled.
 ///
-/// A connection comes back as new: an open transaction is rolled back, variables, locks and temporary tables of its session go, and its database is
-/// that of the account again. Of the account's options `setup` is done anew each time, `init` only once. One that is some minutes old is replaced when
-/// it comes back: so a replica that was lost gets its share of the readers again.
+/// A returned connection is reset. That rolls back its transaction, drops session variables, locks and temporary
+/// tables, and restores the default database. The account's `setup` queries run again, but `init` runs only once.
+/// Connections older than 5 to 10 minutes are replaced on return, so a recovered replica regains its share of reads.
 ///
 /// ```
 /// use std::time::Duration;
@@ -98,7 +98,7 @@ impl PoolOptions {
 /// # use mysql_ha_agent::datasource::*;
 /// # #[tokio::main]
 /// # async fn main() {
-/// #     // Nobody listens there.
+/// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     assert!(example(&watcher, Default::default()).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
@@ -119,13 +119,13 @@ struct Pooled {
     pool: Pool<Maker>,
     options: PoolOptions,
     runtime: Handle,
-    /// One at a time, or each would open its own `min`.
+    /// Serializes refills, which would otherwise each open `min` connections.
     filling: Mutex<()>,
 }
 
-/// What a pool registers with its data source: it closes the connections of what is lost and fills the pool by what is there.
+/// The listener that a pool registers with its data source. It closes connections to lost servers and refills the pool.
 ///
-/// A data source of your own keeps it, and tells it of each change:
+/// A custom data source should keep it and notify it of each change:
 ///
 /// ```
 /// use std::sync::{Arc, mpsc};
@@ -179,7 +179,7 @@ impl DsListener for PoolListener {
     }
 }
 
-/// Makes and checks the connections of one pool.
+/// Creates and validates a pool's connections.
 pub(super) struct Maker(Arc<dyn DataSource>);
 
 impl Maker {
@@ -193,13 +193,13 @@ impl Manager for Maker {
     type Error = Error;
 
     async fn create(&self) -> Result<Opened, Error> {
-        // Whoever asks for it may stand in a reading scope, and another is given it later.
+        // The caller may be in a read-only scope, but other callers will reuse this connection.
         Ok(outside(self.0.get_connection()).await?.into_opened())
     }
 
     async fn recycle(&self, opened: &mut Opened, metrics: &Metrics) -> RecycleResult<Error> {
         let fresh = metrics.last_used() < FRESH;
-        // Asked again after the answer: its server may have been lost meanwhile.
+        // Check again after the ping: the server may have been lost meanwhile.
         let alive = self.wants(opened)
             && (fresh || matches!(timeout(ANSWER, opened.ping()).await, Ok(Ok(()))) && self.wants(opened));
         if alive { Ok(()) } else { Err(RecycleError::message("the connection is no longer usable")) }
@@ -207,29 +207,29 @@ impl Manager for Maker {
 }
 
 impl ConnectionPool {
-    /// A pool of connections from `source`, on the present tokio runtime.
+    /// Creates a pool of connections from `source` on the current tokio runtime.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// Outside a tokio runtime.
     #[must_use]
     pub fn new(source: impl DataSource + 'static, options: PoolOptions) -> Self {
         let source: Arc<dyn DataSource> = Arc::new(source);
         let pool = Pool::builder(Maker(Arc::clone(&source))).max_size(options.max).queue_mode(QueueMode::Fifo).build();
         let pool = pool.expect("a pool without timeouts needs no runtime");
         let pooled = Arc::new(Pooled { pool, options, runtime: Handle::current(), filling: Mutex::default() });
-        // Before the first filling: a change in between is heard of.
+        // Register before the first fill, so that no change is missed.
         source.add_listener(Arc::new(PoolListener(Arc::downgrade(&pooled))));
         pooled.fill();
         Self { pooled, patience: options.patience }
     }
 
-    /// The same pool, for a caller that waits so long for a connection.
+    /// Returns a handle to the same pool that waits up to `limit` for a connection.
     #[must_use]
     pub fn waiting_up_to(&self, limit: Duration) -> Self {
         Self { pooled: Arc::clone(&self.pooled), patience: limit }
     }
 
-    /// What `ask` gives, which is asked again until the caller's limit is over.
+    /// Calls `ask`, and retries its timeouts until the caller's timeout expires.
     async fn in_time<T, F>(&self, ask: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, PoolError<Error>>>,
@@ -239,7 +239,7 @@ impl ConnectionPool {
         let found = timeout(self.patience, async {
             loop {
                 match ask().await {
-                    // The data source's own patience is over, and not the caller's.
+                    // The data source timed out, but the caller has not.
                     Err(PoolError::Backend(error @ Error::NoneInTime { .. })) => last = Some(error),
                     other => return other,
                 }
@@ -249,7 +249,7 @@ impl ConnectionPool {
         match found.await {
             Ok(Ok(given)) => Ok(given),
             Ok(Err(PoolError::Backend(error))) => Err(error),
-            // Nothing else is set up that could fail.
+            // With this pool configuration, only the timeout can get here.
             Ok(Err(_)) | Err(_) => Err(last.unwrap_or_else(|| Error::NoneInTime {
                 wanted: "a pooled connection".to_owned(),
                 waited: begun.elapsed(),
@@ -260,7 +260,7 @@ impl ConnectionPool {
 }
 
 impl Pooled {
-    /// Opens what is missing of `min`, in the background. They are held until the last is there: else each would be given again.
+    /// Fills the pool to `min` in the background. Holds the connections meanwhile, or the pool would just reuse them.
     fn fill(self: &Arc<Self>) {
         if self.options.min == 0 {
             return;
@@ -271,11 +271,11 @@ impl Pooled {
             let mut opening = JoinSet::new();
             for _ in 0..pooled.options.min.min(pooled.options.max) {
                 let pool = pooled.pool.clone();
-                // Callers go first: where all places are taken there is nothing to fill.
+                // Callers have priority. If every slot is taken, there is nothing to fill.
                 let at_once = Timeouts { wait: Some(Duration::ZERO), ..Timeouts::default() };
                 opening.spawn(async move { pool.timeout_get(&at_once).await });
             }
-            // Those that are there are not kept from callers for long: the others may wait for a place on a full server.
+            // Do not withhold open connections for long. The rest may be waiting for a full server.
             let mut all: Vec<_> = opening.join_next().await.into_iter().collect();
             let soon = Instant::now() + ANSWER;
             while let Ok(Some(one)) = timeout_at(soon, opening.join_next()).await {
@@ -288,13 +288,13 @@ impl Pooled {
     }
 }
 
-/// Closes the idle connections that would not be given any more.
+/// Closes idle connections that are no longer valid.
 fn close_unwanted(pool: &Pool<Maker>) {
     let unwanted = pool.retain(|opened, _| pool.manager().wants(opened)).removed;
     unwanted.into_iter().for_each(|opened| close(opened.conn));
 }
 
-/// Takes a connection back that its user has dropped.
+/// Returns a dropped connection to its pool.
 pub(super) fn give_back(object: Object<Maker>) {
     let runtime = Handle::try_current().ok().filter(|_| !std::thread::panicking());
     let Some(runtime) = runtime.filter(|_| object.is_good()) else {
@@ -303,8 +303,8 @@ pub(super) fn give_back(object: Object<Maker>) {
     let mut returning = Returning(Some(object));
     runtime.spawn(async move {
         let Some(object) = &mut returning.0 else { return };
-        // Also rolls back, at once and not when somebody needs it next: its locks would be held until then. And unlike a reset it
-        // brings the account's own database and character set back.
+        // `change_user` rolls back now, which releases locks before the next checkout. Unlike a reset, it also restores
+        // the default database and character set.
         let reset = contained(object.conn.change_user(ChangeUserOpts::default()));
         let clean = matches!(timeout(ANSWER, reset).await, Ok(Ok(())));
         if let Some(pool) = Object::pool(object).filter(|_| clean) {
@@ -312,28 +312,28 @@ pub(super) fn give_back(object: Object<Maker>) {
                 replace(object, &pool).await;
             }
             drop(returning.0.take());
-            // It may have been lost after the pool was checked and before it was back.
+            // The server may have been lost while this connection was being reset.
             close_unwanted(&pool);
         }
     });
 }
 
-/// For how long the connection of this number is kept. Those of a pool are opened together, and are not to be replaced together.
+/// Returns the lifetime for a connection id. The jitter keeps a pool's connections from expiring together.
 fn kept(number: u32) -> Duration {
     KEPT + KEPT * (number % 64) / 64
 }
 
-/// Puts a new connection in its place, to whomever the data source gives now. Where there is none in time it stays.
+/// Replaces the connection with a new one from the data source. Keeps it on an error or timeout.
 async fn replace(object: &mut Object<Maker>, pool: &Pool<Maker>) {
-    // And stays for as long again: on a full server each return would wait for a new one in vain.
+    // Restart its lifetime even on failure. Otherwise every return would wait in vain on a full server.
     object.since = Instant::now();
     if let Ok(Ok(new)) = timeout(ANSWER, pool.manager().create()).await {
         close(std::mem::replace(&mut **object, new).conn);
     }
 }
 
-/// Closed unless it is taken out: whatever ends the task, the caller's runtime included, nobody gets a connection with a transaction that another
-/// has begun.
+/// Closes the connection on drop unless it was taken out. However the reset task ends, even by runtime shutdown, no
+/// caller inherits an open transaction.
 struct Returning(Option<Object<Maker>>);
 
 impl Drop for Returning {
@@ -352,7 +352,7 @@ impl DataSource for ConnectionPool {
         })
     }
 
-    /// A connection of its own, outside of the pool; what the options say of a caller's limit and of a lost server holds for it as well.
+    /// Opens an unpooled connection. The pool's timeout and `ending_when_lost` option still apply.
     fn get_connection_as<'a>(&'a self, user: &'a str, password: &'a str) -> Connecting<'a> {
         Box::pin(async move {
             let source = &self.pooled.pool.manager().0;

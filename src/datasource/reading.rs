@@ -1,4 +1,4 @@
-//! What holds for a connection that was given inside a reading scope.
+//! Rejects writes on connections from a read-only scope.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use mysql_async::{Conn, Error as Mysql};
 use super::error::{Error, is_read_only};
 use super::statement::Shown;
 
-/// The scope's key, and whether the server knows that this session only reads.
+/// The scope's key, and whether the MySQL session has been set read-only.
 pub(super) struct Reading {
     key: Arc<str>,
     sealed: bool,
@@ -19,9 +19,9 @@ impl Reading {
         Self { key, sealed: false }
     }
 
-    /// Refuses what shows that it writes. What does not show it is left to the server, which refuses it then, be it a replica or the
-    /// primary as the last resort, where a `SELECT` of a function may write as well (`writable`). A pool takes that back with everything else that
-    /// belongs to the session.
+    /// Rejects recognizable writes. For an unclassified statement it sets the session read-only, so that the server
+    /// decides. On a `writable` server it does so for reads too, because a `SELECT` can call a function that writes.
+    /// The pool's session reset undoes the setting.
     pub(super) async fn admit(&mut self, shown: Shown, writable: bool, conn: &mut Conn) -> mysql_async::Result<()> {
         match shown {
             Shown::Write(word) => Err(self.refusal(format!("{word} was not sent"))),
@@ -34,7 +34,7 @@ impl Reading {
         }
     }
 
-    /// In our own words where the server has refused a write.
+    /// Converts the server's rejection of a write into `Error::WriteWhileReading`.
     pub(super) fn explain(&self, error: Mysql) -> Mysql {
         match &error {
             // Cannot execute statement in a READ ONLY transaction.

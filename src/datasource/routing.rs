@@ -1,4 +1,4 @@
-//! Sends the calls inside a scope to a server that is named there, and all others to the primary.
+//! Routes calls inside a scope to the server it names, and all others to the primary.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,22 +16,20 @@ use super::selector::{ActiveDsSelector, DsSelector, ReadingDsSelector, is_primar
 use super::source::{Connecting, DataSource, StateDataSource};
 use super::watcher::ZkWatcher;
 
-/// The key of whatever takes writes: where calls go that stand in no scope.
+/// The key of the primary, used outside any scope.
 const MASTER: &str = "master";
-/// The key of any replica; with a number, of that one.
+/// The key of any replica. A numeric suffix selects a specific one.
 const SLAVE: &str = "slave";
 
-/// Where connections lead is decided by the scope in which they are asked for: to the primary (`master`), unless
-/// [`RoutingDataSource::scope`] names another key. A scope is a future of its own and holds while that is being polled, so
-/// nothing of it is left behind, however it ends: by its result, an error, a panic, or because it is dropped. Work that is given to
-/// another task or thread stands in no scope there.
+/// Routes connections to the primary (`master`), unless [`RoutingDataSource::scope`] names another key. A scope applies
+/// only while its future is polled, so it cannot leak after completion, an error, a panic or cancellation. Other tasks
+/// and threads do not inherit it.
 ///
-/// Everything outside of `master` is for reading: a statement whose text shows that it writes is refused before it is sent, any other write by the
-/// server. The latter holds for whatever `exec_drop` and its like are given: the client crate does not show its text. A transaction is a reading one.
-/// Inside a transaction ([`run`](super::run)) no other key can be chosen: its connection is bound. Of a `START TRANSACTION` of your own nothing is
-/// known here.
+/// Every key but `master` is read-only, and so are its transactions. Recognizable writes are rejected before they are
+/// sent. The server rejects the rest, including those from `exec_drop` and similar methods, whose text `mysql_async`
+/// hides. The key cannot change inside [`run`](super::run). A manual `START TRANSACTION` is not tracked.
 ///
-/// It has a pool for each key. A [`ConnectionPool`] around it stands in no scope: what it keeps leads to `master`.
+/// Each key has its own pool. A [`ConnectionPool`] wrapped around this data source ignores scopes and uses `master`.
 ///
 /// ```
 /// use std::time::Duration;
@@ -39,7 +37,7 @@ const SLAVE: &str = "slave";
 /// # use mysql_ha_agent::datasource::*;
 /// # #[tokio::main]
 /// # async fn main() {
-/// #     // Nobody listens there.
+/// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     assert!(example(&watcher, Default::default()).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
@@ -57,7 +55,6 @@ const SLAVE: &str = "slave";
 pub struct RoutingDataSource(Arc<Routes>);
 
 struct Routes {
-    /// By key.
     sources: Mutex<BTreeMap<String, Arc<dyn DataSource>>>,
     cluster: Option<Cluster>,
 }
@@ -66,17 +63,17 @@ struct Cluster {
     watcher: ZkWatcher,
     account: OptsBuilder,
     options: PoolOptions,
-    /// The pools for one server each, made when they are first asked for.
+    /// Single-server pools, created on first use.
     servers: Mutex<BTreeMap<One, Arc<dyn DataSource>>>,
 }
 
-/// What holds for the calls inside.
+/// The routing context of the calls inside a scope.
 pub(super) struct Scope {
     of: RoutingDataSource,
     key: Arc<str>,
-    /// A transaction is under way.
+    /// A transaction is in progress, so the key cannot change.
     bound: bool,
-    /// Of another routing data source, perhaps.
+    /// The enclosing scope, which may belong to another routing data source.
     outer: Option<Arc<Scope>>,
 }
 
@@ -88,20 +85,24 @@ fn innermost() -> Option<Arc<Scope>> {
     INNERMOST.try_with(Clone::clone).ok().flatten()
 }
 
-/// Does `work` in no scope: what a pool opens is given to others later.
+/// Runs `work` outside any scope, because a pool's connections are reused by other callers.
 pub(super) async fn outside<T>(work: impl Future<Output = T>) -> T {
     INNERMOST.scope(None, work).await
 }
 
 impl RoutingDataSource {
-    /// `master` alone; [`RoutingDataSource::with`] adds others.
+    /// Creates a data source with only the `master` key. [`RoutingDataSource::with`] adds others.
     #[must_use]
     pub fn new(master: impl DataSource + 'static) -> Self {
         Self::of(None).with(MASTER, master)
     }
 
-    /// All of a cluster, each with a pool of its own: `master`; `slave` for any replica (the primary where there is none); `slave1`,
-    /// `slave2`, … for the members that are not the primary, in the order of their names; and each member by its own name.
+    /// Creates a data source for a cluster, with a pool for each of these keys:
+    ///
+    /// - `master`: the primary.
+    /// - `slave`: any replica, or the primary if there is none.
+    /// - `slave1`, `slave2`, …: the members other than the primary, sorted by name.
+    /// - A member's name: that member.
     #[must_use]
     pub fn of_cluster(watcher: &ZkWatcher, account: OptsBuilder, options: PoolOptions) -> Self {
         let cluster = Cluster { watcher: watcher.clone(), account, options, servers: Mutex::default() };
@@ -114,18 +115,18 @@ impl RoutingDataSource {
         Self(Arc::new(Routes { sources: Mutex::default(), cluster }))
     }
 
-    /// Sends what is asked for under `key` to `source`, from now on.
+    /// Routes `key` to `source` from now on.
     #[must_use]
     pub fn with(self, key: &str, source: impl DataSource + 'static) -> Self {
         locked(&self.0.sources).insert(key.to_owned(), Arc::new(source));
         self
     }
 
-    /// Does `work` with all its calls sent to `key`. Scopes can stand in each other: the innermost counts.
+    /// Runs `work` with its calls routed to `key`. Scopes can nest, and the innermost applies.
     ///
     /// # Errors
-    /// [`Error::UnknownKey`], [`Error::NoneInTime`] where it is not known yet which keys there are, and [`Error::Bound`] inside a transaction on
-    /// another key; `work` is not begun then.
+    /// [`Error::UnknownKey`], [`Error::NoneInTime`] if the members are not known in time, or [`Error::Bound`] inside a
+    /// transaction on another key. `work` is not started in these cases.
     pub async fn scope<T>(&self, key: &str, work: impl Future<Output = T>) -> Result<T, Error> {
         self.know_members(key).await?;
         self.source(key)?;
@@ -133,20 +134,20 @@ impl RoutingDataSource {
         if let Some(scope) = bound.as_ref().filter(|scope| *scope.key != *key) {
             return Err(Error::Bound { key: key.to_owned(), to: scope.key.to_string() });
         }
-        // The transaction binds what stands in it further on, too.
+        // A transaction pins nested scopes too.
         Ok(self.enter(key, bound.is_some(), work).await)
     }
 
-    /// The same, but an unknown key is taken for `master`.
+    /// Like `scope`, but an unknown key falls back to `master`.
     ///
     /// # Errors
-    /// [`Error::NoneInTime`] and [`Error::Bound`], as there.
+    /// [`Error::NoneInTime`] or [`Error::Bound`], as for `scope`.
     pub async fn scope_or_master<T>(&self, key: &str, work: impl Future<Output = T>) -> Result<T, Error> {
         self.know_members(key).await?;
         self.scope(if self.source(key).is_ok() { key } else { MASTER }, work).await
     }
 
-    /// Right after the start `topology` has not been read yet, and no member's name would be known.
+    /// Waits for the first `topology` if `key` might refer to a member.
     async fn know_members(&self, key: &str) -> Result<(), Error> {
         let Some(cluster) = self.0.cluster.as_ref().filter(|_| !locked(&self.0.sources).contains_key(key)) else {
             return Ok(());
@@ -161,7 +162,7 @@ impl RoutingDataSource {
         })
     }
 
-    /// Does `work` in a transaction on the present key.
+    /// Runs `work` with the current key pinned by a transaction.
     pub(super) async fn bind<T>(&self, work: impl Future<Output = T>) -> T {
         let key = self.key();
         self.enter(&key, true, work).await
@@ -192,7 +193,7 @@ impl RoutingDataSource {
         }
         let cluster = self.0.cluster.as_ref();
         let members = cluster.map(|cluster| cluster.watcher.members()).unwrap_or_default();
-        // Asked each time: whoever names a member that was removed is refused, and does not wait for it.
+        // Resolve every time, so that a removed member fails at once instead of timing out.
         let server = cluster.and_then(|cluster| Some(cluster.server(One::of(key, &members)?)));
         server.ok_or_else(|| {
             let known = sources.keys().chain(&members).cloned().collect::<Vec<_>>().join(", ");
@@ -212,22 +213,22 @@ impl Cluster {
     }
 }
 
-/// Chooses one server and no other.
+/// Selects one specific server.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum One {
     /// By its name, whatever its role.
     Named(String),
-    /// The so many-th of those that are not the primary, from 1.
+    /// The nth member other than the primary, counting from 1.
     Replica(usize),
 }
 
 impl One {
-    /// Whom `key` means. A member's name goes first, should one be called `slave1`.
+    /// Resolves `key`. A member's name takes precedence, even if it is `slave1`.
     fn of(key: &str, members: &[String]) -> Option<Self> {
         if members.iter().any(|member| member == key) {
             return Some(Self::Named(key.to_owned()));
         }
-        // In one spelling only, or each would get a pool of its own.
+        // Accept only the canonical spelling of the number.
         let number: usize = key.strip_prefix(SLAVE)?.parse().ok()?;
         ((1..members.len()).contains(&number) && format!("{SLAVE}{number}") == key).then_some(Self::Replica(number))
     }
@@ -269,7 +270,7 @@ impl DataSource for RoutingDataSource {
         })
     }
 
-    /// Tells it of what `master` tells.
+    /// Registers the listener with the `master` data source.
     fn add_listener(&self, listener: Arc<dyn DsListener>) {
         if let Ok(master) = self.source(MASTER) {
             master.add_listener(listener);
@@ -296,7 +297,7 @@ mod tests {
     use super::super::{DsState, WatchOptions};
     use super::*;
 
-    /// Instead of a connection it says where it would lead.
+    /// A stub that returns its name in an error instead of connecting.
     #[derive(Debug)]
     struct Sign(&'static str);
 
@@ -321,7 +322,7 @@ mod tests {
         }
     }
 
-    /// One worker for all tasks: what one leaves behind on its thread the next one finds.
+    /// All tasks share one thread, so the next task would see any leaked thread-local state.
     #[tokio::test(flavor = "current_thread")]
     async fn nothing_of_a_scope_is_left_behind_whichever_way_it_ends() {
         let routing = signs();
@@ -388,7 +389,7 @@ mod tests {
         assert_eq!(reading.await.unwrap(), "slave1");
     }
 
-    /// Nobody listens there: the key may be right.
+    /// ZooKeeper is unreachable, so the key cannot be ruled out.
     #[tokio::test]
     async fn no_key_is_refused_while_the_members_are_not_known() {
         let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));

@@ -1,4 +1,4 @@
-//! Transactions that a role change does not make fail.
+//! Transactions that are retried across role changes.
 
 use std::future::Future;
 use std::ops::{Deref, DerefMut};
@@ -13,7 +13,7 @@ use super::connection::Connection;
 use super::error::{Error, UNNAMED, may_pass};
 use super::source::DataSource;
 
-/// Whether a transaction may be done more than once.
+/// A transaction's retry policy.
 ///
 /// ```
 /// use std::time::Duration;
@@ -28,27 +28,27 @@ pub struct Work {
 }
 
 impl Work {
-    /// Done twice it leaves what it leaves done once: `UPDATE … SET state = 'paid' WHERE id = 7`, or an `INSERT` under a key of its own
-    /// with `ON DUPLICATE KEY UPDATE`. It is begun again where a role change broke it, also where it may have been committed.
+    /// For work that is safe to repeat, such as `UPDATE … SET state = 'paid' WHERE id = 7` or an `INSERT` with a unique
+    /// key and `ON DUPLICATE KEY UPDATE`. It is retried after a role change, even if it may have committed.
     #[must_use]
     pub fn idempotent() -> Self {
         Self { idempotent: true, limit: Duration::from_secs(30) }
     }
 
-    /// Begun again only where its work had not begun. A failure says nothing of whether it was committed.
+    /// Retries only if the work had not started. After an error, the transaction may or may not have committed.
     #[must_use]
     pub fn once() -> Self {
         Self { idempotent: false, ..Self::idempotent() }
     }
 
-    /// No further attempt is begun after this time, and no connection for one is waited for any longer; 30 s where nothing is said. The first
-    /// connection is waited for as long as the data source does.
+    /// Sets the time limit for starting retries, including the wait for their connections. The default is 30 s. The
+    /// first connection uses the data source's timeout.
     #[must_use]
     pub fn within(self, limit: Duration) -> Self {
         Self { limit, ..self }
     }
 
-    /// Whether to begin again after `failure`, `elapsed` after the call.
+    /// Whether to retry after `failure`. `elapsed` is the time since `run` was called.
     fn again(self, failure: &Failure, elapsed: Duration) -> bool {
         let harmless = !failure.begun || self.idempotent;
         let own = matches!(failure.error, Mysql::Other(_));
@@ -59,9 +59,9 @@ impl Work {
 /// An attempt that failed.
 struct Failure {
     error: Mysql,
-    /// Something of the work may have been done.
+    /// The work may have been partly executed.
     begun: bool,
-    /// Its server was lost meanwhile, whatever the error says: a killed statement is "interrupted".
+    /// The server was lost. The error may not show that: a killed statement is only "interrupted".
     lost: bool,
     at: String,
 }
@@ -72,9 +72,9 @@ impl From<Failure> for Error {
     }
 }
 
-/// The connection of a transaction that [`run`] has begun, lent to its work. It takes statements as a [`Connection`] does.
+/// The connection that [`run`] lends to its closure. It accepts statements like a [`Connection`].
 ///
-/// It is lent as a whole, not by reference: so the work can borrow what stands around it, and run in any task.
+/// It is passed by value, so that the closure can borrow from its environment and run in any task.
 ///
 /// ```
 /// # use mysql_ha_agent::datasource::*;
@@ -85,7 +85,7 @@ impl From<Failure> for Error {
 /// }
 /// # #[tokio::main]
 /// # async fn main() {
-/// #     // Nobody listens there.
+/// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     let primary = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
 /// #     let paid = run(&primary, Work::idempotent(), |transaction| pay(transaction, 7)).await;
@@ -94,7 +94,7 @@ impl From<Failure> for Error {
 /// ```
 #[derive(Debug)]
 pub struct Transaction {
-    /// None only while it is dropped.
+    /// `None` only during drop.
     connection: Option<Connection>,
     lender: Option<oneshot::Sender<Connection>>,
 }
@@ -115,7 +115,7 @@ impl DerefMut for Transaction {
 
 const LENT: &str = "a transaction holds its connection until it is dropped";
 
-/// Gives the connection back. Where nobody waits for it any more it is dropped, which rolls back.
+/// Returns the connection to `run`. If that has ended, the connection is dropped, which rolls back.
 impl Drop for Transaction {
     fn drop(&mut self) {
         if let (Some(connection), Some(lender)) = (self.connection.take(), self.lender.take()) {
@@ -124,17 +124,17 @@ impl Drop for Transaction {
     }
 }
 
-/// Does `work` in a transaction on a connection of `source`, and commits it; where `work` fails it is rolled back. What a role change
-/// has broken is begun again on the next server if it is [`Work::idempotent`], else the caller is told.
+/// Runs `work` in a transaction on a connection from `source`. Commits on success and rolls back on failure. If a role
+/// change interrupts [`Work::idempotent`] work, it is retried on the next server.
 ///
-/// An error of your own ends it: `mysql_async::Error::Other`.
+/// Return `mysql_async::Error::Other` to abort with an application error.
 ///
 /// ```
 /// use mysql_async::prelude::Queryable;
 /// # use mysql_ha_agent::datasource::*;
 /// # #[tokio::main]
 /// # async fn main() {
-/// #     // Nobody listens there.
+/// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     let primary = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector);
 /// #     let pool = ConnectionPool::new(primary, PoolOptions::default().waiting_up_to(std::time::Duration::from_millis(10)));
@@ -150,8 +150,8 @@ impl Drop for Transaction {
 /// ```
 ///
 /// # Errors
-/// There is no connection in time, `work` fails for another reason than a role change, or it is not to be done again. Where a connection for
-/// another attempt does not come in time, the error is that of the last attempt.
+/// No connection is available in time, `work` fails for a reason other than a role change, or a retry is not allowed.
+/// If connecting for a retry times out, the last attempt's error is returned.
 pub async fn run<T, F>(
     source: &(impl DataSource + ?Sized),
     kind: Work,
@@ -172,13 +172,13 @@ where
             return Err(failure.into());
         }
         let next = async {
-            // A server that refuses writes while `topology` still names it would be asked again and again without a pause.
+            // Avoid a busy loop against a read-only server that `topology` still lists as the primary.
             if let Some(used) = used {
                 used.lost_or_pause().await;
             }
             source.get_connection().await
         };
-        // Whichever limit ends first, the source's or the work's: the caller is to hear what became of the attempt.
+        // Whichever timeout expires first, report the failed attempt.
         connection = match timeout(kind.limit.saturating_sub(elapsed), next).await {
             Err(_) | Ok(Err(Error::NoneInTime { .. })) => return Err(failure.into()),
             Ok(given) => given?,
@@ -186,7 +186,7 @@ where
     }
 }
 
-/// The work's result, committed; else why not, and the connection, unless the work has kept it.
+/// Runs and commits `work` once. A failure includes the connection, unless the closure kept it.
 async fn attempt<T, F>(
     mut connection: Connection,
     work: &mut impl FnMut(Transaction) -> F,
@@ -219,8 +219,8 @@ where
         },
         Err(error) => error,
     };
-    // Now, and not when the connection is used next: its locks would be held until then. Where it fails somebody has ended the connection: a fence, as a
-    // rule, of which `topology` does not tell yet, while the error is but that of a statement that was interrupted.
+    // Roll back now to release locks. If that fails, the connection was killed, usually by a fence that `topology` does
+    // not show yet. The original error would only say "interrupted".
     let lost = !connection.is_good() || connection.query_drop("ROLLBACK").await.is_err();
     Err((Failure { error, begun: true, lost, at }, Some(connection)))
 }

@@ -1,4 +1,4 @@
-//! Finds a server, connects to it, and waits where there is none: the one loop behind every `get_connection`.
+//! The loop behind every `get_connection`: select a server, connect, and wait if there is none.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,29 +17,29 @@ use super::picture::Picture;
 use super::source::{NamedDataSource, ZkStateDataSource};
 use super::watcher::ZkWatcher;
 
-/// One attempt's limit: the client crate has none, and a frozen server accepts and says nothing.
+/// The timeout per attempt. `mysql_async` has none, and a stalled server accepts but never responds.
 const CONNECTING: Duration = Duration::from_secs(5);
-/// Whoever waits without end waits so long.
+/// The cap on an unlimited timeout.
 const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Between two attempts while `topology` stays as it is: a server that has just died, or that is not open to clients yet.
+/// The retry delay while `topology` is unchanged. The server may have just died, or not accept clients yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Between two looks at the replicas' lag, where that is followed: it changes while `topology` stays as it is.
+/// The polling interval for replica lag, which changes without a `topology` update.
 const LAG_PAUSE: Duration = Duration::from_millis(500);
 
-/// An attempt that has had no answer for so long is a reason to doubt its server.
+/// A server becomes suspect when an attempt gets no response for this long.
 const SILENT: Duration = Duration::from_millis(500);
-/// For so long a server that could not be connected to is the last choice.
+/// How long a suspect server remains the last choice.
 const DOUBTED: Duration = Duration::from_secs(10);
 
-/// Servers that could not be connected to from here, whatever `topology` says of them: unreachable from this host, full, or dead a moment
-/// ago. Without this a choice by the fewest connections would send everybody there.
+/// Suspect servers: those that this client failed to connect to, whatever `topology` says. They may be unreachable,
+/// full or just dead. A least-connections selector would otherwise send everyone there.
 #[derive(Debug, Default)]
 pub(super) struct Doubts(Mutex<BTreeMap<String, Doubt>>);
 
 #[derive(Debug)]
 struct Doubt {
     since: Instant,
-    /// What went wrong last.
+    /// The last error.
     why: String,
 }
 
@@ -50,7 +50,7 @@ impl Doubt {
 }
 
 impl Doubts {
-    /// Whether another is to be tried first. After a while one caller tries it again, ahead of all others.
+    /// Whether to prefer another server. Once per `DOUBTED`, one caller gets `false` and can try this one again.
     pub(super) fn doubts(&self, name: &str) -> bool {
         let mut all = locked(&self.0);
         match all.get_mut(name) {
@@ -63,18 +63,18 @@ impl Doubts {
         }
     }
 
-    /// The same for who does not try it: nobody's turn is taken. It lasts until somebody gets through. That nobody has tried for a while makes the
-    /// server no better, and a pool would close all that it keeps open to others.
+    /// Whether the server is suspect, without using up the periodic retry. This does not expire: time alone proves no
+    /// recovery, and a pool would close all its fallback connections.
     pub(super) fn still_doubts(&self, name: &str) -> bool {
         locked(&self.0).contains_key(name)
     }
 
-    /// The server is back, or another one: what was known of it counts no more.
+    /// Clears the suspicion after the server has returned or been replaced.
     pub(super) fn forget(&self, name: &str) {
         locked(&self.0).remove(name);
     }
 
-    /// What an attempt has come to. A server that refuses an account is there: one caller's wrong password is no reason for others to go elsewhere.
+    /// Records an attempt's result. An account error proves that the server is up, and must not divert other callers.
     fn note(&self, name: &str, failure: Option<&Mysql>) {
         let mut all = locked(&self.0);
         match failure.filter(|error| !is_of_the_account(error)) {
@@ -86,8 +86,8 @@ impl Doubts {
     }
 }
 
-/// What went wrong lately, to stand behind what is known of the cluster. A pool's caller may give up long before the search does, which tells it at
-/// its end alone.
+/// Formats recent connection errors as a suffix to the cluster state. A pool's caller may time out long before the
+/// search ends and reports them.
 impl fmt::Display for Doubts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let all = locked(&self.0);
@@ -96,19 +96,19 @@ impl fmt::Display for Doubts {
     }
 }
 
-/// Where to look, what for, and how long to go on.
+/// The parameters of one search.
 pub(super) struct Search<'a> {
     pub(super) watcher: &'a ZkWatcher,
     /// Whether the connection is for writes.
     pub(super) writes: bool,
     pub(super) patience: Duration,
-    /// Where it is noted who could not be connected to.
+    /// Records connection failures.
     pub(super) doubts: &'a Doubts,
 }
 
 impl Search<'_> {
-    /// Connects by `open`, which is given an address, to whomever `pick` names, asked anew after each change and each failure. With no
-    /// patience at all there is one attempt.
+    /// Calls `open` with the address of the server that `pick` returns. Picks again after each change or failure. A
+    /// zero timeout allows one attempt.
     pub(super) async fn run<T, F>(
         self,
         wanted: impl Fn() -> String,
@@ -124,7 +124,7 @@ impl Search<'_> {
         let mut pictures = self.watcher.picture();
         let mut last = None;
         loop {
-            // Marked as seen *before* the look: a change that comes after it ends the waiting below at once.
+            // Mark it seen *before* picking, so that any later change ends the wait below.
             let picture = Arc::clone(&pictures.borrow_and_update());
             let mut pause = if self.watcher.follows_lag() { LAG_PAUSE } else { patience };
             if let Some(source) = pick() {
@@ -142,7 +142,7 @@ impl Search<'_> {
                         last = Some(format!("{at}: {error}; "));
                         pause = RETRY_PAUSE;
                     }
-                    // A server that is full for this account, or does not let this host in: another may.
+                    // This server limits the account's connections or blocks this host. Another may accept.
                     Err((at, error)) if !self.patience.is_zero() && self.names_another(&name, &pick) => {
                         last = Some(format!("{at}: {error}; "));
                         pause = Duration::ZERO;
@@ -150,7 +150,7 @@ impl Search<'_> {
                     Err((at, error)) => return Err(Error::Mysql { at, error }),
                 }
             }
-            // Ends in the moment of a change, or after the pause; which of them does not matter.
+            // Wait for a change or the retry delay, whichever comes first.
             let _ = timeout_at(deadline.min(Instant::now() + pause), pictures.changed()).await;
             if Instant::now() >= deadline {
                 let seen = format!("{}{}", last.unwrap_or_default(), self.watcher.describe());
@@ -159,14 +159,14 @@ impl Search<'_> {
         }
     }
 
-    /// Whether an attempt is worth it at another server than the one that has just refused: one that nobody doubts, while that one is doubted.
+    /// Whether `refused` is suspect and `pick` now returns another server that is not.
     fn names_another(&self, refused: &str, pick: impl Fn() -> Option<ZkStateDataSource>) -> bool {
         self.doubts.still_doubts(refused)
             && pick().is_some_and(|other| other.name() != refused && !self.doubts.still_doubts(other.name()))
     }
 
-    /// None where the server was lost meanwhile: an attempt that hangs at a frozen one must not outlast its role, and a
-    /// connection that came about just before its server was fenced is of no use.
+    /// Makes one attempt. Returns `None` if the server is lost meanwhile. A hanging attempt must not outlast the
+    /// server's role, and a connection made just before a fence is useless.
     async fn connect<T, F>(
         &self,
         source: ZkStateDataSource,
@@ -195,8 +195,8 @@ impl Search<'_> {
         Err((origin.source.name().to_owned(), error))
     }
 
-    /// What `attempt` comes to. While it has no answer the server is doubted: a caller that gives up before the attempt does drops it, and the next
-    /// one would be sent there, too.
+    /// Awaits `attempt`, and marks the server suspect if it is slow. Otherwise a caller that gives up early would
+    /// record nothing, and the next caller would pick the same server.
     async fn doubting<T>(&self, name: &str, attempt: impl Future<Output = T>) -> T {
         let mut attempt = pin!(attempt);
         if let Ok(soon) = timeout(SILENT, &mut attempt).await {
@@ -207,7 +207,7 @@ impl Search<'_> {
     }
 }
 
-/// What is said of a server that accepts and says nothing, or that no packet reaches.
+/// The error for an unresponsive or unreachable server.
 fn silence() -> Mysql {
     std::io::Error::new(std::io::ErrorKind::TimedOut, "connection attempt timed out").into()
 }
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn a_server_is_doubted_that_is_full_but_not_for_a_wrong_password() {
         let doubts = Doubts::default();
-        // This host is blocked or not let in, or the account has no more connections there.
+        // The host is blocked or not allowed, or the account has reached its connection limit.
         for code in [1129, 1130, 1203, 1226] {
             doubts.note("db2", Some(&refusal(code)));
             assert!(doubts.doubts("db2"), "{code}");

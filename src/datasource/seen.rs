@@ -1,10 +1,10 @@
-//! A server as selectors see it, for their tests: nobody can connect to it.
+//! A stub server for selector tests. It cannot be connected to.
 
 use std::time::Duration;
 
 use super::{Connecting, DataSource, DsState, NamedDataSource, StateDataSource};
 
-/// Its name, its state, and by how many seconds it lags where that is known.
+/// The name, the state, and the lag in seconds if known.
 #[derive(Debug)]
 pub(crate) struct Server(pub(crate) &'static str, pub(crate) DsState, pub(crate) Option<u64>);
 

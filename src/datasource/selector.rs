@@ -1,12 +1,12 @@
-//! Which server of a group gives the next connection.
+//! Selectors, which choose the server for a group's next connection.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use super::source::StateDataSource;
 
-/// Chooses among the servers of a [`GroupDataSource`](super::GroupDataSource); can be your own. It is asked for each new connection, and again after each
-/// change while there is none to choose, so it only looks and never waits.
+/// Chooses among the servers of a [`GroupDataSource`](super::GroupDataSource). Applications may implement it. It is
+/// called for each new connection, and after each change while no server matches. It must not block.
 ///
 /// ```
 /// use mysql_ha_agent::datasource::{DsSelector, StateDataSource};
@@ -22,28 +22,28 @@ use super::source::StateDataSource;
 /// assert!(Reports.select(&[]).is_none());
 /// ```
 pub trait DsSelector: Send + Sync {
-    /// One of these, or none where the caller is to wait for a change. They come in the order of their names.
+    /// Returns a server, or `None` to make the caller wait for a change. `among` is sorted by name.
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource>;
 
-    /// Whether its connections are for writes, and so of no use any more where their server becomes read-only.
+    /// Whether its connections are for writes, and so become invalid when their server turns read-only.
     fn writes(&self) -> bool {
         false
     }
 
-    /// Whether it may choose anew among the others where the server that it has chosen cannot be connected to, whatever `topology` says of that. Not
-    /// where one server is meant and no other would do.
+    /// Whether to select again among the other servers after a connection failure, regardless of `topology`. Return
+    /// `false` if only one specific server will do.
     fn takes_another(&self) -> bool {
         true
     }
 
-    /// Whether a pool may give out a connection to `server` that it has kept: where that one would be chosen if it were alone.
+    /// Whether a pool may reuse a connection to `server`. By default, whether it would be selected if it were alone.
     fn keeps(&self, server: &dyn StateDataSource, among: &[&dyn StateDataSource]) -> bool {
         let _ = among;
         self.select(&[server]).is_some()
     }
 }
 
-/// The server that is available and takes writes: for everything that writes.
+/// Selects the writable server.
 ///
 /// ```
 /// use mysql_ha_agent::datasource::{ActiveDsSelector, DsSelector};
@@ -63,10 +63,9 @@ impl DsSelector for ActiveDsSelector {
     }
 }
 
-/// Spreads over the replicas: for reads that may lag behind a little.
+/// Selects replicas round-robin, for reads that tolerate some lag.
 ///
-/// A replica whose lag is not known is taken for one that exceeds every bound; that it is known takes
-/// [`WatchOptions::with_lag`](super::WatchOptions::with_lag).
+/// Unknown lag exceeds any limit. Lag is known only with [`WatchOptions::with_lag`](super::WatchOptions::with_lag).
 ///
 /// ```
 /// use std::time::Duration;
@@ -82,19 +81,19 @@ pub struct ReadingDsSelector {
 }
 
 impl ReadingDsSelector {
-    /// Only replicas that are no more than this behind the primary.
+    /// Selects only replicas that lag by at most `bound`.
     #[must_use]
     pub fn within(self, bound: Duration) -> Self {
         Self { bound: Some(bound), ..self }
     }
 
-    /// The primary as the last resort, where no replica will do.
+    /// Falls back to the primary if no replica qualifies.
     #[must_use]
     pub fn or_primary(self) -> Self {
         Self { or_primary: true, ..self }
     }
 
-    /// All that would do: replicas, or else the primary as the last resort.
+    /// Returns the qualifying replicas, or the primary if there are none and fallback is enabled.
     fn fit<'a>(&self, among: &[&'a dyn StateDataSource]) -> Vec<&'a dyn StateDataSource> {
         let near =
             |server: &dyn StateDataSource| self.bound.is_none_or(|bound| server.lag().is_some_and(|lag| lag <= bound));
@@ -119,7 +118,7 @@ impl DsSelector for ReadingDsSelector {
     }
 }
 
-/// One that is about to be switched is the primary until it has been.
+/// A primary that is draining for a switchover still counts.
 pub(super) fn is_primary(server: &dyn StateDataSource) -> bool {
     server.is_writable() || server.is_closing()
 }
@@ -136,7 +135,7 @@ mod tests {
         let reads = ReadingDsSelector::default;
         let near = || reads().within(Duration::from_secs(5));
         let all = [("db1", Na), ("db2", ReadWrite), ("db3", Read), ("db4", Read)];
-        // Who is chosen by four calls in a row.
+        // `expected` lists the results of four consecutive calls.
         for (what, selector, servers, expected) in [
             ("the active one", &ActiveDsSelector as &dyn DsSelector, &all[..], "db2 db2 db2 db2"),
             ("one that takes writes alone", &ActiveDsSelector, &[("db1", Read), ("db2", Write)], "db2 db2 db2 db2"),

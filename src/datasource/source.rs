@@ -1,4 +1,4 @@
-//! What every data source can do, and the one for a single server.
+//! The data source traits, and the data source for a single server.
 
 use std::fmt;
 use std::future::Future;
@@ -19,23 +19,23 @@ use super::state::DsState;
 use super::watcher::{Sink, ZkWatcher};
 use crate::driver;
 
-/// How long a caller waits who says nothing of it: longer than a failover whose host is lost takes with the agents' defaults.
+/// The default timeout. It outlasts a failover after a host failure, with the agents' default settings.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
-/// After so long without a packet from a server its host is asked for a sign of life, unless the account says otherwise: by itself the client crate
-/// asks nobody. Where only the network in between is cut, `topology` does not change, and who waits for an answer would wait without end.
+/// The default TCP keepalive time. `mysql_async` sets none. A partition between client and server does not change
+/// `topology`, so a statement would otherwise wait forever.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 
-/// A connection that is being made.
+/// A future that yields a connection.
 pub type Connecting<'a> = Pin<Box<dyn Future<Output = Result<Connection, Error>> + Send + 'a>>;
 
-/// Gives connections. Can be implemented for servers of any kind; a pool takes them all.
+/// A source of connections. It can be implemented for any kind of server, and any implementation can be pooled.
 ///
 /// ```
 /// use mysql_async::prelude::Queryable;
 /// # use mysql_ha_agent::datasource::*;
 /// # #[tokio::main]
 /// # async fn main() {
-/// #     // Nobody listens there.
+/// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     let db1 = ZkStateDataSource::new(&watcher, "db1", Default::default());
 /// #     let db1 = db1.waiting_up_to(std::time::Duration::from_millis(10));
@@ -48,18 +48,18 @@ pub type Connecting<'a> = Pin<Box<dyn Future<Output = Result<Connection, Error>>
 /// }
 /// ```
 pub trait DataSource: fmt::Debug + Send + Sync {
-    /// A connection with the account of this data source.
+    /// Returns a connection that uses this data source's account.
     fn get_connection(&self) -> Connecting<'_>;
 
-    /// A connection with another account.
+    /// Returns a connection that uses another account.
     fn get_connection_as<'a>(&'a self, user: &'a str, password: &'a str) -> Connecting<'a>;
 
-    /// Tells `listener` of every change of state from now on. A data source whose state never changes has nothing to tell.
+    /// Registers `listener` for future state changes. The default ignores it, which suits a static data source.
     fn add_listener(&self, listener: Arc<dyn DsListener>) {
         drop(listener);
     }
 
-    /// Whether a connection to `server` that was got here earlier, and is still good, would be given now: else a pool closes it.
+    /// Whether this data source would still choose `server`. If not, a pool closes even healthy connections to it.
     fn still_gives(&self, server: &str) -> bool {
         let _ = server;
         true
@@ -72,7 +72,7 @@ pub trait DataSource: fmt::Debug + Send + Sync {
 /// # use mysql_ha_agent::datasource::*;
 /// # #[tokio::main]
 /// # async fn main() {
-/// #     // Nobody listens there.
+/// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     let db1 = ZkStateDataSource::new(&watcher, "db1", Default::default());
 /// #     assert_eq!(label(&db1), "connections to db1");
@@ -86,13 +86,13 @@ pub trait NamedDataSource: DataSource {
     fn name(&self) -> &str;
 }
 
-/// A server of which it is known what may be done with it.
+/// A server with a known state.
 ///
 /// ```
 /// # use mysql_ha_agent::datasource::*;
 /// # #[tokio::main]
 /// # async fn main() {
-/// #     // Nobody listens there.
+/// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     let db1 = ZkStateDataSource::new(&watcher, "db1", Default::default());
 /// #     assert_eq!(replicas(&[db1]).count(), 0, "nothing has been read yet");
@@ -102,10 +102,10 @@ pub trait NamedDataSource: DataSource {
 /// }
 /// ```
 pub trait StateDataSource: NamedDataSource {
-    /// What may be done with it now.
+    /// Returns the current state.
     fn state(&self) -> DsState;
 
-    /// How far it is behind the primary; none where that is not known ([`super::WatchOptions::with_lag`]).
+    /// Returns the replication lag, if known ([`super::WatchOptions::with_lag`]).
     fn lag(&self) -> Option<Duration> {
         None
     }
@@ -120,21 +120,22 @@ pub trait StateDataSource: NamedDataSource {
         self.state().is_readable()
     }
 
-    /// Whether it takes writes.
+    /// Whether it is writable.
     fn is_writable(&self) -> bool {
         self.state().is_writable()
     }
 
-    /// Whether it is the primary still and about to be switched, which lasts for some milliseconds. Its state is [`DsState::Read`] then, but it is no
-    /// replica yet: the sessions that are there when it becomes one are ended.
+    /// Whether it is a primary that is draining for a switchover, which takes milliseconds. Its state is then
+    /// [`DsState::Read`], but it is not a replica yet. Its sessions are killed when it is demoted.
     fn is_closing(&self) -> bool {
         false
     }
 }
 
-/// One server of a cluster, in the state that `topology` gives it.
+/// One server of a cluster, with its state from `topology`.
 ///
-/// Where it is not available `get_connection` fails at once, or as soon as `topology` has been read; [`ZkStateDataSource::waiting_up_to`] lets it wait.
+/// If the server is unavailable, `get_connection` fails as soon as `topology` is known.
+/// [`ZkStateDataSource::waiting_up_to`] makes it wait instead.
 ///
 /// ```
 /// use std::sync::{Arc, mpsc};
@@ -142,7 +143,7 @@ pub trait StateDataSource: NamedDataSource {
 /// # use mysql_ha_agent::datasource::*;
 /// # #[tokio::main]
 /// # async fn main() {
-/// # // Nobody listens there.
+/// # // An unreachable address.
 /// # let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// let account = mysql_async::OptsBuilder::default().user(Some("app")).pass(Some("secret")).db_name(Some("shop"));
 /// let db2 = ZkStateDataSource::new(&watcher, "db2", account).waiting_up_to(Duration::from_secs(1));
@@ -169,12 +170,12 @@ struct Server {
     watcher: ZkWatcher,
     account: Opts,
     listeners: Listeners,
-    /// Why it could not be connected to; there is no other to choose.
+    /// Only used to report connection errors, since there is no other server to choose.
     doubts: Doubts,
 }
 
 impl ZkStateDataSource {
-    /// The server `name` of the cluster. Of the options everything counts but the address, which is that of `topology`.
+    /// Creates a data source for the member `name`. The address in `account` is replaced by the one in `topology`.
     #[must_use]
     pub fn new(watcher: &ZkWatcher, name: &str, account: OptsBuilder) -> Self {
         let source = Self::in_group(watcher, name, account.into());
@@ -183,7 +184,7 @@ impl ZkStateDataSource {
         source
     }
 
-    /// One that is told of changes by its group.
+    /// Creates a data source that receives changes through its group.
     pub(super) fn in_group(watcher: &ZkWatcher, name: &str, account: Opts) -> Self {
         let watcher = watcher.clone();
         let (listeners, doubts) = (Listeners::default(), Doubts::default());
@@ -191,13 +192,13 @@ impl ZkStateDataSource {
         Self { server: Arc::new(server), patience: Duration::ZERO }
     }
 
-    /// The same server, for a caller that waits so long for it to become available.
+    /// Returns a handle to the same server that waits up to `limit` for it to become available.
     #[must_use]
     pub fn waiting_up_to(&self, limit: Duration) -> Self {
         Self { server: Arc::clone(&self.server), patience: limit }
     }
 
-    /// Tells all its listeners of a change. Returns at once: each hears of it on a thread of its own.
+    /// Notifies all listeners without waiting. Each runs on its own thread.
     pub fn notify_listeners(&self, change: &DsChangeEvent) {
         self.server.listeners.notify(self.server.watcher.runtime(), change);
     }
@@ -212,7 +213,7 @@ impl ZkStateDataSource {
 
     fn connect(&self, account: Opts) -> Connecting<'_> {
         Box::pin(async move {
-            // Right after the start nothing is known of any server.
+            // Just after startup, `topology` has not been read yet.
             let (begun, mut pictures) = (Instant::now(), self.watcher().picture());
             let limit = if self.patience.is_zero() { PATIENCE } else { self.patience };
             let _ = timeout(limit, pictures.wait_for(|picture| !picture.servers.is_empty())).await.map(drop);
@@ -279,13 +280,13 @@ pub(super) fn with_user(account: &Opts, user: &str, password: &str) -> Opts {
     OptsBuilder::from_opts(account.clone()).user(Some(user)).pass(Some(password)).into()
 }
 
-/// The same options for the server at `address`, as agents write it: `host:port`, IPv6 in brackets.
+/// Returns the options for connecting to `address`, which is `host:port` with IPv6 in brackets.
 pub(super) fn at(account: &Opts, address: &str) -> Opts {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     OptsBuilder::from_opts(account.clone())
         .ip_or_hostname(host.trim_matches(['[', ']']))
         .tcp_port(port.parse().unwrap_or(3306))
-        // The client crate prefers either of them to the host.
+        // `mysql_async` would prefer either of these to the host name.
         .socket(None::<String>)
         .resolved_ips(None::<Vec<IpAddr>>)
         // Otherwise a connection to another host would be swapped for one to a local socket of the same name.

@@ -1,10 +1,10 @@
-//! What may be done with a server at this moment.
+//! Server states as clients see them.
 
 use std::fmt;
 
 use crate::core::records::MemberState;
 
-/// What may be done with a server at this moment, as `topology` has it.
+/// Whether a server accepts reads and writes, according to `topology`.
 ///
 /// ```
 /// use mysql_ha_agent::datasource::DsState;
@@ -17,7 +17,7 @@ use crate::core::records::MemberState;
 pub enum DsState {
     /// A replica that can be read from.
     Read,
-    /// Takes writes but should not be read from.
+    /// Writable, but should not be read from.
     Write,
     /// The primary: reads and writes.
     ReadWrite,
@@ -38,7 +38,7 @@ impl DsState {
         matches!(self, Self::Read | Self::ReadWrite)
     }
 
-    /// Whether it takes writes.
+    /// Whether it is writable.
     #[must_use]
     pub fn is_writable(self) -> bool {
         matches!(self, Self::Write | Self::ReadWrite)

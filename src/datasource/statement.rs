@@ -1,13 +1,13 @@
-//! What a statement shows of itself, before it is sent. Pure.
+//! Classifies SQL statements as reads or writes before they are sent.
 
-/// What a statement shows.
+/// A statement's class, judging by its text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shown {
-    /// It changes nothing.
+    /// A single statement that starts with a read keyword.
     Read,
-    /// It changes something: its first word says so.
+    /// A write, with its first keyword.
     Write(&'static str),
-    /// It may do either: the server has to judge it.
+    /// Unknown, so the server must decide.
     Hidden,
 }
 
@@ -33,13 +33,13 @@ const WRITES: &[&str] = &[
     "LOAD", "IMPORT",
 ];
 
-/// What `statement` shows by its first word.
+/// Classifies `statement` by its first keyword.
 pub(super) fn shown(statement: &[u8]) -> Shown {
     let text = after_comments(statement);
     let end = text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
     let word = std::str::from_utf8(&text[..end]).unwrap_or_default();
     let among = |words: &[&'static str]| words.iter().copied().find(|known| word.eq_ignore_ascii_case(known));
-    // More than one statement, or a semicolon in a text; which of them, the server knows.
+    // An inner semicolon may separate statements or be part of a string. Leave that to the server.
     let more = text.trim_ascii_end().strip_suffix(b";").unwrap_or(text).contains(&b';');
     match among(WRITES) {
         Some(word) => Shown::Write(word),
@@ -48,7 +48,7 @@ pub(super) fn shown(statement: &[u8]) -> Shown {
     }
 }
 
-/// Without what may stand ahead of the first word: blanks, brackets, comments. `/*!` and `/*+` are none.
+/// Skips leading whitespace, parentheses and comments. `/*!` and `/*+` do not count as comments.
 fn after_comments(mut text: &[u8]) -> &[u8] {
     loop {
         text = text.trim_ascii_start();

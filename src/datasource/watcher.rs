@@ -1,4 +1,4 @@
-//! Follows `topology` and tells everybody whom it concerns.
+//! Watches `topology` and notifies the data sources.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,12 +22,12 @@ use crate::zookeeper::session::{Auth, Link, Options, Readers};
 use crate::zookeeper::tree::Tree;
 use crate::zookeeper::viewer::Viewer;
 
-/// Between two looks that were asked for: a thousand connections that are refused at once are one hint.
+/// The minimum time between refreshes, so that a burst of rejected writes is coalesced.
 const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
-/// How long ZooKeeper may take to answer for the first time before what was kept is used: that could name a primary of before.
+/// How long to wait for ZooKeeper at startup before using the cached topology, which may name an old primary.
 const FIRST_ANSWER: Duration = Duration::from_secs(3);
 
-/// Which cluster to follow, and how.
+/// Which cluster to watch, and how to connect to ZooKeeper.
 ///
 /// ```
 /// use mysql_ha_agent::datasource::WatchOptions;
@@ -43,7 +43,7 @@ pub struct WatchOptions {
 }
 
 impl WatchOptions {
-    /// The cluster of that name (`cluster` in the agents' file), and the members of the ensemble, `host:port,…`.
+    /// Takes the agents' `cluster` name and the ZooKeeper hosts as `host:port,…`.
     #[must_use]
     pub fn new(cluster: &str, hosts: &str) -> Self {
         let session = Options {
@@ -57,42 +57,44 @@ impl WatchOptions {
         Self { tree: Tree::new("/mysql-ha", cluster), session, lag: false, kept: None }
     }
 
-    /// `zookeeper.root` of the agents' file, where it is not `/mysql-ha`.
+    /// Sets the agents' `zookeeper.root`. The default is `/mysql-ha`.
     #[must_use]
     pub fn root(self, root: &str) -> Self {
         Self { tree: Tree::new(root, self.tree.cluster()), ..self }
     }
 
-    /// Digest authentication: one of `zookeeper.auth.readers`, where not everybody may read `topology`.
+    /// Sets digest credentials for one of `zookeeper.auth.readers`. Needed if `topology` is not world-readable.
     #[must_use]
     pub fn user(mut self, user: &str, password: &str) -> Self {
         self.session.auth = Some(Auth { user: user.into(), password: password.into(), readers: Readers::World });
         self
     }
 
-    /// `zookeeper.op_timeout` of the agents' file, where it is not 1.2 s: one call's limit, and when a silent member is given up for another.
+    /// Sets the timeout for one call and for leaving a silent member, like `zookeeper.op_timeout`. The default is 1.2
+    /// s.
     #[must_use]
     pub fn op_timeout(mut self, limit: Duration) -> Self {
         self.session.op_timeout = limit;
         self
     }
 
-    /// TLS to ZooKeeper: the authorities that are trusted, and a certificate with its key where the members ask for one; all PEM.
+    /// Enables TLS to ZooKeeper. Takes PEM files: the trusted CAs, and optionally a client certificate and key.
     #[must_use]
     pub fn tls(mut self, ca: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Self {
         self.session.tls = Some(Files::new("zookeeper.tls", ca, identity));
         self
     }
 
-    /// Follows the replicas' lag as well, for a selector with a bound. It stands in `agents`, which changes with every heartbeat:
-    /// some reads a second, where `topology` alone costs none. With `zookeeper.auth` only the agents' own user may read it.
+    /// Also tracks replica lag, for selectors with a lag limit. This costs a few reads per second, because `agents`
+    /// changes with every heartbeat. With `zookeeper.auth`, only the agents' own user can read it.
     #[must_use]
     pub fn with_lag(self) -> Self {
         Self { lag: true, ..self }
     }
 
-    /// Begins with this where ZooKeeper does not answer within 3 s, or has no `topology` that can be read, until it does. `age`: for how long
-    /// it has not been known to be true, which [`ZkWatcher::age`] counts in. That of another cluster is passed over.
+    /// Sets a cached topology to start with if ZooKeeper does not answer within 3 s or has no readable `topology`.
+    /// `age` is the time since it was last known to be current, and is included in [`ZkWatcher::age`]. A topology of
+    /// another cluster is ignored.
     #[must_use]
     pub fn beginning_with(self, last: LastTopology, age: Duration) -> Self {
         let ours = last.topology.cluster == self.tree.cluster();
@@ -100,10 +102,10 @@ impl WatchOptions {
     }
 }
 
-/// Follows one cluster's `topology` by a watch, for all data sources that are made from it; cheap to clone. Its session with
-/// ZooKeeper ends with the last of them.
+/// Watches one cluster's `topology` for all data sources created from it. Cheap to clone. The ZooKeeper session ends
+/// when the last clone and data source are dropped.
 ///
-/// Without ZooKeeper the last `topology` stays in use; [`ZkWatcher::age`] tells how old it is.
+/// Without ZooKeeper the last `topology` stays in use. [`ZkWatcher::age`] returns its age.
 ///
 /// ```
 /// # use mysql_ha_agent::datasource::*;
@@ -122,7 +124,7 @@ pub struct ZkWatcher(Arc<Shared>);
 struct Shared {
     cluster: String,
     link: Link,
-    /// Whether the replicas' lag is followed, too.
+    /// Whether replica lag is tracked.
     lag: bool,
     picture: watch::Receiver<Arc<Picture>>,
     contact: Arc<RwLock<Contact>>,
@@ -131,18 +133,18 @@ struct Shared {
     runtime: Handle,
 }
 
-/// What is known beside the picture.
+/// Connection status and replica lag, which change independently of the snapshot.
 struct Contact {
-    /// Since when a change of `topology` could have been missed; none while it is followed.
+    /// Since when `topology` changes may have been missed. `None` while it is current.
     lost: Option<Moment>,
-    /// Since when ZooKeeper has been away; none while it answers.
+    /// Since when ZooKeeper has been unreachable. `None` while it is connected.
     away: Option<Moment>,
-    /// Why `topology` cannot be read although it answers.
+    /// Why `topology` is unreadable although ZooKeeper is connected.
     unreadable: Option<String>,
     lags: BTreeMap<String, Lag>,
 }
 
-/// A data source whose listeners are to be told of changes.
+/// A data source that forwards changes to its listeners.
 pub(super) trait Sink: Send + Sync {
     /// Some server's state has changed.
     fn process(&self, runtime: &Handle, change: &DsChangeEvent);
@@ -152,7 +154,7 @@ pub(super) trait Sink: Send + Sync {
 struct Concerned(Mutex<Vec<Weak<dyn Sink>>>);
 
 impl Concerned {
-    /// Those that are still there. The others go: a `Weak` keeps the memory of what it has led to.
+    /// Returns the live sinks. Prunes the others, because a `Weak` keeps its allocation alive.
     fn living(&self) -> MutexGuard<'_, Vec<Weak<dyn Sink>>> {
         let mut all = locked(&self.0);
         all.retain(|sink| sink.strong_count() > 0);
@@ -161,11 +163,11 @@ impl Concerned {
 }
 
 impl ZkWatcher {
-    /// Begins to follow, on the present tokio runtime, and returns at once. Until `topology` has been read every server is
-    /// [`DsState::Na`](super::DsState::Na), and whoever wants a connection waits.
+    /// Starts watching on the current tokio runtime and returns at once. Until `topology` has been read, every server
+    /// is [`DsState::Na`](super::DsState::Na) and connection requests wait.
     ///
     /// # Panics
-    /// Outside of a tokio runtime.
+    /// Outside a tokio runtime.
     #[must_use]
     pub fn start(options: WatchOptions) -> Self {
         let link = Link::open(options.session, now);
@@ -203,25 +205,24 @@ impl ZkWatcher {
         self.0.picture.borrow().epoch()
     }
 
-    /// For how long a change of `topology` could have been missed: zero while ZooKeeper is connected and has one that can be read, then the time
-    /// since.
+    /// Returns how long `topology` changes may have been missed. Zero while ZooKeeper is connected and it is readable.
     #[must_use]
     pub fn age(&self) -> Duration {
         self.contact(|contact| contact.lost.map_or(Duration::ZERO, |lost| now().since(lost)))
     }
 
-    /// The `topology` in use, to be kept for [`WatchOptions::beginning_with`]; none before one was read.
+    /// Returns the `topology` in use, if any, to persist for [`WatchOptions::beginning_with`].
     #[must_use]
     pub fn last_topology(&self) -> Option<LastTopology> {
         self.0.picture.borrow().last.clone().map(LastTopology::lasting)
     }
 
-    /// Asks ZooKeeper at once whether what is in use is still true: a server that refuses writes is a hint that it is not.
+    /// Requests a refresh from ZooKeeper. Call it when a rejected write suggests that the topology is stale.
     pub fn look_again(&self) {
         self.0.hint.notify_one();
     }
 
-    /// The newest picture and its changes.
+    /// Subscribes to the latest snapshot.
     pub(super) fn picture(&self) -> watch::Receiver<Arc<Picture>> {
         self.0.picture.clone()
     }
@@ -231,17 +232,17 @@ impl ZkWatcher {
         self.0.picture.borrow().servers.keys().cloned().collect()
     }
 
-    /// Whether the replicas' lag is followed. It changes without a new picture.
+    /// Whether replica lag is tracked. Lag changes without a new snapshot.
     pub(super) fn follows_lag(&self) -> bool {
         self.0.lag
     }
 
     pub(super) fn lag(&self, name: &str) -> Option<Duration> {
-        // Without ZooKeeper nobody can publish a smaller one: the last that is known stays in use, as all else does.
+        // Stop ageing the lag while ZooKeeper is unreachable, since no update could lower it.
         self.contact(|contact| contact.lags.get(name).map(|lag| lag.at(contact.away.unwrap_or_else(now))))
     }
 
-    /// What is known, in words, for an error.
+    /// Describes the known state for an error message.
     pub(super) fn describe(&self) -> String {
         let mut text = self.0.picture.borrow().to_string();
         let trouble = match self.0.link.why_down() {
@@ -258,7 +259,7 @@ impl ZkWatcher {
         &self.0.runtime
     }
 
-    /// Changes from now on are told to `sink`, as long as it lives.
+    /// Sends future changes to `sink` until it is dropped.
     pub(super) fn tell(&self, sink: Weak<dyn Sink>) {
         self.0.concerned.living().push(sink);
     }
@@ -274,7 +275,7 @@ impl fmt::Debug for ZkWatcher {
     }
 }
 
-/// The clock of this process; moments of it are compared with each other alone. There is room for those before its start, for what was kept.
+/// A process-local clock. It starts mid-range, so that a cached topology can be dated before startup.
 fn now() -> Moment {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     Moment(u64::MAX / 2) + START.elapsed()
@@ -287,9 +288,9 @@ struct Following {
     contact: Arc<RwLock<Contact>>,
     concerned: Arc<Concerned>,
     hint: Arc<Notify>,
-    /// What to begin with, and its age; none as soon as `topology` could be read.
+    /// The cached topology and its age. Cleared once it is used or `topology` has been read.
     kept: Option<(LastTopology, Duration)>,
-    /// A `topology` that seems older than the one in use, and since when there is nothing else to read.
+    /// An apparently older `topology`, and since when every read has returned it.
     doubted: Option<(Stamp, Moment)>,
 }
 
@@ -318,7 +319,8 @@ impl Following {
         }
     }
 
-    /// Beside this task, which goes on processing what comes. Where nothing can be read, everything is after the next connection.
+    /// Refreshes in a separate task, so that this one keeps running. Errors are ignored: a reconnect rereads
+    /// everything.
     fn look(&self) -> JoinHandle<()> {
         let viewer = self.viewer.clone();
         tokio::spawn(async move {
@@ -334,9 +336,9 @@ impl Following {
         self.take(last.stamp, &last.topology);
     }
 
-    /// What ZooKeeper says now.
+    /// Applies a new ZooKeeper snapshot.
     fn process(&mut self, seen: &Ensemble) {
-        // Before listeners are told of a change: whoever keeps a changed `topology` looks at its age first.
+        // Do this first: a listener that persists the new `topology` checks its age.
         self.note_contact(seen);
         if !seen.is_usable() {
             return self.reopen();
@@ -346,12 +348,13 @@ impl Following {
                 self.kept = None;
                 self.weigh(read);
             }
-            // ZooKeeper has answered: there is nothing more to wait for.
+            // ZooKeeper has answered, so fall back to the cache without waiting.
             Node::Absent | Node::Unreadable { .. } => self.recall(),
         }
     }
 
-    /// ZooKeeper is lost just before a planned switch: the primary may write on for the whole outage, and nobody else would be led to.
+    /// Cancels a drain when ZooKeeper is lost. The primary may stay writable throughout the outage, and clients would
+    /// otherwise have no server for writes.
     fn reopen(&self) {
         let closing = self.picture.borrow().last.clone().filter(|last| last.topology.closing);
         if let Some(last) = closing.map(LastTopology::lasting) {
@@ -394,7 +397,7 @@ impl Following {
         }
     }
 
-    /// First the picture as a whole, by which connections are given and whoever waits is woken; then the listeners.
+    /// Publishes the new snapshot, which wakes waiting callers, and then notifies the listeners.
     fn take(&self, stamp: Stamp, topology: &Topology) {
         let (picture, changes) = self.picture.borrow().next(stamp, topology);
         info!(cluster = topology.cluster, %picture, "the topology has changed");
@@ -405,7 +408,6 @@ impl Following {
     }
 }
 
-/// None where it could be read.
 fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
     match topology {
         Node::Here(_) => None,
@@ -416,7 +418,7 @@ fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
     }
 }
 
-/// None for a server that does not answer its agent, or whose lag is not known.
+/// Returns `None` if the server is unhealthy or its lag is unknown.
 fn published_lag(agent: &Seen<crate::core::records::AgentRecord>) -> Option<Lag> {
     let server = agent.record.server.as_ref().filter(|server| server.healthy)?;
     Some(Lag { published: Duration::from_millis(server.lag_ms?), seen: agent.first_seen })
@@ -427,10 +429,10 @@ mod tests {
     use super::super::ZkStateDataSource;
     use super::*;
 
-    /// As an application does that makes one for each request, in months without a role change.
+    /// Models an application that creates a data source per request, for months without a role change.
     #[tokio::test]
     async fn data_sources_that_are_gone_leave_nothing_behind() {
-        // Nobody listens there.
+        // Nothing listens on this port.
         let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
         for _ in 0..100 {
             drop(ZkStateDataSource::new(&watcher, "db1", Default::default()));

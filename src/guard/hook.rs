@@ -1,4 +1,4 @@
-//! `hooks.fenced`, run by the guard where it has fenced: the agent that would is gone, as a rule. Where it lives both run it.
+//! Runs `hooks.fenced` after the guard fences, since the agent is usually down. If it is up, both run the hook.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::core::hooks::{Call, Event};
 use crate::core::reason::Reason;
 use crate::host::hook::Hook;
 
-/// The hook, and whether it still runs.
+/// The hook's configuration and its running task.
 #[derive(Debug)]
 pub struct FencedHook {
     command: Option<CommandLine>,
@@ -20,7 +20,7 @@ pub struct FencedHook {
 }
 
 impl FencedHook {
-    /// As the file has it.
+    /// Creates the hook from the configuration.
     #[must_use]
     pub fn new(config: &Config) -> Self {
         Self {
@@ -33,13 +33,13 @@ impl FencedHook {
         }
     }
 
-    /// The command in force from now on; one that runs goes on.
+    /// Updates the command and timeout. A running hook is not affected.
     pub fn change(&mut self, hooks: &Hooks) {
         self.command.clone_from(&hooks.fenced);
         self.limit = hooks.timeout;
     }
 
-    /// Starts it and waits for nothing. Not while it runs: a fence may be repeated many times a second.
+    /// Starts the hook in the background unless it is running. A fence may repeat many times per second.
     pub fn start(&mut self, reason: Reason) {
         let Some(CommandLine(words)) = self.command.clone() else { return };
         if self.running.as_ref().is_some_and(|running| !running.is_finished()) {
@@ -48,7 +48,7 @@ impl FencedHook {
         let environment = Call::blind(Event::Fenced, reason).environment(&self.cluster, &self.name).to_vec();
         let (hidden, limit) = (self.hidden.clone(), self.limit);
         self.running = Some(tokio::spawn(async move {
-            // The log has what came of it.
+            // `run` logs the result.
             let _ = Hook { name: Event::Fenced.name(), words: &words, environment, hidden: &hidden, limit }.run().await;
         }));
     }

@@ -1,4 +1,4 @@
-//! The guard's loop: look at the files, decide, ask the server where that matters, fence.
+//! The guard's control loop: read the files, decide, probe the server if necessary, and fence.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,19 +26,19 @@ use crate::host::{clock, memory};
 use crate::mysql::fault::Fault;
 use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, Report, limit_of_use};
 
-/// The longest time between two looks at the lease file, and between two questions to a server without a lease.
+/// The polling interval for the lease file, and for probing a server that has no lease.
 pub const LOOK: Duration = Duration::from_millis(250);
-/// One question's limit; a new login is part of it.
+/// The probe timeout, including any login.
 const ASK: Duration = KEEP_OPEN;
-/// Between two looks at whether an agent lives.
+/// The interval between checks that the agent is running.
 const AGENT: Duration = Duration::from_secs(1);
-/// Before a fence that failed, or was undone by somebody, is repeated.
+/// The delay before repeating a fence that failed or was undone.
 const AGAIN: Duration = Duration::from_millis(50);
 
-/// Why the guard ends: an exit code and a text for stderr.
+/// The guard's exit code and a message for stderr.
 pub type End = (Exit, String);
 
-/// Runs until it is told to stop. `path`: the configuration file, read again at SIGHUP.
+/// Runs the guard until it is stopped. `path` is the configuration file, which SIGHUP reloads.
 pub async fn run(config: Config, path: &Path) -> End {
     let boot_id = match clock::boot_id() {
         Ok(boot_id) => boot_id,
@@ -51,12 +51,12 @@ pub async fn run(config: Config, path: &Path) -> End {
     let presence = match Presence::take(&own_path) {
         Ok(presence) => Some(presence),
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
-            // Our predecessor, killed: a disk that hangs keeps it alive, and the lock with it. systemd is to try again, also where it has just gone.
+            // A killed predecessor may be stuck on a disk with the lock, or have just exited. Let systemd retry.
             let ends = presence::holder(&own_path).is_none_or(is_dying);
             let exit = if ends { Exit::No } else { Exit::Refused };
             return (exit, format!("another guard is already running for this server: {error}"));
         }
-        // It can guard without, and nobody sees that it does.
+        // Fencing works without the file.
         Err(error) => {
             warn!(
                 event = "presence", %error,
@@ -74,11 +74,10 @@ pub async fn run(config: Config, path: &Path) -> End {
         let pause = guard.turn().await;
         guard.settle();
         tokio::select! {
-            // Time: the lease's end comes near, or the next question is due.
+            // The fencing deadline or the next probe is due.
             () = sleep(pause) => {}
-            // mysqld, down at our start, has another socket than we look at.
+            // mysqld was down at startup and has appeared on another socket.
             why = &mut elsewhere => return (Exit::No, why),
-            // The operator has changed the file.
             Some(next) = reloads.recv() => guard.reload(&next),
             () = &mut stop => {
                 notify::stopping();
@@ -92,39 +91,37 @@ pub async fn run(config: Config, path: &Path) -> End {
     }
 }
 
-/// What the process keeps in memory.
+/// Which pages are resident in memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Footprint {
-    /// All that its start, or a reload, has touched.
+    /// Everything that startup or a reload touched.
     Start,
-    /// What it has touched since.
+    /// Only the pages touched since `settle`.
     Settled,
-    /// And what a fence needs.
+    /// Also the pages that a fence needs.
     Rehearsed,
-    /// And what a fence has touched: a mysqld that could not be closed costs a megabyte and a half of code and lists that nobody
-    /// needs afterwards.
+    /// Also the pages that a real fence touched. A full escalation leaves about 1.5 MB of unneeded code and data.
     Fenced,
 }
 
-/// The guard's state between two turns.
+/// The guard's state between cycles.
 struct Guard {
     files: Files,
     fence: Fence,
-    /// Where it is noted that a fence has ended mysqld.
+    /// Records that a fence killed mysqld.
     killed: KilledNote,
     memory: Memory,
     presence: Option<Presence>,
     notifier: Notifier,
-    /// What stands in its own file.
+    /// The content of the guard's state file.
     told: Told,
     boot_id: String,
     observe: bool,
     budget: Duration,
-    /// The row that decided last, for the log.
+    /// The rule that matched last, for the log.
     row: &'static str,
-    /// When the connections were seen to be open last.
+    /// When the fencing connections were last checked.
     kept: Moment,
-    /// How far it has come with keeping in memory what it needs, and nothing else.
     footprint: Footprint,
     /// The agent's pid as last seen, and when that was.
     agent: Option<(Option<u32>, Moment)>,
@@ -155,7 +152,7 @@ impl Guard {
         }
     }
 
-    /// One turn; how long to sleep after it.
+    /// Runs one cycle and returns how long to sleep.
     async fn turn(&mut self) -> Duration {
         let (verdict, answer) = self.decide().await;
         let pause = match verdict.action.clone() {
@@ -164,7 +161,7 @@ impl Guard {
                 self.footprint = Footprint::Fenced;
                 AGAIN
             }
-            // Not while it fences: what is given back may be needed by the next try.
+            // Release memory only once fencing is over, because a retry may need it.
             _ if self.footprint == Footprint::Fenced => {
                 self.footprint = Footprint::Start;
                 AGAIN
@@ -189,7 +186,7 @@ impl Guard {
         pause
     }
 
-    /// What is to be done now. The file is read before the clock: a freeze in between makes a lease older, never younger.
+    /// Decides the next action. Reads the file before the clock, so a pause in between can only age the lease.
     async fn decide(&mut self) -> (Verdict, Option<Answer>) {
         let lease = self.files.lease();
         let mut sight =
@@ -198,14 +195,14 @@ impl Guard {
         if matches!(verdict.action, Action::Rest(_)) {
             return (verdict, None);
         }
-        // Not at rest: from here on it matters whose server this is.
+        // A fence may follow, so check that the server is managed.
         sight.marker = self.files.marker().await;
         let verdict = step(&mut self.memory, &sight, clock::now());
         if verdict.action != Action::Ask {
             return (verdict, None);
         }
         let answer = self.ask(ASK).await;
-        // While it was asked a lease may have been taken.
+        // The agent may have acquired a lease during the probe.
         sight.lease = match answer {
             Answer::Writable { .. } => self.files.lease_by_any_name(clock::now()),
             _ => self.files.lease(),
@@ -214,7 +211,7 @@ impl Guard {
         (step(&mut self.memory, &sight, clock::now()), Some(answer))
     }
 
-    /// After the first turn, the first after a reload, and the first after a fence.
+    /// Trims and locks memory after startup, a reload or a fence.
     fn settle(&mut self) {
         if self.footprint != Footprint::Start {
             return;
@@ -233,19 +230,19 @@ impl Guard {
         match self.fence.look(limit).await {
             Ok((true, uuid)) => Answer::ReadOnly { uuid },
             Ok((false, uuid)) => Answer::Writable { uuid },
-            // One that shuts down listens no more and still answers commits: it is down when it has exited.
+            // During shutdown mysqld refuses connections but still completes commits. It is down only once it exits.
             Err(Fault::Refused { .. }) if !self.fence.process_lives() => Answer::Down,
             Err(fault) => Answer::Silent(fault.to_string()),
         }
     }
 
-    /// Keeps the fence's connections open, and knows the server's name, before they are needed.
+    /// Keeps the fencing connections open and learns the server's UUID before a fence needs them.
     async fn keep_open(&mut self, start: Option<Moment>, answered: Option<&Answer>) {
         let now = clock::now();
         let left = start.map_or(Duration::MAX, |start| start.until(now));
-        // Where nothing is ever fenced nothing is rehearsed either: an observer sends questions alone, and a rehearsal has a `KILL` in it.
+        // Observe mode must only read, and the rehearsal includes a `KILL`.
         let rehearses = self.footprint == Footprint::Settled && !self.observe;
-        // One for the question, one for each connection, and once the five of a rehearsal.
+        // Timeouts to allow for: the probe, one per connection, and five for a rehearsal.
         let uses = if rehearses { 8 } else { 3 };
         let Some(limit) = limit_of_use(left, uses).filter(|_| now.since(self.kept) >= KEEP_OPEN) else { return };
         self.kept = now;
@@ -256,13 +253,13 @@ impl Guard {
         let silent = matches!(answer, Answer::Down | Answer::Silent(_));
         let (lease, answer) = (self.files.lease(), Some(answer));
         let sight = Sight { lease, marker: Marker::Unknown, answer, observe: self.observe, budget: self.budget };
-        // For the memory alone; the next turn decides.
+        // Only update the state. The next cycle decides.
         let _ = step(&mut self.memory, &sight, clock::now());
         if !silent {
-            // What failed here is opened at the next try.
+            // The next attempt reopens a failed connection.
             let open = self.fence.keep_open(limit).await.is_ok();
             if open && rehearses && self.fence.rehearse(limit).await.is_ok() {
-                // What a fence does beside the ladder: a reading on a thread of its own, and a line of the log.
+                // Also preload the rest of the fencing path: a background read and a log line.
                 let marker = self.files.marker().await;
                 info!(event = "rehearsed", ?marker, "preloaded the fencing code");
                 self.footprint = Footprint::Rehearsed;
@@ -279,7 +276,7 @@ impl Guard {
     ) {
         let reason = if lease.is_some() { Reason::LeaseLost } else { Reason::WritableWithoutLease };
         let started = clock::now();
-        // First, so that the agent does not take what it sees meanwhile for somebody's hand, nor for done.
+        // Report first, so that the agent does not mistake a partial fence for a manual change or a finished one.
         self.memory.fence_begins(reason, started + within);
         self.tell();
         let (files, budget) = (&self.files, self.budget);
@@ -295,19 +292,19 @@ impl Guard {
             self.killed.note_beside(clock::now());
             self.memory.killed(life.in_boot(&self.boot_id), clock::now());
         }
-        // The agent would take it for an operator's read-only.
+        // Without the report, the agent would assume that an operator set read-only.
         let heard = self.tell() && self.files.is_of_our_name();
         if !heard && report.unmarked {
             self.fence.mark().await;
         }
-        // At a lease's end also where another was faster (the new primary, over the network): who would tell of it is gone, as a rule.
+        // At lease expiry, run the hook even if a remote fence came first. The local agent is usually down.
         if ended == Ended::Closed || (ended == Ended::NothingToDo && reason == Reason::LeaseLost) {
             self.hook.start(reason);
         }
         self.say_fenced(verdict, reason, &report, clock::now().since(started), answer);
     }
 
-    /// What became of a fence, after it.
+    /// Logs the result of a fence.
     fn say_fenced(
         &mut self,
         verdict: &Verdict,
@@ -358,8 +355,8 @@ impl Guard {
         self.notifier.status(&format!("fenced ({})", verdict.says));
     }
 
-    /// Writes down what the next guard and the agent are to know, where it has changed. In `run_dir`, which is no disk. False: nobody learns of
-    /// the change.
+    /// Writes a changed fence report for the agent and the next guard. `run_dir` is in memory, so this cannot stall on
+    /// a disk. Returns `false` if the change could not be written.
     fn tell(&mut self) -> bool {
         let Some(presence) = &self.presence else { return false };
         if self.told == self.memory.told {
@@ -387,7 +384,7 @@ impl Guard {
         }
     }
 
-    /// Says when an agent comes or goes. Nothing is decided by it: the lease is what counts.
+    /// Logs when the agent starts or stops. Decisions depend only on the lease.
     fn look_for_agent(&mut self) {
         let now = clock::now();
         let seen = match self.agent {

@@ -1,4 +1,4 @@
-//! The files that the guard looks at.
+//! Reads the lease file and the membership marker for the guard.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,14 +19,14 @@ use crate::host::state_dir::{StateDirError, copy, holder, member_in};
 pub struct Files {
     /// The lease file.
     pub lease_path: PathBuf,
-    /// The one of an agent that goes by our name.
+    /// The lease file of an agent with the guard's own name.
     own_path: PathBuf,
     state_dir: PathBuf,
     cluster: String,
     boot_id: String,
     lease: Option<Lease>,
     marker: Marker,
-    /// The agent's process: the one that has `state_dir`.
+    /// The agent's pid: the process that has locked `state_dir`.
     agent: Option<u32>,
     reading: Beside<(Result<Marker, StateDirError>, Option<u32>)>,
     complained: bool,
@@ -34,7 +34,7 @@ pub struct Files {
 }
 
 impl Files {
-    /// Reads nothing yet.
+    /// Sets up the paths without reading anything.
     #[must_use]
     pub fn new(config: &Config, boot_id: &str) -> Self {
         let own_path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
@@ -53,7 +53,7 @@ impl Files {
         }
     }
 
-    /// Whether the agent goes by our name, and so reads what we tell it.
+    /// Whether the agent has the guard's name, and therefore reads its fence reports.
     #[must_use]
     pub fn is_of_our_name(&self) -> bool {
         self.lease_path == self.own_path
@@ -93,7 +93,7 @@ impl Files {
         self.lease()
     }
 
-    /// The file in `run_dir` in which the process that has `state_dir` holds a lease.
+    /// Finds a file in `run_dir` with a valid lease of the process that has locked `state_dir`.
     fn lease_elsewhere(&self, now: Moment) -> Option<PathBuf> {
         let prefix = format!("{}-", self.cluster);
         let of_cluster =
@@ -103,7 +103,7 @@ impl Files {
         ours.next().map(|(path, _)| path)
     }
 
-    /// Whether the file shows a lease that holds: asked in the midst of a fence.
+    /// Whether the file shows a lease with more than `budget` left. Called during a fence.
     #[must_use]
     pub fn holds_again(&self, budget: Duration, now: Moment) -> bool {
         let state = lease_file::read(&self.lease_path).ok().flatten().and_then(Result::ok);
@@ -129,7 +129,7 @@ impl Files {
         }
     }
 
-    /// The marker, read anew; what was read last where the disk hangs or fails.
+    /// Rereads the marker. Returns the last known value if the disk hangs or fails.
     pub async fn marker(&mut self) -> Marker {
         let (folder, cluster) = (self.state_dir.clone(), self.cluster.clone());
         let read = move || (read_marker(&folder, &cluster), holder(&folder));
@@ -137,7 +137,7 @@ impl Files {
             let complained = std::mem::replace(&mut self.complained_of_marker, marker.is_err());
             match marker {
                 Ok(marker) => self.marker = marker,
-                // Read four times a second beside a replica.
+                // Warn only once: on a replica this runs four times per second.
                 Err(_) if complained => {}
                 Err(error) => warn!(event = "marker", %error, "cannot read member.json or copy.json in state_dir"),
             }
@@ -148,11 +148,11 @@ impl Files {
 }
 
 fn read_marker(state_dir: &std::path::Path, cluster: &str) -> Result<Marker, StateDirError> {
-    // Its data is being replaced, which lifts `super_read_only` while tables are dropped: a server without a lease that was read-only
-    // when that began (`core::rejoin`). Whatever the note says.
+    // A clone clears `super_read_only` to drop tables, and must not be fenced. The server was read-only and had no
+    // lease when it began (`core::rejoin`). Even a malformed clone record counts.
     match copy(state_dir) {
         Ok(None) => {}
-        // A disk that fails says nothing: what was known counts.
+        // An I/O error proves nothing, so keep the last known marker.
         Err(error @ StateDirError::Io { .. }) => return Err(error),
         Ok(Some(_)) | Err(_) => return Ok(Marker::Absent),
     }
@@ -218,7 +218,7 @@ mod tests {
         assert_eq!(files.lease(), None);
     }
 
-    /// Waits until the marker counts as this: a busy machine may have a reading given up, whose result comes with a later one.
+    /// Polls until the marker is `expected`. On a busy machine a read may time out and deliver its result later.
     async fn counts_as(files: &mut Files, expected: Marker) {
         for _ in 0..100 {
             if files.marker().await == expected {
@@ -250,7 +250,7 @@ mod tests {
         }
         write(r#"{"cluster": "orders", "server_uuid": "u", "adopted": true}"#);
         counts_as(&mut files, Marker::Of("u".into())).await;
-        // Its data is being replaced.
+        // A clone is in progress.
         std::fs::write(folder.path().join("copy.json"), "{").unwrap();
         counts_as(&mut files, Marker::Absent).await;
     }

@@ -1,4 +1,4 @@
-//! Work on files for those who may not wait for a disk: done on a thread beside, and waited for briefly.
+//! Runs file I/O on a background thread with a short timeout, for callers that must not block on a disk.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use tokio::time::{Instant, timeout_at};
 use super::clock;
 use crate::core::time::Moment;
 
-/// How long anything on a disk is waited for.
+/// How long a caller waits for disk I/O.
 pub const BRIEFLY: Duration = Duration::from_millis(50);
-/// Work that began longer ago has looked at what may be different by now. Not as short as a wait: a disk that is slow is to give an answer, too.
+/// Results of work older than this are discarded. Longer than `BRIEFLY`, so that a slow disk can still deliver.
 const STALE: Duration = Duration::from_secs(1);
 
-/// One piece of work at a time: a file system that hangs keeps one thread and not one more for each try.
+/// Runs one job at a time, so that a hung file system ties up only one thread.
 #[derive(Debug)]
 pub struct Beside<T> {
-    /// With its beginning.
+    /// The job and its start time.
     running: Option<(JoinHandle<T>, Moment)>,
 }
 
@@ -27,8 +27,8 @@ impl<T> Default for Beside<T> {
 }
 
 impl<T: Send + 'static> Beside<T> {
-    /// Starts the work and waits for it; where an earlier piece has not come back, waits for that one instead. None: it did not
-    /// come back in time, and its result is that of a call soon after. A call long after starts its work anew.
+    /// Starts `work` and waits briefly. If an earlier job is pending, waits for that instead. Returns `None` on a
+    /// timeout. A later call then gets the result or, if it is stale, starts again.
     pub async fn run(&mut self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let until = Instant::now() + BRIEFLY;
         if let Some((stale, _)) = self.running.as_mut().filter(|(_, begun)| clock::now().since(*begun) > STALE) {
@@ -48,7 +48,7 @@ mod tests {
 
     use super::*;
 
-    /// What is done at last: a busy machine may have each wait given up. Whatever runs counts as begun at `begun`.
+    /// Polls for a result, since any wait may time out on a busy machine. `begun` overrides the job's start time.
     async fn done(beside: &mut Beside<Result<u8, RecvError>>, begun: fn() -> Moment) -> Result<u8, RecvError> {
         loop {
             if let Some((_, at)) = &mut beside.running {

@@ -1,4 +1,4 @@
-//! The clocks of this host and the names made of them.
+//! The host's clocks, its boot id and process instance ids.
 
 use std::fs;
 use std::io;
@@ -9,7 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::core::status::Ages;
 use crate::core::time::{Moment, Wall};
 
-/// Now, on the clock that also counts suspend (`CLOCK_BOOTTIME`): a host that slept must find its lease over.
+/// Returns the time on `CLOCK_BOOTTIME`. It includes suspend, so a resumed host sees that its lease has expired.
 #[must_use]
 pub fn now() -> Moment {
     let time = clock_gettime(ClockId::Boottime);
@@ -18,26 +18,26 @@ pub fn now() -> Moment {
     Moment(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
 }
 
-/// Now for people: RFC 3339, UTC, milliseconds. Never compared.
+/// Returns the wall-clock time for display: RFC 3339 in UTC, with milliseconds.
 #[must_use]
 pub fn wall() -> Wall {
     Wall(format!("{:.3}", jiff::Timestamp::now()))
 }
 
-/// What lies between two wall clocks, for people; none where the second is not later, or one makes no sense.
+/// Returns the time between two timestamps, for display. `None` if it is negative or either is invalid.
 #[must_use]
 pub fn between(earlier: &Wall, later: &Wall) -> Option<Duration> {
     let (earlier, later): (jiff::Timestamp, jiff::Timestamp) = (earlier.0.parse().ok()?, later.0.parse().ok()?);
     Duration::try_from(later.duration_since(earlier)).ok()
 }
 
-/// How old is what hosts have written, as of now. An agent writes its record with each renewal, which takes three calls at the most.
+/// Returns the parameters for judging record ages. An agent publishes with each renewal, which takes up to three calls.
 #[must_use]
 pub fn ages(renew_interval: Duration, op_timeout: Duration) -> Ages {
     Ages { now: wall(), between, lives_within: renew_interval + op_timeout * 3 }
 }
 
-/// The present boot of this host, a UUID that changes with every boot.
+/// Returns the host's boot id, a UUID that changes with every boot.
 ///
 /// # Errors
 /// `/proc` is not mounted or not readable.
@@ -45,7 +45,7 @@ pub fn boot_id() -> io::Result<String> {
     read_id("/proc/sys/kernel/random/boot_id")
 }
 
-/// A name for this process that no other one has had: a random UUID from the kernel.
+/// Returns a new instance id: a random UUID from the kernel.
 ///
 /// # Errors
 /// `/proc` is not mounted or not readable.

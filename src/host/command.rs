@@ -1,7 +1,7 @@
-//! A command (`fencing.command`, `systemctl`, a hook), run without a shell and never longer than it may take.
+//! Runs a command (`fencing.command`, `systemctl`, a hook) with a timeout and without a shell.
 //!
-//! It is the leader of a process group of its own, and the whole group is ended: a script that is ended while its child goes on
-//! would still do what was given up.
+//! The command gets its own process group, which is killed as a whole. Otherwise a killed script's child could still
+//! carry out the abandoned action.
 
 use std::fmt;
 use std::io;
@@ -16,19 +16,19 @@ use tokio::time::timeout;
 
 use super::process::watch;
 
-/// How a command came out.
+/// The result of running a command.
 #[derive(Debug)]
 pub enum Ended {
-    /// By itself.
+    /// It exited within the timeout.
     Exit(ExitStatus),
-    /// It took longer than it may, and was killed.
+    /// It exceeded this timeout and was killed.
     TooLong(Duration),
     /// It could not be started: no such program, not executable.
     NotStarted(io::Error),
 }
 
 impl Ended {
-    /// Whether it said that it has done its work.
+    /// Whether it exited with status 0.
     #[must_use]
     pub fn is_success(&self) -> bool {
         matches!(self, Ended::Exit(status) if status.success())
@@ -45,29 +45,29 @@ impl fmt::Display for Ended {
     }
 }
 
-/// How long a process that was killed is waited for.
+/// How long to wait for a killed process to exit.
 const DIES_WITHIN: Duration = Duration::from_secs(1);
 
-/// As much of each output is read. Unit: bytes.
+/// The most bytes read from each of stdout and stderr.
 const MOST: u64 = 16 * 1024;
 
-/// Its group is killed with this, whatever way its caller is left.
+/// A process group that is killed on drop, unless its leader has been reaped.
 pub(super) struct Group(Child);
 
 impl Group {
-    /// Starts it. Returns when the kernel has read the program, from a disk that may hang.
+    /// Spawns the command. Blocks until the kernel has loaded the program, from a disk that may hang.
     pub(super) fn start(command: &mut Command) -> Result<Self, Ended> {
         command.stdin(Stdio::null()).process_group(0).spawn().map(Group).map_err(Ended::NotStarted)
     }
 
-    /// The same on a thread beside: a fence has a SIGKILL to send while the disk under its command hangs. What starts when nobody waits for it any
-    /// more is killed at once.
+    /// Spawns on a background thread, so that a fence can go on to SIGKILL while the disk hangs. A command that starts
+    /// after the caller gave up is killed at once.
     pub(super) async fn start_beside(mut command: Command) -> Result<Self, Ended> {
         let started = spawn_blocking(move || Self::start(&mut command)).await;
         started.unwrap_or_else(|error| Err(Ended::NotStarted(io::Error::other(error))))
     }
 
-    /// Waits for the leader, for `limit` at the most, and ends whatever else it has left running.
+    /// Waits up to `limit` for the leader, then kills the whole group.
     pub(super) async fn end_all(mut self, limit: Duration) -> Ended {
         let leader = self.leader();
         let exited = async {
@@ -77,9 +77,9 @@ impl Group {
             }
         };
         let in_time = timeout(limit, exited).await.is_ok();
-        // Before it is waited for: until then its number is nobody else's.
+        // Kill before reaping, while the pid cannot be reused.
         self.kill();
-        // One that waits for a disk dies when that answers.
+        // A process blocked on a disk dies only when the I/O completes.
         match timeout(DIES_WITHIN, self.0.wait()).await {
             Ok(Ok(status)) if in_time => Ended::Exit(status),
             Ok(Err(error)) => Ended::NotStarted(error),
@@ -87,15 +87,15 @@ impl Group {
         }
     }
 
-    /// None once it has been waited for: the number may be another's by now.
+    /// Returns `None` once the leader is reaped, because its pid may be reused.
     fn leader(&self) -> Option<Pid> {
         self.0.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?))
     }
 
-    /// Whatever protects us from the kernel when memory runs out (`OOMScoreAdjust=` of our units) is not for it.
+    /// Removes the OOM protection that the child inherits from our units' `OOMScoreAdjust=`.
     pub(super) fn is_expendable(&self) {
         if let Some(pid) = self.0.id() {
-            // Where it is refused it stays as it was inherited.
+            // On failure it keeps the inherited value.
             let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
         }
     }
@@ -120,8 +120,7 @@ impl Drop for Group {
     }
 }
 
-/// Runs `words`, a program and its arguments, for `limit` at the most; what it prints is not read. May be cancelled: then it is
-/// killed.
+/// Runs `words`, a program and its arguments, for at most `limit`, and discards its output. Cancellation kills it.
 pub async fn run(words: &[String], limit: Duration) -> Ended {
     let ended = timeout(limit, async {
         match begin(words, Stdio::null).await {
@@ -132,7 +131,7 @@ pub async fn run(words: &[String], limit: Duration) -> Ended {
     ended.await.unwrap_or(Ended::TooLong(limit))
 }
 
-/// The same with what it has printed, on both outputs, 16 KB of each at the most; nothing where it took too long.
+/// Like `run`, but also returns up to 16 KB each of stdout and stderr. The output is empty after a timeout.
 pub async fn ask(words: &[String], limit: Duration) -> (Ended, String) {
     let told = timeout(limit, async {
         let mut group = match begin(words, Stdio::piped).await {
@@ -140,7 +139,7 @@ pub async fn ask(words: &[String], limit: Duration) -> (Ended, String) {
             Err(ended) => return (ended, String::new()),
         };
         let (out, err) = (group.0.stdout.take(), group.0.stderr.take());
-        // Together, so that neither pipe can fill up while the other is waited for.
+        // Read concurrently, so that neither pipe fills up.
         let (out, err, ended) = tokio::join!(all_of(out), all_of(err), group.end());
         (ended, out + &err)
     });
@@ -150,7 +149,7 @@ pub async fn ask(words: &[String], limit: Duration) -> (Ended, String) {
 async fn all_of(pipe: Option<impl AsyncRead + Unpin>) -> String {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
-        // What was read before it failed is what there is.
+        // Keep partial output after an error.
         let _ = pipe.take(MOST).read_to_end(&mut bytes).await;
     }
     String::from_utf8_lossy(&bytes).into_owned()
@@ -190,15 +189,15 @@ mod tests {
         let long = Duration::from_secs(60);
         let (ended, text) = ask(&words(&["sh", "-c", "echo yes; echo but >&2; exit 3"]), long).await;
         assert_eq!((ended.to_string().as_str(), text.as_str()), ("exit status: 3", "yes\nbut\n"));
-        // More than a pipe holds and than is read: it ends all the same.
+        // The command ends even if its output exceeds the pipe buffer and the read limit.
         let (_, text) = ask(&words(&["head", "-c", "1000000", "/dev/zero"]), long).await;
         assert_eq!(text.len() as u64, MOST);
-        // A child that keeps the pipe open after its parent is gone is not waited for without end.
+        // The timeout also covers an orphan that keeps the pipe open.
         let (ended, _) = ask(&words(&["sh", "-c", "sleep 1000 &"]), Duration::from_millis(50)).await;
         assert!(matches!(ended, Ended::TooLong(_)), "{ended}");
     }
 
-    /// Who has a lease on a file holds up everybody who opens it (fcntl(2)), as a disk that hangs does.
+    /// A file lease (fcntl(2)) blocks anyone who opens the file, which simulates a hung disk.
     #[tokio::test]
     async fn a_program_that_cannot_be_read_is_not_waited_for() {
         const HOLDS: &str = "import fcntl, signal, sys\n\
@@ -209,7 +208,7 @@ mod tests {
                              sys.stdin.read()";
         let folder = tempfile::tempdir().unwrap();
         let program = folder.path().join("true");
-        // By another process: for the reason see the tests of `systemctl`.
+        // Copy in another process. The `systemctl` tests explain why.
         assert!(std::process::Command::new("cp").arg("/bin/true").arg(&program).status().unwrap().success());
         let mut holder = std::process::Command::new("python3")
             .args(["-c", HOLDS])
@@ -220,18 +219,18 @@ mod tests {
             .unwrap();
         let mut held = [0; 4];
         holder.stdout.as_mut().unwrap().read_exact(&mut held).unwrap();
-        // Longer than that program takes, and far shorter than the kernel lets a lease hold anybody up.
+        // Longer than the program needs, and far shorter than the kernel's lease break time.
         let ended = run(&[program.display().to_string()], Duration::from_secs(1)).await;
         let locks = std::fs::read_to_string("/proc/locks").unwrap();
         let holds = |line: &str| line.contains("LEASE") && line.contains(&format!(" {} ", holder.id()));
         assert!(locks.lines().any(holds), "the kernel has ended the lease: it was waited for");
-        // Not by closing its input: the program that hangs is a child of ours with all that we have open.
+        // Closing its stdin would not work: the blocked child has inherited our descriptors.
         holder.kill().unwrap();
         holder.wait().unwrap();
         assert!(matches!(ended, Ended::TooLong(_)), "{ended}");
     }
 
-    /// The child of a script that is given up must not do later what it was begun for.
+    /// The child of an abandoned script must not complete its action later.
     #[tokio::test]
     async fn what_takes_too_long_ends_with_all_that_it_began() {
         let folder = tempfile::tempdir().unwrap();
@@ -252,9 +251,9 @@ mod tests {
         assert!(state().contains("(sleep)"), "{}", state());
         let ended = run(&script, Duration::from_millis(20)).await;
         assert!(matches!(ended, Ended::TooLong(_)), "{ended}");
-        // Dropped: cancelled.
+        // Cancel the command by dropping it.
         running.set(run(&[], Duration::ZERO));
-        // Gone, or dead and not yet taken away by whoever inherits it.
+        // Wait until it is gone or a zombie.
         while state().contains("(sleep)") && !state().contains(") Z") {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

@@ -1,4 +1,4 @@
-//! The data directory of a stopped mysqld: proof that it is stopped, who it belongs to, its newest binary log file, and the cut.
+//! Access to mysqld's data directory: proving that mysqld is stopped, and finding, copying and truncating binary logs.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -18,33 +18,33 @@ const MAX_AUTO_CNF: u64 = 64 << 10;
 /// Size limit of the binlog index, enough for several hundred thousand files. Unit: bytes.
 const MAX_INDEX: u64 = 16 << 20;
 
-/// Why a data directory cannot be worked on.
+/// An error accessing the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DatadirError {
-    /// mysqld has it.
+    /// mysqld is using the directory.
     #[error("mysqld is running, starting or stopping: {} is locked", .path.display())]
     InUse {
         /// The engine's system tablespace.
         path: PathBuf,
     },
-    /// The file system says no.
+    /// A file system error.
     #[error("{}: {source}", .path.display())]
     Io {
-        /// On which file.
+        /// The affected file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A file made anew cannot be told from the one before.
+    /// Without creation times, a recreated file cannot be told from the original.
     #[error("{}: the file system does not report file creation times", .path.display())]
     NoBirthTime {
         /// The file.
         path: PathBuf,
     },
-    /// The index does not lead to the newest file.
+    /// The binlog index is invalid or does not list the newest file.
     #[error("{}: {why}", .path.display())]
     Index {
-        /// The index, or a file beside the newest one.
+        /// The index, or the unlisted file.
         path: PathBuf,
         /// What is wrong.
         why: &'static str,
@@ -55,16 +55,16 @@ fn failed(path: &Path) -> impl FnOnce(io::Error) -> DatadirError + '_ {
     move |source| DatadirError::Io { path: path.to_owned(), source }
 }
 
-/// The lock that InnoDB takes on its system tablespace. While this is held no mysqld gets further than to wait for it.
+/// InnoDB's lock on its system tablespace. While it is held, a starting mysqld waits for it.
 #[derive(Debug)]
 pub struct Stopped {
     _lock: File,
 }
 
-/// Proves that no mysqld works on this data directory, by taking InnoDB's own lock. Never waits.
+/// Proves that no mysqld uses this data directory by taking InnoDB's lock. Does not wait.
 ///
 /// # Errors
-/// [`DatadirError::InUse`], also for a mysqld that is frozen or has been killed and is not gone yet.
+/// [`DatadirError::InUse`], even if mysqld is paused, or was killed but has not exited yet.
 pub fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
     let system = Path::new(&files.system);
     // InnoDB accepts a symbolic link here. The file is only locked, so the owner check is enough.
@@ -123,7 +123,7 @@ pub fn check_rewindable(files: &ServerFiles, path: &Path) -> io::Result<()> {
     find_binary_log(files, path)?.without_hard_links().map(drop)
 }
 
-/// `server-uuid` of `auto.cnf`; none where it is not there.
+/// Returns `server-uuid` from `auto.cnf`, if present.
 #[must_use]
 pub fn server_uuid(datadir: &Path) -> Option<String> {
     uuid_in(&untrusted::directory(datadir).ok()?)
@@ -132,18 +132,17 @@ pub fn server_uuid(datadir: &Path) -> Option<String> {
 fn uuid_in(datadir: &File) -> Option<String> {
     let text = RegularFile::find(datadir, "auto.cnf".as_ref()).ok()?.text(MAX_AUTO_CNF).ok()?;
     let values = text.lines().filter_map(|line| line.split_once('='));
-    // MySQL takes `-` and `_` alike.
+    // MySQL treats `-` and `_` as equivalent.
     let mut uuid = values
         .filter(|(key, _)| key.trim().replace('_', "-") == "server-uuid")
         .map(|(_, value)| value.trim().to_owned());
     uuid.next_back()
 }
 
-/// Takes this UUID from the server whose data lies there, and which runs: its next start makes another. Nothing is done where it is not the one
-/// that stands there.
+/// Deletes `auto.cnf` if it contains `uuid`, so that the running server generates a new UUID at its next start.
 ///
 /// # Errors
-/// The file system says no.
+/// The file cannot be deleted.
 pub fn forget_uuid(datadir: &Path, uuid: &str) -> io::Result<()> {
     let Ok(datadir) = untrusted::directory(datadir) else { return Ok(()) };
     match uuid_in(&datadir) {
@@ -152,10 +151,10 @@ pub fn forget_uuid(datadir: &Path, uuid: &str) -> io::Result<()> {
     }
 }
 
-/// Which file stands there now.
+/// Identifies the file at `path` by its inode and creation time.
 ///
 /// # Errors
-/// There is none, it may not be looked at, or [`DatadirError::NoBirthTime`].
+/// The file is missing or inaccessible, or [`DatadirError::NoBirthTime`].
 pub fn file_id(path: &Path) -> Result<FileId, DatadirError> {
     let found = fs::metadata(path).map_err(failed(path))?;
     let born = found.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
@@ -164,10 +163,10 @@ pub fn file_id(path: &Path) -> Result<FileId, DatadirError> {
     Ok(FileId { inode: found.ino(), born })
 }
 
-/// The room on the disk where this lies, as an ordinary user may use it.
+/// Returns the size of the file system at `path`, and the space available to unprivileged users.
 ///
 /// # Errors
-/// The file system says no.
+/// `statvfs` fails.
 pub fn room(path: &Path) -> io::Result<Room> {
     let found = rustix::fs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
@@ -200,10 +199,10 @@ fn has_binary_log_name(path: &Path) -> bool {
     number(path).is_some() && path.file_name().and_then(OsStr::to_str).is_some_and(plain)
 }
 
-/// The newest binary log file: the last line of the index.
+/// Returns the newest binary log file, which is the last index entry.
 ///
 /// # Errors
-/// There is none, or a newer file stands beside it, which a crash has left between making and listing it.
+/// There is none, or a crash has left a newer file that is not in the index.
 pub fn newest_binary_log(index: &Path, datadir: &Path) -> Result<PathBuf, DatadirError> {
     let wrong = |why| DatadirError::Index { path: index.to_owned(), why };
     let path = binary_logs(index, datadir)?.pop().ok_or_else(|| wrong("the index is empty"))?;
@@ -225,10 +224,10 @@ fn number(path: &Path) -> Option<u64> {
     digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
 }
 
-/// Cuts a file at `at`, all or nothing, and sees it on the disk.
+/// Atomically truncates `file` to `at` bytes and syncs it.
 ///
 /// # Errors
-/// It has not the length it was read with, or the file system says no.
+/// Its size is no longer `length`, or an I/O error occurs.
 pub fn cut(file: &File, at: u64, length: u64) -> io::Result<()> {
     if file.metadata()?.len() != length {
         return Err(io::Error::other("the file changed while it was being read"));
@@ -238,14 +237,14 @@ pub fn cut(file: &File, at: u64, length: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Where the low byte of the first event's flags stands in a binary log file.
+/// The offset of the low byte of the first event's flags in a binary log file.
 pub(super) const FLAGS: usize = 4 + 17;
 
-/// Writes a binary log file of its own, which `mysqlbinlog` reads: what stands ahead of all transactions in `file`, up to `head`, then
-/// what stands between each pair of `ranges`. On the disk when this returns.
+/// Writes and syncs a standalone binary log that `mysqlbinlog` can read. It contains the header of `file`, up to offset
+/// `head`, followed by the byte `ranges`.
 ///
 /// # Errors
-/// The file system says no, or the time is over.
+/// An I/O error occurs, or `late` returns true.
 pub(super) fn excerpt(
     file: &File,
     head: u64,
@@ -258,7 +257,7 @@ pub(super) fn excerpt(
     let mut to = BufWriter::new(to);
     let mut first = Vec::new();
     copy(&mut from, &mut first, head, late)?;
-    // Closed, as far as this file goes; the checksum counts the flag as cleared.
+    // Clear the in-use flag. The checksum is computed without it.
     let flags = first.get_mut(FLAGS).ok_or_else(|| io::Error::other("the format description event is missing"))?;
     *flags &= !1;
     to.write_all(&first)?;
@@ -281,10 +280,10 @@ pub(super) fn excerpt(
 /// A copy is synced after this many bytes. A single sync of a gigabyte would look like a stalled disk.
 const SYNC_INTERVAL: u64 = 8 << 20;
 
-/// So much is read at once.
+/// The read buffer size in bytes.
 const CHUNK: usize = 1 << 16;
 
-/// Copies so many bytes, unless the time is over.
+/// Copies `left` bytes. Fails once `late` returns true.
 fn copy(from: &mut impl Read, to: &mut impl Write, mut left: u64, late: &dyn Fn() -> bool) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK];
     while left > 0 {

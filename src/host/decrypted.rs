@@ -1,5 +1,5 @@
-//! Encrypted binary log files (`binlog_encryption`). mysqld alone has the key: the client tool reads them through it, byte for byte, into
-//! a folder that goes when nobody needs it any more.
+//! Reads encrypted binary logs (`binlog_encryption`). Only mysqld has the key, so `mysqlbinlog` downloads raw copies
+//! from it into a temporary directory.
 
 use std::fs;
 use std::io::{self, Write};
@@ -11,13 +11,13 @@ use std::time::{Duration, Instant};
 use super::datadir::room;
 use super::diverged::{TOOL, private_folder};
 
-/// Between two looks at the tool; without a limit there would be nothing to look for.
+/// The interval between checks of the tool's progress.
 const POLL: Duration = Duration::from_millis(10);
 
 /// The tool is killed if its output does not grow for this long.
 const STALL: Duration = Duration::from_secs(120);
 
-/// So much of a file is read for how it begins. The list of what stands in earlier files is the longest of that.
+/// How many bytes to download for a file's header. The `Previous_gtids` event is its largest part.
 const HEAD: u64 = 4 << 20;
 
 /// Prefix of downloaded files. `mysqlbinlog --raw` appends a name that the server sends. No directory starts with
@@ -27,13 +27,13 @@ const PREFIX: &str = "raw-";
 /// The client tool, and how it logs in.
 #[derive(Debug, Clone, Copy)]
 pub struct Client<'a> {
-    /// The program, [`TOOL`] as a rule.
+    /// The program, normally [`TOOL`].
     pub tool: &'a Path,
     /// An option file's text with an account that may replicate ([`crate::mysql::connect::Target::option_file`]).
     pub login: &'a str,
 }
 
-/// What was read through the server; removed when this is dropped.
+/// Decrypted copies of binary logs. They are deleted on drop.
 pub struct Decrypted<'a> {
     client: Client<'a>,
     folder: PathBuf,
@@ -45,10 +45,10 @@ impl Drop for Decrypted<'_> {
     }
 }
 
-/// Removes what a process that was killed has left below `state_dir`: it is in the clear, and mysqld keeps it encrypted.
+/// Deletes plaintext copies that a killed process left in `state_dir`.
 ///
 /// # Errors
-/// The file system says no.
+/// They cannot be deleted.
 pub fn clear(state_dir: &Path) -> io::Result<()> {
     match fs::remove_dir_all(folder(state_dir)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -61,19 +61,19 @@ fn folder(state_dir: &Path) -> PathBuf {
 }
 
 impl<'a> Decrypted<'a> {
-    /// Nothing is read yet. `state_dir`: below it everything comes to stand.
+    /// Prepares to download into a subdirectory of `state_dir`.
     #[must_use]
     pub fn new(state_dir: &Path, client: Client<'a>) -> Self {
         Self { client, folder: folder(state_dir) }
     }
 
-    /// What `begin` makes of how a file begins, as its server reads it. The tool is ended as soon as enough of it is there, and nothing is
-    /// kept: whole, the files of a long life would take more time and room than there is.
+    /// Parses a file's decrypted header with `begin`. Stops the download once it has enough, and deletes it.
+    /// Downloading a long history in full would take too much time and space.
     ///
     /// # Errors
-    /// Why there is none, in words.
+    /// A message if the download or `begin` fails.
     pub fn head<T>(&self, encrypted: &Path, begin: impl Fn(&Path) -> Result<T, String>) -> Result<T, String> {
-        // What is not understood by then never will be.
+        // If the header does not parse by then, it never will.
         let long = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() >= HEAD);
         let path = self.read(encrypted, HEAD, &|path: &Path| begin(path).is_ok() || long(path))?;
         let beginning = begin(&path);
@@ -81,25 +81,25 @@ impl<'a> Decrypted<'a> {
         beginning
     }
 
-    /// The whole file as its server reads it.
+    /// Downloads the whole file and returns the path of the decrypted copy.
     ///
     /// # Errors
-    /// Why there is none, in words.
+    /// A message if the download fails.
     pub fn file(&self, encrypted: &Path) -> Result<PathBuf, String> {
         let length = fs::metadata(encrypted).map_err(|error| error.to_string())?.len();
         self.read(encrypted, length, &|_: &Path| false)
     }
 
-    /// Until the tool has ended, or `enough` says so of what is there. `length`: so much room it takes.
+    /// Downloads until the tool exits or `enough` accepts the partial file. `length` is the space needed, in bytes.
     fn read(&self, encrypted: &Path, length: u64, enough: &dyn Fn(&Path) -> bool) -> Result<PathBuf, String> {
         let name = encrypted.file_name().ok_or("the binlog path has no file name")?;
         private_folder(&self.folder).map_err(|error| format!("{}: {error}", self.folder.display()))?;
-        // What the agent keeps there is to have room, too.
+        // Leave space for the agent's state files.
         if room(&self.folder).is_ok_and(|room| room.free / 2 < length) {
             return Err(format!("not enough disk space in {} for {} MiB", self.folder.display(), length >> 20));
         }
         let path = self.folder.join(format!("{PREFIX}{}", name.display()));
-        // What was left there would pass for what the tool is about to write.
+        // A leftover file would be mistaken for the new output.
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -108,7 +108,7 @@ impl<'a> Decrypted<'a> {
         let to = self.folder.join(PREFIX);
         let mut command = Command::new(self.client.tool);
         command.args(["--defaults-file=/dev/stdin", "--read-from-remote-server", "--raw", "--result-file"]).arg(to);
-        // It reads ~/.mylogin.cnf all the same, and last: what stands there for all clients would lead it to another server.
+        // The tool always reads ~/.mylogin.cnf, and reads it last. It could redirect us to another server.
         command.env("MYSQL_TEST_LOGIN_FILE", "/dev/null");
         let started =
             command.arg("--").arg(name).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
@@ -117,7 +117,7 @@ impl<'a> Decrypted<'a> {
             _ => error.to_string(),
         })?;
         let read = self.log_in(&mut running).and_then(|()| end(&mut running, &path, enough));
-        // Nothing is sent to one that has ended by itself.
+        // `kill` does nothing if the tool has already exited.
         let _ = running.kill();
         let _ = running.wait();
         read.map(|()| path)

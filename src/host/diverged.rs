@@ -1,9 +1,9 @@
-//! Copies of transactions that only this server holds, in `state_dir/diverged`: a folder for each set, whole or not there at all.
+//! Saves errant transactions in `state_dir/diverged`. Each GTID set gets a directory, which appears atomically.
 //!
 //! ```text
-//! diverged/20261201T000000.000Z/about.json      what they are, of which server, whether they can have been acknowledged
-//!                               binlog.000007        as they stand in the binary log; mysqlbinlog reads it
-//!                               binlog.000007.txt    the same as text, where the host has mysqlbinlog
+//! diverged/20261201T000000.000Z/about.json         the GTIDs, the server, and which may have been acknowledged
+//!                               binlog.000007      the raw events, readable by mysqlbinlog
+//!                               binlog.000007.txt  the decoded text, if mysqlbinlog is installed
 //! ```
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::datadir::{copy_budget, excerpt};
 use crate::core::gtid::GtidSet;
 
-/// So many copies are kept, the newest.
+/// How many of the newest copies are kept.
 const COPIES: usize = 20;
 /// Copies are removed for their size only beyond this total, and beyond [`copy_budget`]. Unit: bytes.
 const ALL_BYTES: u64 = 512 << 20;
@@ -32,34 +32,34 @@ pub const TOOL: &str = "mysqlbinlog";
 pub struct About {
     /// `@@server_uuid`.
     pub server_uuid: String,
-    /// What only this server holds.
+    /// The errant GTIDs.
     pub extra: GtidSet,
-    /// The primary that was compared with.
+    /// The primary that this server was compared with.
     pub primary: Option<String>,
-    /// The epoch then.
+    /// The epoch of the comparison.
     pub epoch: u64,
-    /// Those that cannot have been acknowledged; all others may have been.
+    /// The GTIDs that cannot have been acknowledged.
     pub unacknowledged: GtidSet,
-    /// Why the others may have been.
+    /// Why the other GTIDs may have been acknowledged.
     pub why: String,
-    /// What is missing in the copy, in words; none where it is whole.
+    /// What the copy lacks, or `None` if it is complete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cut: Option<String>,
-    /// Why there is no text of it, or not all.
+    /// Why the decoded text is missing or incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_decoded: Option<String>,
 }
 
-/// What is copied of one binary log file.
+/// The parts of one binary log file to copy.
 #[derive(Debug, Clone)]
 pub struct Part {
     /// The file.
     pub file: PathBuf,
     /// The descriptor that was scanned. The path may lead elsewhere by now.
     pub source: Arc<File>,
-    /// What stands ahead of its first transaction ends here.
+    /// The offset at which the header events end.
     pub head: u64,
-    /// Beginnings and ends of what is copied.
+    /// The start and end offsets of each range to copy.
     pub ranges: Vec<(u64, u64)>,
 }
 
@@ -67,7 +67,7 @@ fn folder(state_dir: &Path) -> PathBuf {
     state_dir.join("diverged")
 }
 
-/// All copies, the oldest first: their names begin with the time.
+/// Returns all copies, oldest first. Their names start with a timestamp.
 fn copies(state_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match fs::read_dir(folder(state_dir)) {
         Ok(entries) => entries,
@@ -83,7 +83,7 @@ fn about(copy: &Path) -> Option<About> {
     serde_json::from_slice(&fs::read(copy.join("about.json")).ok()?).ok()
 }
 
-/// The copy of this very set of this server, where there is one.
+/// Finds an existing copy of exactly this GTID set from this server.
 #[must_use]
 pub fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<(PathBuf, About)> {
     let found =
@@ -93,15 +93,16 @@ pub fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<
         .find(|(_, about)| about.server_uuid == server_uuid && about.extra == *extra)
 }
 
-/// Keeps a copy; where. On the disk when this returns. `at`: the time in words, as its name. `tool`: what decodes it, [`TOOL`] as a rule.
+/// Saves and syncs a copy, and returns its path and metadata. The timestamp `at` becomes its name. `tool` decodes it,
+/// and is normally [`TOOL`].
 ///
 /// # Errors
-/// The file system says no; nothing is left behind then, and earlier copies stay.
+/// An I/O error. A failed write leaves no partial copy and keeps the earlier ones.
 pub fn keep(state_dir: &Path, at: &str, mut about: About, parts: &[Part], tool: &Path) -> io::Result<(PathBuf, About)> {
     let home = folder(state_dir);
     private_folder(&home)?;
     let (draft, path) = (home.join(format!("{at}.new")), home.join(at));
-    // What an earlier process has not finished.
+    // Remove drafts left by an earlier process.
     for left in copies(state_dir)?.iter().filter(|path| path.extension().is_some_and(|end| end == "new")) {
         fs::remove_dir_all(left)?;
     }
@@ -141,10 +142,10 @@ fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Re
     File::open(draft)?.sync_all()
 }
 
-/// Row events as pseudo-SQL; why there is none, or not all.
+/// Decodes row events into pseudo-SQL. Returns the reason if the text is missing or incomplete.
 ///
 /// # Errors
-/// The file system of the copy says no: then the copy is none.
+/// An I/O error on the copy's file system, which fails the whole copy.
 fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     // The tool holds each event in memory, beside a running mysqld.
     if fs::metadata(raw)?.len() > MOST_BYTES {
@@ -162,7 +163,7 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
                 io::ErrorKind::NotFound => format!("{TOOL} is not on the PATH"),
                 _ => error.to_string(),
             };
-            // It stands behind "a copy is kept in …": nothing has failed that matters.
+            // Not an error: the raw copy is intact.
             return Ok(Some(format!("the copy was not decoded ({why}); hint: run {TOOL} on the copy")));
         }
     };
@@ -182,7 +183,7 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     }))
 }
 
-/// What the tool says, as far as there is room for it.
+/// Copies up to `MOST_BYTES` of the tool's output. Returns the reason if it is incomplete.
 fn pour(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<String>> {
     let (mut chunk, mut left) = (vec![0; 1 << 16], MOST_BYTES);
     loop {
@@ -201,7 +202,7 @@ fn pour(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<String>>
     }
 }
 
-/// Removes the oldest copies beyond what may be kept; never the one just made.
+/// Removes the oldest copies beyond the count and size limits, but never `newest`.
 fn remove_oldest(state_dir: &Path, newest: &Path) -> io::Result<()> {
     let all = copies(state_dir)?;
     let (mut count, mut bytes) = (0, 0);

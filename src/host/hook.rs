@@ -1,8 +1,7 @@
-//! A hook: a program that the operator has named for an event (`hooks.*`).
+//! Runs the operator's hook programs (`hooks.*`).
 //!
-//! Whatever it does is bounded. It is ended after its time, with all that it has begun; what it leaves running when it ends goes with it.
-//! What it prints goes to the log line by line, and of a flood only the beginning; it is read to its end all the same, so that no hook hangs
-//! for being talkative.
+//! When a hook exits or times out, all its processes are killed. Its output is logged line by line, up to a limit. The
+//! rest is read and discarded, so that the hook never blocks on a full pipe.
 
 use std::io;
 use std::path::Path;
@@ -19,36 +18,36 @@ use tracing::{info, warn};
 use super::clock;
 use super::command::{Ended, Group};
 
-/// So much of what a hook prints goes to the log. Unit: bytes.
+/// How many bytes of a hook's output are logged.
 const TOLD: usize = 16 * 1024;
-/// A longer line is cut into several. Unit: bytes.
+/// Lines longer than this many bytes are split.
 const LINE: usize = 1024;
-/// How long the end of its output is waited for: a process that has left its group may keep the pipe open.
+/// How long to wait for the end of the output. A process that left the group may keep the pipe open.
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
-/// Its value names one run of one hook. Whatever the hook begins inherits it.
+/// An environment variable that identifies one hook run. The hook's descendants inherit it.
 const MARK: &str = "MYSQL_HA_HOOK_RUN";
 
-/// What a hook is run with.
+/// One invocation of a hook.
 #[derive(Debug)]
 pub struct Hook<'a> {
     /// As in `hooks.<name>`, for the log.
     pub name: &'static str,
     /// The program and its arguments.
     pub words: &'a [String],
-    /// What is added to our own environment.
+    /// Variables to add to the inherited environment.
     pub environment: Vec<(&'static str, String)>,
-    /// What is taken out of it: variables with passwords.
+    /// Variables to remove because they hold passwords.
     pub hidden: &'a [String],
-    /// How long it may take.
+    /// The timeout.
     pub limit: Duration,
 }
 
 impl Hook<'_> {
-    /// Runs it to its end.
+    /// Runs the hook to completion and logs the result.
     ///
     /// # Errors
-    /// How it has failed, in words.
+    /// A message if it cannot start, fails or times out.
     pub async fn run(self) -> Result<(), String> {
         let Self { name, limit, .. } = self;
         info!(event = "hook", hook = name, "running hooks.{name}");
@@ -89,7 +88,7 @@ impl Hook<'_> {
         group.is_expendable();
         let mut listening = tokio::spawn(listen(self.name, output));
         let ended = group.end_all(self.limit).await;
-        // A process that cannot be looked at holds up nothing but its own end.
+        // Inspecting a stuck process can block, so limit the wait.
         let _ = timeout(LAST_WORDS, spawn_blocking(move || end_strays(&mark))).await;
         if timeout(LAST_WORDS, &mut listening).await.is_err() {
             listening.abort();
@@ -98,19 +97,19 @@ impl Hook<'_> {
     }
 }
 
-/// Ends what has left the hook's process group (`setsid`, `nohup` in a shell with jobs): it is known by its environment.
+/// Kills descendants that left the process group (`setsid`, `nohup` with job control). Finds them by environment.
 fn end_strays(mark: &str) {
     let variable = format!("{MARK}={mark}");
     let inherits = |process: &Path| {
         let environment = std::fs::read(process.join("environ")).unwrap_or_default();
         environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes())
     };
-    // Once more as long as there were any: one that forks is faster than one look.
+    // Repeat while any are found: a forking process can outrun one scan.
     for _ in 0..10 {
         let mut found = false;
         for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
             let pid = process.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
-            // Held first and looked at then: its number cannot pass to another in between.
+            // Open the pidfd before checking, so that a reused pid is never signalled.
             let Some(Ok(held)) = pid.map(|pid| pidfd_open(pid, PidfdFlags::empty())) else { continue };
             if inherits(&process.path()) {
                 found = true;
@@ -136,7 +135,7 @@ fn say(hook: &'static str, line: &str) {
     info!(event = "hook_output", hook, "{line}");
 }
 
-/// What was printed so far.
+/// Splits output into lines and enforces the log limit.
 #[derive(Debug, Default)]
 struct Printed {
     line: Vec<u8>,
@@ -162,7 +161,7 @@ impl Printed {
     }
 
     fn tell(&mut self, say: &mut impl FnMut(&str)) {
-        // An empty line costs something, too.
+        // Count the newline, so that empty lines use up the limit too.
         self.told += self.line.len() + 1;
         if !self.line.is_empty() {
             say(&String::from_utf8_lossy(&self.line));
@@ -222,7 +221,7 @@ mod tests {
         assert!(rest.ends_with("more bytes omitted)"), "{rest}");
     }
 
-    /// The number in the file, once it is there whole.
+    /// Waits until the file holds a complete pid, and returns it.
     async fn told(file: &std::path::Path) -> String {
         loop {
             match std::fs::read_to_string(file) {
@@ -232,7 +231,7 @@ mod tests {
         }
     }
 
-    /// Gone, or dead and not yet taken away by whoever inherits it.
+    /// Waits until the process is gone or a zombie.
     async fn has_ended(pid: &str) {
         while std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z")) {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -243,13 +242,13 @@ mod tests {
     async fn one_that_hangs_or_forks_leaves_nothing_behind() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("pid");
-        // It ends, and its child would go on with its output open.
+        // The hook exits, leaving a child with the output pipe open.
         let forks = script(&format!("sleep 1000 & echo $! > {}", file.display()));
         assert_eq!(run(&forks, LONG).await, Ok(()));
         has_ended(&told(&file).await).await;
         std::fs::remove_file(&file).unwrap();
         let hangs = script(&format!("sleep 1000 & echo $! > {}; wait", file.display()));
-        // It leaves the group, and with it what is ended with the group.
+        // The child leaves the process group, so killing the group misses it.
         let leaves = script(&format!(
             "setsid sh -c 'echo $$ > {0}; exec sleep 1000' & until test -s {0}; do sleep 0.01; done",
             file.display()
@@ -257,7 +256,7 @@ mod tests {
         assert_eq!(run(&leaves, LONG).await, Ok(()));
         has_ended(&told(&file).await).await;
         std::fs::remove_file(&file).unwrap();
-        // Ended for its time, which is over once the child is there.
+        // The hook times out after its child has started.
         let (ended, pid) = tokio::join!(run(&hangs, Duration::from_secs(3)), told(&file));
         assert_eq!(ended, Err("timed out after 3000 ms and was killed".to_owned()));
         has_ended(&pid).await;

@@ -1,9 +1,8 @@
-//! Since when mysqld is down, for `prestart`, which may keep it down for a while: noted by agent and guard when a fence has ended it, and by
-//! `prestart` itself the first time that it keeps down one that died otherwise.
+//! Records when mysqld went down, so that `prestart` can delay its restart. The agent and the guard write the record
+//! when a fence kills mysqld. After any other exit, `prestart` writes it when it first delays the start.
 //!
-//! In `run_dir`, which a reboot empties: the guard can write there and not in `state_dir`, and what a fence did in another boot keeps
-//! nobody from starting a server. It names the life that was ended by the agent's note of it (`state_dir/server.json`), so that it says
-//! nothing of a later one.
+//! It is in `run_dir`, because the guard cannot write to `state_dir` and a fence must not delay a start after a reboot.
+//! It names the incarnation from `state_dir/server.json`, so it never applies to a later one.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,7 +15,7 @@ use crate::core::rewind::FileId;
 use crate::core::successor::{Down, Noted};
 use crate::core::time::Moment;
 
-/// Where it is noted.
+/// A handle to the exit record.
 #[derive(Debug, Clone)]
 pub struct KilledNote {
     state_dir: PathBuf,
@@ -27,29 +26,29 @@ pub struct KilledNote {
 struct Killed {
     /// [`crate::core::rewind::LastSeen::life`].
     life: FileId,
-    /// On the clock that decisions use. Unit: nanoseconds.
+    /// Nanoseconds on `CLOCK_BOOTTIME`.
     at: u64,
     noted: Noted,
 }
 
 impl KilledNote {
-    /// Of the agent `name` of `cluster`.
+    /// Returns the handle for agent `name` in `cluster`.
     #[must_use]
     pub fn new(run_dir: &std::path::Path, state_dir: PathBuf, cluster: &str, name: &str) -> Self {
         Self { state_dir, path: run_dir.join(format!("{cluster}-{name}.killed")) }
     }
 
-    /// Notes that the server's present life was ended, or is seen to be over, at `now`. Nothing is noted of one that the agent has not seen. Reads and writes a
-    /// disk.
+    /// Records that mysqld was killed or found dead at `now`. Does nothing if the agent has never seen the server.
+    /// Blocks on disk I/O.
     ///
     /// # Errors
-    /// The file system says no: then mysqld starts whatever waits in it.
+    /// An I/O error. mysqld then starts without delay, even with in-flight commits.
     pub fn note(&self, now: Moment, noted: Noted) -> io::Result<()> {
         let Some(seen) = last_seen(&self.state_dir)? else { return Ok(()) };
         write_whole(&self.path, &serde_json::to_vec(&Killed { life: seen.life, at: now.0, noted })?)
     }
 
-    /// The same of a fence, beside, for whoever must not wait for a disk that hangs. Must run within tokio.
+    /// Records a kill by a fence in the background, so that a hung disk cannot block the caller. Requires tokio.
     pub fn note_beside(&self, now: Moment) {
         let note = self.clone();
         drop(tokio::task::spawn_blocking(move || {
@@ -62,11 +61,11 @@ impl KilledNote {
         }));
     }
 
-    /// Since when this life is over; none where that was not noted.
+    /// Returns the recorded exit of incarnation `life`, if any.
     #[must_use]
     pub fn down(&self, life: FileId, now: Moment) -> Option<Down> {
         let killed: Killed = serde_json::from_slice(&std::fs::read(&self.path).ok()?).ok()?;
-        // A moment that is still to come is of another boot.
+        // A time in the future must be from another boot.
         let of_this = killed.life == life && killed.at <= now.0;
         of_this.then(|| Down { ago: now.since(Moment(killed.at)), noted: killed.noted })
     }

@@ -1,26 +1,24 @@
 //! `run_dir/<cluster>-<name>.lease`: the lease as the guard on the same host sees it.
 //!
-//! A fixed layout of [`SIZE`] bytes, all numbers little-endian, written in place by every renewal (and, without ZooKeeper, by every
-//! acknowledged heartbeat) with one `pwrite`:
+//! The file has a fixed little-endian layout of [`SIZE`] bytes. Every renewal rewrites it with one `pwrite`. Under the
+//! failsafe, so does every acknowledged heartbeat.
 //!
 //! | offset | bytes | content |
 //! | --- | --- | --- |
-//! | 0 | 8 | magic `MYHALS01`, the version of the layout at its end |
+//! | 0 | 8 | magic `MYHALS01`, ending in the layout version |
 //! | 8 | 8 | sequence, counts writes |
-//! | 16 | 8 | until when the server may take writes (the lease's end or, with the failsafe, that of acknowledgements): nanoseconds on `CLOCK_BOOTTIME`, 0 for no lease |
+//! | 16 | 8 | lease expiry or failsafe deadline, in nanoseconds on `CLOCK_BOOTTIME`; 0 for no lease |
 //! | 24 | 4 | pid of the agent |
-//! | 28 | 4 | nothing: 0 |
-//! | 32 | 36 | boot id: a moment means nothing in another boot |
-//! | 68 | 36 | instance of the agent |
-//! | 104 | 8 | checksum of all before (FNV-1a) |
+//! | 28 | 4 | reserved, 0 |
+//! | 32 | 36 | boot id, since the deadline is meaningless in another boot |
+//! | 68 | 36 | instance id of the agent |
+//! | 104 | 8 | FNV-1a checksum of the preceding bytes |
 //!
-//! In place and not by renaming: the file, once written, needs no new block, so that a full disk cannot keep a renewal
-//! from being seen; the first block is asked for when the file is made. A reader that meets a write half done finds a
-//! wrong checksum and reads again. Read with one `pread` and not mapped: a mapping needs `unsafe` and ends in SIGBUS
-//! where somebody truncates the file.
+//! The file is preallocated and written in place, so a full disk cannot hide a renewal. A reader detects a torn write
+//! by the checksum and retries. It uses `pread`, because a mapping needs `unsafe` and raises SIGBUS on truncation.
 //!
-//! The agent that writes the file holds a lock on it ([`super::presence`]), by which the guard sees that it lives. A file
-//! that was deleted or replaced under a living agent is made anew with the next write.
+//! The agent locks the file ([`super::presence`]), which shows the guard that it is running. If the file is deleted or
+//! replaced, the next write recreates it.
 
 use std::fs::{self, File};
 use std::io;
@@ -38,7 +36,7 @@ pub const SIZE: usize = 112;
 const MAGIC: &[u8; 8] = b"MYHALS01";
 const ID: usize = 36;
 
-/// What the file says.
+/// The content of the lease file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseState {
     /// Counts writes.
@@ -47,32 +45,32 @@ pub struct LeaseState {
     pub until: Option<Moment>,
     /// The agent's pid.
     pub pid: u32,
-    /// The boot in which `until` counts.
+    /// The boot that `until` refers to.
     pub boot_id: String,
-    /// The agent process.
+    /// The agent's instance id.
     pub instance: String,
 }
 
-/// Content that is no valid lease.
+/// Why the file's content is not a valid lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
-    /// Another file, or another version of the layout.
+    /// Not a lease file, or another layout version.
     #[error("unrecognised lease file format")]
     Foreign,
-    /// Met in the middle of a write, or spoiled: read again.
+    /// A partial write or corruption. Read again.
     #[error("checksum mismatch: partial write or corrupt file")]
     Torn,
 }
 
 impl LeaseState {
-    /// How long the server may take writes from `now` on; none where it may not. A moment of another boot means nothing in this one.
+    /// Returns the time left on the lease. `None` if there is no lease, it has expired, or it is from another boot.
     #[must_use]
     pub fn left(&self, boot_id: &str, now: Moment) -> Option<Duration> {
         let until = self.until.filter(|until| self.boot_id == boot_id && *until > now)?;
         Some(until.until(now))
     }
 
-    /// As it stands in the file.
+    /// Encodes the state in the file layout.
     #[must_use]
     pub fn encode(&self) -> [u8; SIZE] {
         let mut bytes = [0; SIZE];
@@ -87,10 +85,10 @@ impl LeaseState {
         bytes
     }
 
-    /// Reads and validates.
+    /// Decodes and validates the file's content.
     ///
     /// # Errors
-    /// [`Invalid`]: another file, or torn.
+    /// [`Invalid`] if the format or checksum is wrong.
     pub fn decode(bytes: &[u8]) -> Result<Self, Invalid> {
         if bytes.len() != SIZE || &bytes[..8] != MAGIC {
             return Err(Invalid::Foreign);
@@ -122,12 +120,12 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |all, byte| all << 8 | u64::from(*byte))
 }
 
-/// FNV-1a, 64 bits: against torn writes and accidents, not against attackers (the directory's mode is).
+/// 64-bit FNV-1a. Detects torn writes and accidents. Only the directory's mode protects against attackers.
 pub(super) fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
-/// The files in `run_dir` whose leases hold at `now`, whatever names their agents go by.
+/// Returns the files in `run_dir` with a valid lease at `now`, under any agent name.
 #[must_use]
 pub fn holding(run_dir: &Path, boot_id: &str, now: Moment) -> Vec<(PathBuf, LeaseState)> {
     let files = fs::read_dir(run_dir).into_iter().flatten().flatten().map(|file| file.path());
@@ -139,7 +137,7 @@ pub fn holding(run_dir: &Path, boot_id: &str, now: Moment) -> Vec<(PathBuf, Leas
     leases.filter_map(holds).collect()
 }
 
-/// The file as the agent writes it.
+/// The agent's write handle to the lease file.
 #[derive(Debug)]
 pub struct LeaseFile {
     path: PathBuf,
@@ -154,11 +152,11 @@ impl LeaseFile {
         run_dir.join(format!("{cluster}-{name}.lease"))
     }
 
-    /// Opens the file, creating directory and file, and **leaves what stands in it**: a predecessor's lease counts
-    /// until this agent has taken it over or let it run out. The sequence goes on from there.
+    /// Opens or creates the file and its directory, and **keeps its content**. A predecessor's lease stays valid until
+    /// this agent takes it over or it expires. The sequence number continues.
     ///
     /// # Errors
-    /// What could not be created. The agent can live without the file; the guard then has nothing to go by.
+    /// The file or directory cannot be created. The agent can run without it, but the guard then sees no lease.
     pub fn open(path: &Path, boot_id: &str, instance: &str) -> io::Result<Self> {
         let named = |error: io::Error| io::Error::new(error.kind(), format!("lease file {}: {error}", path.display()));
         if let Some(folder) = path.parent() {
@@ -176,10 +174,10 @@ impl LeaseFile {
         Ok(Self { path: path.to_owned(), file, state })
     }
 
-    /// Writes when the server must be read-only; `None`: no lease is held (and the server is read-only or dead).
+    /// Writes the deadline by which the server must be read-only. `None` means no lease: it is read-only or dead.
     ///
     /// # Errors
-    /// The write failed. It is to be reported and must stop nothing: the guard then fences too early at worst.
+    /// The write failed. Callers should report that and continue: after a missed renewal the guard only fences early.
     pub fn write(&mut self, until: Option<Moment>) -> io::Result<()> {
         self.state.sequence += 1;
         self.state.until = until;
@@ -195,7 +193,7 @@ impl LeaseFile {
         }
     }
 
-    /// A file that was removed or replaced (a cleaner of `/run`, an operator) would be written to and never read again.
+    /// Reopens the file if an operator or a `/run` cleaner removed or replaced it. Writes would otherwise go unseen.
     fn make_anew_if_gone(&mut self) -> io::Result<()> {
         let same = |there: fs::Metadata, ours: fs::Metadata| (there.dev(), there.ino()) == (ours.dev(), ours.ino());
         if fs::metadata(&self.path).and_then(|there| Ok(same(there, self.file.metadata()?))).unwrap_or(false) {
@@ -210,23 +208,23 @@ impl LeaseFile {
     }
 }
 
-/// Opens or creates the file, with its one block, and takes the lock that says this agent lives. That the lock is missing (a
-/// file system without locks, another agent, which `state_dir` refuses anyway) costs the guard a log line and no more.
+/// Opens or creates the file, preallocates it, and takes the presence lock. A failed lock only makes the guard log a
+/// warning. It means a file system without locks, or a second agent, which the `state_dir` lock rejects anyway.
 fn create(path: &Path) -> io::Result<File> {
     let file = private::open(path)?;
     let _ = presence::lock(&file);
-    // A full disk is met now and not at a renewal; where blocks cannot be asked for beforehand, then.
+    // Reserve the block now, if supported, so that a disk that fills later cannot fail a renewal.
     let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, SIZE as u64);
     Ok(file)
 }
 
-/// What the file at `path` says; none where there is no file. Torn content is read again a few times.
+/// Reads the lease file, retrying a torn read a few times. Returns `None` if it is missing or blank.
 ///
 /// # Errors
-/// The outer one: the file cannot be read. The inner one: it holds no valid lease.
+/// The outer error means that the file is unreadable. The inner error means that its content is invalid.
 pub fn read(path: &Path) -> io::Result<Option<Result<LeaseState, Invalid>>> {
     match File::open(path) {
-        // Made by an agent that ended before it held a lease: nothing was ever written.
+        // The agent created the file but never wrote to it.
         Ok(file) if is_blank(&file)? => Ok(None),
         Ok(file) => read_from(&file).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

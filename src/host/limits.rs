@@ -1,10 +1,10 @@
-//! How many files this process may have open.
+//! The process's limit on open files.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the limit of open files to `wanted`, as far as the hard limit allows; never lowers it. The limit in force then.
+/// Raises the open file limit to `wanted`, capped by the hard limit, and returns the result. Never lowers it.
 ///
-/// systemd starts services with 1024, for programs that use `select`; nothing here does.
+/// systemd defaults to 1024 for programs that use `select`. This one does not use it.
 #[must_use]
 pub fn raise_open_files(wanted: u64) -> u64 {
     let now = getrlimit(Resource::Nofile);

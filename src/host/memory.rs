@@ -1,23 +1,20 @@
-//! How much memory the process keeps, and that it stays there. **The one module with `unsafe` code**: two calls, reviewed below.
+//! Trims and locks process memory. **This is the only module with `unsafe` code**: two calls, justified below.
 //!
-//! For the guard. It is one program with the agent, so that most of what is mapped at its start is code that it never runs
-//! (the kernel maps whole windows of 64 kB around each page that is touched), and what it allocates while it reads its
-//! command line and configuration stays in the heap. [`settle`] gives both back once the start is over.
+//! The guard shares its binary with the agent, so most code mapped at startup never runs (the kernel maps 64 kB around
+//! each touched page). Parsing the arguments and configuration also leaves free heap behind. [`settle`] releases both.
 //!
-//! The other way round, what it does need must be there when it is needed. A guard that fences is on a host in trouble: memory is
-//! short, or the disk hangs under mysqld. Pages of a program's file are the first that the kernel takes away, and to get one
-//! back is to read that disk: a guard could stand still on its way to a fence. So what it has touched since is locked, and the
-//! guard walks through a fence once beforehand ([`crate::mysql::fence::Fence::rehearse`]). Locked *on fault*: only what is used,
-//! not the whole program. A page that is needed for the first time in a fence (the message of a rare failure) is, as a
-//! rule, in the page cache all the same, as the agent runs from the same file.
+//! The pages that the guard does need must stay resident. It often fences on a host that is short of memory or has a
+//! hung disk. The kernel evicts program pages first, and reloading one could stall the fence. The guard therefore locks
+//! pages *on fault*, which covers only those it uses, and rehearses a fence once
+//! ([`crate::mysql::fence::Fence::rehearse`]). A page first needed during a fence, such as a rare error message, is
+//! usually in the page cache because the agent runs the same file.
 //!
 //! # Why the two calls are sound
 //!
-//! - `madvise(MADV_DONTNEED)` on a mapping makes its next use start from its source again. For a page that was written to that would
-//!   lose data. It is called only for private mappings of files that are not writable and hold no anonymous page (`Anonymous: 0`
-//!   in `smaps`): every page of theirs is the file's, unchanged, and comes back from the file with the same content. Relocated data
-//!   (`RELRO`) is read-only too, and is left out by that rule. Nothing is unmapped, so no reference dangles. That a mapping is
-//!   replaced between the look and the call would take another thread that unloads a library: there is none that does.
+//! - `madvise(MADV_DONTNEED)` discards pages, which would lose data if they were modified. It is applied only to
+//!   private, non-writable file mappings without anonymous pages (`Anonymous: 0` in `smaps`). Those are reloaded from
+//!   the file unchanged. The rule excludes relocated read-only data (`RELRO`). Nothing is unmapped, so no reference
+//!   dangles. No thread unloads libraries, so no mapping is replaced between the check and the call.
 //! - `malloc_trim` takes no pointer and is safe to call at any time (`malloc_trim(3)`, MT-Safe).
 
 #![allow(unsafe_code, reason = "see above; everywhere else it is denied")]
@@ -27,24 +24,21 @@ use std::io;
 use rustix::mm::{Advice, MlockAllFlags, madvise, mlockall, munlockall};
 use rustix::process::{Resource, getrlimit};
 
-/// Gives back what only the start (or a reload) needed, and locks what is there and what is touched from now on in
-/// the mappings of this moment.
+/// Releases memory that only startup or a reload needed, and locks the current mappings on fault.
 ///
 /// # Errors
-/// The memory cannot be locked (the limit `LimitMEMLOCK=` of the unit, and no `CAP_IPC_LOCK`) or `/proc` not be read. All else is
-/// done; the guard works without.
+/// `/proc` is unreadable, or `LimitMEMLOCK=` is too low without `CAP_IPC_LOCK`. The guard still works unlocked.
 pub fn settle() -> io::Result<()> {
-    // Nothing can be given back that is locked.
+    // Locked pages cannot be released.
     let _ = munlockall();
     trim_heap();
     for (start, length) in unchanged_file_pages(&std::fs::read_to_string("/proc/self/smaps")?) {
         let address = std::ptr::with_exposed_provenance_mut(start);
-        // SAFETY: see the module's documentation. Where the kernel refuses, nothing has changed.
+        // SAFETY: see the module's documentation. A failed call changes nothing.
         let _ = unsafe { madvise(address, length, Advice::LinuxDontNeed) };
     }
-    // Not the mappings to come: the stack of each later thread would count against the limit, and one that does not fit would
-    // fail. What is mapped now is the program, its libraries, the heap and the stacks of the threads that are there: the one
-    // that fences, and those that speak to the log and to systemd.
+    // Do not lock future mappings: each new thread's stack would count against the limit and could fail. The current
+    // ones cover the program, its libraries, the heap, and the stacks of the fencing, log and systemd threads.
     mlockall(MlockAllFlags::CURRENT | MlockAllFlags::ONFAULT)?;
     Ok(())
 }
@@ -73,7 +67,7 @@ fn trim_heap() {
 #[cfg(not(target_env = "gnu"))]
 fn trim_heap() {}
 
-/// Address and length of each private mapping of a file that cannot be written to and holds no page of our own.
+/// Returns the address and length of each private, non-writable file mapping without anonymous pages.
 fn unchanged_file_pages(smaps: &str) -> Vec<(usize, usize)> {
     let mut found = Vec::new();
     let mut mapping = None;
@@ -102,7 +96,7 @@ fn range_of(range: &str) -> Option<(usize, usize)> {
 mod tests {
     use super::*;
 
-    /// As the kernel writes it, shortened.
+    /// Abridged `/proc/self/smaps` output.
     const SMAPS: &str = "\
 1000-3000 r--p 00000000 fe:00 1 /usr/bin/program
 Rss:                   8 kB
@@ -129,7 +123,7 @@ Anonymous:             0 kB
         assert_eq!(unchanged_file_pages(""), []);
     }
 
-    /// On this very process: its relocated data, its code and its heap are what they were.
+    /// This process's relocated data, code and heap survive `settle`.
     #[test]
     fn the_process_goes_on_afterwards() {
         static TABLE: [&(dyn std::fmt::Display + Sync); 3] = [&1, &"two", &'3'];

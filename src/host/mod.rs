@@ -1,11 +1,14 @@
-//! The host: its clocks, the mysqld process, the agent's own files.
+//! Access to the local host.
 //!
-//! What lives here: [`clock`] (moments, wall time, boot and instance ids), [`process`] (the mysqld behind a socket:
-//! found, watched, killed), [`state_dir`] (what outlives a restart, one `run` at a time), [`datadir`] and [`rewind`] (a stopped
-//! mysqld's files, and what is kept for `prestart`), [`diverged`] (copies of what only this server holds), [`decrypted`] (encrypted files, read through their server), [`lease_file`] (the lease as the guard
-//! sees it), [`presence`] (whether agent and guard live, and what the guard says), [`private`] (whether others could write in their place), [`notify`] (what systemd is told), [`queue`] (words for who may not listen), [`beside`] (work on
-//! files for those who may not wait), [`command`] (programs that we run), [`hook`] (those that the operator has named for an event), [`systemctl`] (mysqld's unit). What may not: decisions, MySQL's protocol, ZooKeeper. System calls go through `rustix`;
-//! [`memory`] (what stays in it) has the only unsafe code of the program.
+//! - Time: [`clock`].
+//! - mysqld: [`process`] finds, watches and kills it. [`systemctl`] controls its unit.
+//! - Binlog files: [`datadir`], [`decrypted`], [`rewind`] and [`diverged`].
+//! - State files: [`state_dir`], [`lease_file`] and [`presence`]. [`private`] checks their permissions.
+//! - Non-blocking I/O: [`beside`] for files, [`queue`] for messages, [`notify`] for systemd.
+//! - Child processes: [`command`] and [`hook`].
+//!
+//! This module makes no decisions and connects to neither MySQL nor ZooKeeper. System calls go through `rustix`.
+//! [`memory`] contains the program's only unsafe code.
 
 pub mod beside;
 pub mod clock;

@@ -1,7 +1,6 @@
-//! What systemd is told (`sd_notify(3)`): ready, the status line, the watchdog's food; and what it tells us: to stop.
+//! systemd notifications (`sd_notify(3)`) and stop signals. Without systemd, notifications are ignored.
 //!
-//! All of it comes from the decision loop and from nowhere else: a loop that hangs must starve the watchdog, also where
-//! every other task goes on. Without systemd nothing happens.
+//! Only the control loop may ping the watchdog, so that a hung loop triggers it even if all other tasks still run.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -13,21 +12,21 @@ use super::beside::BRIEFLY;
 use super::queue::Queue;
 use crate::core::time::Moment;
 
-/// So many words wait for a systemd that is slow.
+/// Capacity of the notification queue.
 const WAITING: usize = 16;
 
-/// Between two pings. systemd's `WatchdogSec` in the unit is 10 s.
+/// Interval between watchdog pings. The unit's `WatchdogSec` is 10 s.
 const PING: Duration = Duration::from_secs(1);
 
-/// The connection to systemd of the one process there is.
+/// Reports readiness, liveness and status to systemd.
 #[derive(Debug, Default)]
 pub struct Notifier {
     pinged: Option<Moment>,
 }
 
 impl Notifier {
-    /// The loop has turned at `now`. The first turn is also the word that the service is ready: an outage of ZooKeeper or
-    /// MySQL must not become a restart loop.
+    /// Pings the watchdog after a cycle of the control loop. The first call reports readiness unconditionally, so that
+    /// a ZooKeeper or MySQL outage does not cause a restart loop.
     pub fn turned(&mut self, now: Moment) {
         match self.pinged {
             Some(last) if now.since(last) < PING => return,
@@ -37,13 +36,13 @@ impl Notifier {
         self.pinged = Some(now);
     }
 
-    /// Role and reason in words, for `systemctl status`.
+    /// Sets the text that `systemctl status` shows.
     pub fn status(&self, text: &str) {
         tell(Word::Status(text.to_owned()));
     }
 }
 
-/// The process is about to end in an orderly way.
+/// Tells systemd that the process is shutting down.
 pub fn stopping() {
     tell(Word::Stopping);
     if let Some(systemd) = systemd() {
@@ -51,7 +50,6 @@ pub fn stopping() {
     }
 }
 
-/// What systemd is told.
 enum Word {
     Ready,
     Watchdog,
@@ -59,7 +57,7 @@ enum Word {
     Stopping,
 }
 
-/// A systemd that stands still takes some words more and then lets whoever speaks wait: it is spoken to on a thread of its own. None: there is none.
+/// Returns the notification queue, or `None` without systemd. Sending directly could block if systemd stalls.
 fn systemd() -> Option<&'static Queue<Word>> {
     static SYSTEMD: OnceLock<Option<Queue<Word>>> = OnceLock::new();
     let start = || Queue::start("systemd", WAITING, || |word, _| say(&word));
@@ -72,7 +70,7 @@ fn tell(word: Word) {
     }
 }
 
-/// A socket that is gone is systemd's matter: there is nothing to be done about it here.
+/// Ignores errors, because only systemd can restore its socket.
 fn say(word: &Word) {
     let state = match word {
         Word::Ready => NotifyState::Ready,
@@ -83,7 +81,7 @@ fn say(word: &Word) {
     let _ = sd_notify::notify(&[state]);
 }
 
-/// Ends when systemd or an operator asks for the program's end: SIGTERM or SIGINT.
+/// Waits for SIGTERM or SIGINT.
 pub async fn told_to_stop() {
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {

@@ -1,12 +1,11 @@
-//! Who lives: agent and guard each hold a lock on a file of their own in `run_dir`, and look at each other's.
+//! Liveness of the agent and the guard. Each locks its own file in `run_dir` and checks the other's.
 //!
-//! A lock and neither a pid nor a timestamp: the kernel takes it back when the process ends, however it ends, no stranger
-//! can have it by a reused number, and no clock that stood still can fake it. It is a record lock (`fcntl`), because that
-//! kind can be asked for without being taken: whoever asks can never keep the other from starting. Such a lock
-//! ends when its process closes *any* descriptor of the file, so a holder must not open its file a second time.
+//! The kernel releases a lock however its process exits. Unlike a pid or timestamp, a lock is immune to pid reuse and
+//! stopped clocks. Record locks (`fcntl`) can be queried without being taken, so a check never prevents the other
+//! process from starting. Closing *any* descriptor of the file releases the lock, so the holder must not open it twice.
 //!
-//! A process that was stopped (SIGSTOP) or hangs still holds its lock. For the agent that is what the lease is for; for the
-//! guard, systemd's watchdog.
+//! A stopped (SIGSTOP) or hung process keeps its lock. The lease covers that case for the agent, and systemd's watchdog
+//! covers it for the guard.
 
 use std::fs::File;
 use std::io;
@@ -23,7 +22,7 @@ use super::lease_file::checksum;
 use super::private;
 use crate::core::time::Moment;
 
-/// The most that a holder writes into its file.
+/// Size of the record in each file, in bytes.
 const MOST: usize = 512;
 
 /// `run_dir/<cluster>-<name>.guard`, held by the guard.
@@ -32,27 +31,27 @@ pub fn guard_path(run_dir: &Path, cluster: &str, name: &str) -> PathBuf {
     run_dir.join(format!("{cluster}-{name}.guard"))
 }
 
-/// `run_dir/<cluster>-<name>.stop`: which life of mysqld `prestop` was about to end last.
+/// `run_dir/<cluster>-<name>.stop`, which names the last mysqld incarnation that `prestop` ran for.
 #[must_use]
 pub fn stop_path(run_dir: &Path, cluster: &str, name: &str) -> PathBuf {
     run_dir.join(format!("{cluster}-{name}.stop"))
 }
 
-/// How long a mysqld that is being stopped is not made to take writes again. systemd's SIGTERM follows `prestop` at once; where it
-/// does not come, somebody has tried `prestop` alone, and the primary must not stay closed for that.
+/// How long mysqld stays read-only after `prestop`. Normally SIGTERM follows at once. The limit lets the primary become
+/// writable again if an operator ran `prestop` on its own.
 pub const STOPPING: Duration = Duration::from_secs(10);
 
-/// A life of mysqld that is being stopped by hand.
+/// A mysqld process that an operator is stopping.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeingStopped {
-    /// Which ([`crate::core::view::ServerFacts::incarnation`]).
+    /// Its [`crate::core::view::ServerFacts::incarnation`].
     pub life: String,
-    /// Since when.
+    /// When `prestop` recorded the stop.
     pub since: Moment,
 }
 
 impl BeingStopped {
-    /// What `prestop` has noted last at `path`; none where there is no whole line.
+    /// Reads the record that `prestop` wrote. Returns `None` if it is missing or corrupt.
     #[must_use]
     pub fn noted(path: &Path) -> Option<Self> {
         let line = line(path)?;
@@ -60,14 +59,14 @@ impl BeingStopped {
         Some(Self { life: life.to_owned(), since: Moment(since.parse().ok()?) })
     }
 
-    /// Whether `life` may not be opened at `now`.
+    /// Returns whether the incarnation `life` must stay read-only at `now`.
     #[must_use]
     pub fn keeps_closed(&self, life: &str, now: Moment) -> bool {
         self.life == life && now.since(self.since) < STOPPING
     }
 }
 
-/// The note of `prestop`, for those who may not wait for a disk.
+/// Reads the `prestop` record without blocking on a stalled disk.
 #[derive(Debug)]
 pub struct StopNote {
     path: PathBuf,
@@ -75,33 +74,33 @@ pub struct StopNote {
 }
 
 impl StopNote {
-    /// The note at `path`, whether it is there or not.
+    /// Creates a reader for `path`, which need not exist.
     #[must_use]
     pub fn at(path: PathBuf) -> Self {
         Self { path, reading: Mutex::default() }
     }
 
-    /// What it says. What cannot be read in time says nothing.
+    /// Returns the record, or `None` if it is missing or cannot be read in time.
     pub async fn read(&self) -> Option<BeingStopped> {
         let path = self.path.clone();
         self.reading.lock().await.run(move || BeingStopped::noted(&path)).await.flatten()
     }
 }
 
-/// Notes that this life of mysqld is being stopped by hand: whoever ends it meanwhile, nobody of us starts it again, and until its end nobody of
-/// us opens it.
+/// Records that an operator is stopping this incarnation of mysqld. The agent then keeps it read-only, and does not
+/// restart it even if a fence kills it.
 ///
 /// # Errors
-/// The file cannot be written: `run_dir` is not there (no agent has run since the host's start), or is another user's.
+/// The file cannot be written: `run_dir` is missing (no agent has run since boot) or belongs to another user.
 pub fn note_stop(path: &Path, life: &str, now: Moment) -> io::Result<()> {
-    // Whole or not at all: the agent reads it at any moment.
+    // The agent may read concurrently. The checksum exposes a partial write.
     private::open(path)?.write_all_at(&sealed(&format!("{life} {}", now.0)), 0)
 }
 
-/// Takes the lock on an open file; false: another process has it.
+/// Locks an open file. Returns `false` if another process holds the lock.
 ///
 /// # Errors
-/// The file system knows no locks.
+/// The file system does not support locks.
 pub fn lock(file: &File) -> io::Result<bool> {
     match fcntl_lock(file, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(true),
@@ -110,7 +109,7 @@ pub fn lock(file: &File) -> io::Result<bool> {
     }
 }
 
-/// The pid of the process that holds the file at `path`; none where nobody does. Takes no lock.
+/// Returns the pid of the process that has locked `path`, if any. Does not take the lock.
 #[must_use]
 pub fn holder(path: &Path) -> Option<u32> {
     let file = File::open(path).ok()?;
@@ -118,7 +117,7 @@ pub fn holder(path: &Path) -> Option<u32> {
     held.pid.and_then(|pid| u32::try_from(pid.as_raw_nonzero().get()).ok())
 }
 
-/// A file held by this process until it ends, with a line of text in it.
+/// A file that this process keeps locked. It contains one line of text.
 #[derive(Debug)]
 pub struct Presence {
     file: File,
@@ -126,10 +125,10 @@ pub struct Presence {
 }
 
 impl Presence {
-    /// Creates and takes the file. What a predecessor wrote into it is kept in [`Presence::found`].
+    /// Creates and locks the file. [`Presence::found`] returns its previous content.
     ///
     /// # Errors
-    /// [`io::ErrorKind::AddrInUse`]: another process has it, which the text names. Else what could not be created.
+    /// [`io::ErrorKind::AddrInUse`] if another process holds the lock, or any I/O error.
     pub fn take(path: &Path) -> io::Result<Self> {
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         if let Some(folder) = path.parent() {
@@ -146,26 +145,26 @@ impl Presence {
         Ok(Self { file, found })
     }
 
-    /// What stood in the file when it was taken.
+    /// Returns the line that the file contained when it was locked.
     #[must_use]
     pub fn found(&self) -> &str {
         &self.found
     }
 
-    /// Writes a line in place of what stands there. In place, so that a full disk matters only to the first.
+    /// Overwrites the line in place, so that a full disk can only affect the first write.
     ///
     /// # Errors
-    /// The file system says no.
+    /// The write fails.
     pub fn write(&self, text: &str) -> io::Result<()> {
         self.file.write_all_at(&sealed(text), 0)
     }
 }
 
-/// The line that the holder of the file at `path`, or the last one, has written; none where there is no whole one.
+/// Reads the line in the file at `path`. Returns `None` if it is missing or corrupt.
 #[must_use]
 pub fn line(path: &Path) -> Option<String> {
     let file = File::open(path).ok()?;
-    // One that was met in the middle of a write is whole at the next look.
+    // Retry in case the read overlapped a write.
     (0..3).find_map(|_| line_in(&file).ok().flatten())
 }
 
@@ -175,7 +174,7 @@ fn line_in(file: &File) -> io::Result<Option<String>> {
     Ok(unsealed(&bytes[..length]))
 }
 
-/// A checksum, and the text padded to the full length.
+/// Prepends a checksum and pads the text to the record size.
 fn sealed(text: &str) -> Vec<u8> {
     let mut bytes = format!("{:016x} {text}", checksum(text.as_bytes())).into_bytes();
     bytes.resize(MOST, b' ');
@@ -242,7 +241,7 @@ mod tests {
         assert_eq!(line(&path).as_deref(), Some("fenced 999 lease_lost"));
     }
 
-    /// A process does not see its own lock: so another one looks (this test's program, started again for the next test).
+    /// A process cannot see its own lock, so this runs `look_from_outside` in a child process.
     #[test]
     fn a_living_holder_is_seen_by_another_process_and_cannot_be_joined() {
         // The test runs itself as the other process.

@@ -1,6 +1,7 @@
-//! Whether `state_dir` and `run_dir` are ours alone to write: what stands there decides whether a server may take writes, and is
-//! written by root. Another local user who can put a file or a symbolic link there could keep a server writable beyond its lease,
-//! or have root write over any file of the host.
+//! Checks that other users cannot write to `state_dir` and `run_dir`.
+//!
+//! A user who can plant a file or symbolic link there could keep a server writable beyond its lease, or make root
+//! overwrite any file on the host.
 
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
@@ -10,7 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::OFlags;
 use rustix::process::{getegid, geteuid};
 
-/// For the owner, and for its group to read: what others may not see they cannot lock either.
+/// Not world-readable, because a user who can read a file can also lock it.
 const FILE_MODE: u32 = 0o640;
 const FOLDER_MODE: u32 = 0o750;
 
@@ -18,7 +19,7 @@ const ALL_WRITE: u32 = 0o002;
 const GROUP_WRITES: u32 = 0o020;
 const STICKY: u32 = 0o1000;
 
-/// Why a directory cannot be trusted, and what to do.
+/// Why a directory cannot be trusted, with a hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} {what}; hint: {mend}", path.display())]
 pub struct Exposed {
@@ -31,10 +32,10 @@ fn exposed<T>(path: &Path, what: impl Into<String>, mend: impl Into<String>) -> 
     Err(Exposed { path: path.to_owned(), what: what.into(), mend: mend.into() })
 }
 
-/// Looks at `folder`, at what leads to it, and at its entries whose names begin with `prefix`; one that is not there yet is fine.
+/// Checks `folder`, its ancestors, and its entries that start with `prefix`. The folder need not exist.
 ///
 /// # Errors
-/// The first thing that another user has made or could change.
+/// The first path that another user owns or could modify.
 pub fn look(folder: &Path, prefix: &str) -> Result<(), Exposed> {
     for above in folder.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
         way(above)?;
@@ -75,7 +76,7 @@ pub fn foreign_parent(folder: &Path) -> Option<PathBuf> {
     parents.find(|path| fs::metadata(path).is_ok_and(|found| owner(path, &found).is_err())).map(Path::to_owned)
 }
 
-/// What leads there: whoever can rename a part of the way can put another directory in its place.
+/// Checks an ancestor. A user who can rename a path component can substitute another directory.
 fn way(path: &Path) -> Result<(), Exposed> {
     let Ok(named) = fs::symlink_metadata(path) else { return Ok(()) };
     if named.file_type().is_symlink() {
@@ -103,34 +104,34 @@ fn owner(path: &Path, found: &Metadata) -> Result<(), Exposed> {
     )
 }
 
-/// Whether somebody else may write: the group counts unless it is root's or our own.
+/// Returns whether other users may write. Root's group and this process's group are trusted.
 fn writers(found: &Metadata) -> bool {
     let strange_group = found.gid() != 0 && found.gid() != getegid().as_raw();
     found.mode() & ALL_WRITE != 0 || (found.mode() & GROUP_WRITES != 0 && strange_group)
 }
 
-/// Creates a directory with all above it; nothing happens where it is there.
+/// Creates a directory and its parents if they are missing.
 ///
 /// # Errors
-/// The file system says no.
+/// Any I/O error.
 pub(super) fn create_folder(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
 }
 
-/// Opens a file for reading and writing, made where it is missing; never through a symbolic link.
+/// Opens or creates a file for reading and writing.
 ///
 /// # Errors
-/// The file system says no.
+/// The file is a symbolic link or cannot be opened.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
     options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)
 }
 
-/// Makes a file that was not there; one that is left over is removed, and whatever a symbolic link there leads to is not touched.
+/// Creates a new file, removing any existing one. The target of a symbolic link is never touched.
 ///
 /// # Errors
-/// The file system says no.
+/// Any I/O error.
 pub(super) fn create_new(path: &Path) -> io::Result<File> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -164,7 +165,7 @@ mod tests {
         mode(folder.path(), 0o777);
         let said = look(&state, "").unwrap_err().to_string();
         assert!(said.contains("world-writable parent"), "{said}");
-        // As /tmp: nobody can rename what is another's.
+        // As in /tmp, the sticky bit prevents renaming other users' files.
         mode(folder.path(), 0o1777);
         assert_eq!(look(&state, ""), Ok(()));
     }
@@ -200,7 +201,7 @@ mod tests {
         chown(&state, Some(12_345), None).unwrap();
         assert!(look(&state, "").unwrap_err().to_string().contains("state is owned by uid 12345"));
         assert_eq!(foreign_parent(&state.join("a/b")), Some(state.clone()));
-        // Somebody else's link in a directory for all, to a directory of ours.
+        // Another user's link in a shared directory points to our directory.
         let shared = folder.path().join("shared");
         create_folder(&shared).unwrap();
         mode(&shared, 0o1777);

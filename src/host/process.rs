@@ -1,10 +1,9 @@
-//! The mysqld process behind a unix socket: found by its peer credentials, watched and killed through a pidfd.
+//! Finds mysqld by the peer credentials of its unix socket, then watches and kills it through a pidfd.
 //!
-//! A pid alone names whoever has it now; a pidfd names one process for ever, so that neither the watch nor the kill
-//! can hit a stranger that got the number later. The peer credentials of a connected socket are those of the process
-//! that called `listen()`: mysqld itself, also when a wrapper or `mysqld_safe` started it. Where systemd opened the
-//! socket (socket activation) they are those of pid 1, inside another PID namespace they are 0, and where a proxy listens
-//! they are the proxy's; all of them are refused, and `fencing.mysqld_pid_file` is the way in.
+//! A pidfd always refers to the same process, so pid reuse cannot misdirect a watch or a kill. Peer credentials
+//! identify the caller of `listen()`, which is mysqld even under a wrapper such as `mysqld_safe`. The exceptions are
+//! socket activation (pid 1), another PID namespace (pid 0) and proxies. These are rejected and need
+//! `fencing.mysqld_pid_file`.
 
 use std::fs;
 use std::io;
@@ -29,7 +28,7 @@ const MAX_PID_FILE: u64 = 64;
 /// Why the process could not be found.
 #[derive(Debug, thiserror::Error)]
 pub enum FindError {
-    /// Nobody listens on the socket, or it is not there.
+    /// The socket is missing or has no listener.
     #[error(
         "cannot connect to {socket}: {source}; hint: check that mysqld is running and mysql.socket is correct",
         socket = socket.display()
@@ -37,10 +36,10 @@ pub enum FindError {
     NobodyListens {
         /// The socket.
         socket: PathBuf,
-        /// What the system said.
+        /// The error from the connection attempt.
         source: io::Error,
     },
-    /// The listener is there and is not a process that may be watched as mysqld.
+    /// The listener cannot be identified as mysqld.
     #[error(
         "cannot identify the process listening on {socket}: {why}; \
          hint: set fencing.mysqld_pid_file to mysqld's pid_file",
@@ -49,18 +48,18 @@ pub enum FindError {
     NotTold {
         /// The socket.
         socket: PathBuf,
-        /// What is in the way.
+        /// The reason.
         why: String,
     },
-    /// The same, and the next look may tell.
+    /// The listener cannot be identified now, but a retry may succeed.
     #[error("cannot identify the process listening on {socket} right now: {why}", socket = socket.display())]
     NotNow {
         /// The socket.
         socket: PathBuf,
-        /// What is in the way.
+        /// The reason.
         why: &'static str,
     },
-    /// `fencing.mysqld_pid_file` does not lead to a process.
+    /// `fencing.mysqld_pid_file` does not identify mysqld.
     #[error("cannot find mysqld from fencing.mysqld_pid_file {path}: {why}", path = path.display())]
     PidFile {
         /// The file.
@@ -70,7 +69,7 @@ pub enum FindError {
     },
 }
 
-/// Names one life of mysqld within a boot: start and pid (the start alone counts in 10 ms).
+/// Identifies a mysqld process within one boot. Includes the pid because start times have a resolution of 10 ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Life {
     started: u64,
@@ -78,14 +77,14 @@ pub struct Life {
 }
 
 impl Life {
-    /// The same, qualified by the boot id (`docs/hazards.md#7-relay-log-loss`).
+    /// Returns the incarnation string, which includes the boot id (`docs/hazards.md#7-relay-log-loss`).
     #[must_use]
     pub fn in_boot(&self, boot_id: &str) -> String {
         format!("{boot_id}/{}/{}", self.started, self.pid)
     }
 }
 
-/// One life of mysqld.
+/// A handle to one mysqld process.
 #[derive(Debug)]
 pub struct Mysqld {
     pid: Pid,
@@ -94,7 +93,7 @@ pub struct Mysqld {
 }
 
 impl Mysqld {
-    /// The process that listens on `socket`. Never waits; must run within tokio.
+    /// Finds the process that listens on `socket`. Never blocks. Requires a tokio runtime.
     ///
     /// # Errors
     /// See [`FindError`].
@@ -105,8 +104,7 @@ impl Mysqld {
             return Err(not_told("systemd opened the socket".into()));
         }
         let found = Self::open(pid).map_err(|error| not_told(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
-        // The pid may have passed to another process between the two calls. Whoever has it now is held by the pidfd;
-        // if it still is the listener, it is the right one.
+        // The pid may have been reused before the pidfd was opened. Verify that the process is still the listener.
         let owner_matches = fs::symlink_metadata(socket).and_then(|socket| found.check_named_by(socket.uid()));
         if listener(socket)? != Some(pid) || found.has_exited() {
             return Err(FindError::NotNow { socket: socket.to_owned(), why: "the process changed during the lookup" });
@@ -115,8 +113,10 @@ impl Mysqld {
         Ok(found)
     }
 
-    /// The one behind the socket; the pid file is asked only where the socket cannot tell, since it outlives its server: another PID namespace, a
-    /// queue that clients keep full, a proxy in front of a container, a mysqld under another name.
+    /// Finds mysqld by its socket. Returns `None` if neither path is given.
+    ///
+    /// A pid file can be stale, so it is only a fallback: for another PID namespace, a full listen backlog, a proxy or
+    /// a renamed binary.
     ///
     /// # Errors
     /// See [`FindError`].
@@ -124,8 +124,8 @@ impl Mysqld {
         let by_file = |listener| pid_file.map(|path| Self::by_pid_file(path, listener));
         let Some(socket) = socket else { return by_file(None) };
         let (listener, unsure) = match Self::behind(socket) {
-            // Never taken for mysqld without more: a proxy that is restarted would pass for a dead server, and the role would move
-            // while clients go on writing to the real one.
+            // The listener may be a proxy. Its restart would look like a mysqld crash and cause a failover while the
+            // real server is still writable.
             Ok(other) if !is_mysqld(other.pid) => {
                 let why = format!("pid {} is not mysqld", other.pid());
                 (Some(other.pid), FindError::NotTold { socket: socket.to_owned(), why })
@@ -136,11 +136,11 @@ impl Mysqld {
         by_file(listener).or(Some(Err(unsure)))
     }
 
-    /// The process named in mysqld's own pid file (`fencing.mysqld_pid_file`). `listener`: who has mysqld's socket, under whatever name.
-    /// Must run within tokio.
+    /// Finds the process named in `fencing.mysqld_pid_file`. `listener` is the socket's listener, if known. Requires a
+    /// tokio runtime.
     ///
     /// # Errors
-    /// [`FindError::PidFile`]: unreadable, no number, or the process is not a mysqld of the file's owner.
+    /// [`FindError::PidFile`]: the file is unreadable or invalid, or the process is not a mysqld of the file's owner.
     fn by_pid_file(path: &Path, listener: Option<Pid>) -> Result<Self, FindError> {
         let wrong = |why: String| FindError::PidFile { path: path.to_owned(), why };
         let failed = |error: io::Error| wrong(error.to_string());
@@ -154,7 +154,7 @@ impl Mysqld {
         let pid = text.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| wrong("the file contains no pid".into()))?;
         let found = Self::open(pid).map_err(|error| wrong(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
-        // A pid file outlives a crash, and its number may belong to anybody by now. Where socket and file name the same process it is mysqld.
+        // After a crash, the pid may have been reused. Skip the name check only if the socket confirms the pid.
         if listener != Some(pid) && !is_mysqld(pid) {
             return Err(wrong(format!("pid {} is not mysqld", pid.as_raw_nonzero())));
         }
@@ -187,44 +187,44 @@ impl Mysqld {
         Ok(Self { pid, started, pidfd })
     }
 
-    /// Its pid, for messages.
+    /// Returns the pid.
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.pid.as_raw_nonzero().get()
     }
 
-    /// Names this life of the server.
+    /// Returns the identity of this process within the current boot.
     #[must_use]
     pub fn life(&self) -> Life {
         Life { started: self.started, pid: self.pid() }
     }
 
-    /// Names this life of the server, with its boot.
+    /// Returns an identifier of this process that is unique across boots.
     #[must_use]
     pub fn incarnation(&self, boot_id: &str) -> String {
         self.life().in_boot(boot_id)
     }
 
-    /// Whether it has exited. A process that is a zombie has: no thread of it runs any more.
+    /// Returns whether the process has exited. A zombie counts as exited.
     #[must_use]
     pub fn has_exited(&self) -> bool {
         let mut fds = [PollFd::new(self.pidfd.get_ref(), PollFlags::IN)];
         matches!(poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })), Ok(ready) if ready > 0)
     }
 
-    /// Returns when it has exited; at once where it already has.
+    /// Waits until the process has exited.
     pub async fn exited(&self) {
-        // The readiness of a pidfd never goes away, so that it need not be cleared. An error means that the runtime
-        // is shutting down; to report an exit then would be wrong, so wait for the end.
+        // A pidfd stays readable, so readiness need not be cleared. An error means that the runtime is shutting down,
+        // which must not be reported as an exit.
         if self.pidfd.readable().await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 
-    /// SIGKILL. That it was sent is not that it is dead: wait for [`Mysqld::exited`].
+    /// Sends SIGKILL. The process is only known to be dead once [`Mysqld::exited`] returns.
     ///
     /// # Errors
-    /// The right to do so is missing. A process that is gone already is no error.
+    /// Permission is denied. It is not an error if the process has already exited.
     pub fn kill(&self) -> io::Result<()> {
         match pidfd_send_signal(self.pidfd.get_ref(), Signal::KILL) {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
@@ -239,7 +239,7 @@ impl Mysqld {
     }
 }
 
-/// Readable once this process has exited, also before anybody has waited for it. Must run within tokio.
+/// Opens a pidfd, which becomes readable when the process exits, even before it is reaped. Requires a tokio runtime.
 pub(super) fn watch(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
     let pidfd = pidfd_open(pid, PidfdFlags::empty())?;
     #[expect(
@@ -249,15 +249,13 @@ pub(super) fn watch(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(pidfd, Interest::READABLE)
 }
 
-/// Who called `listen()` on the socket; none where this PID namespace has no number for it.
+/// Returns the pid that called `listen()` on the socket, if this PID namespace can see it.
 fn listener(socket: &Path) -> Result<Option<Pid>, FindError> {
     let nobody = |error: Errno| FindError::NobodyListens { socket: socket.to_owned(), source: error.into() };
-    // Never waits: a frozen server on which clients hammer has a full queue, in which a blocking connect hangs, and with
-    // it the guard's one thread.
+    // A frozen server's backlog fills up. A blocking connect would then hang the guard's only thread.
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let stream = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None).map_err(nobody)?;
-    // Ends without a handshake: mysqld counts it as an aborted connect, which is harmless (a unix socket has no host
-    // that max_connect_errors could block).
+    // mysqld counts this as an aborted connect. That is harmless: max_connect_errors does not apply to unix sockets.
     match SocketAddrUnix::new(socket).and_then(|address| connect(&stream, &address)) {
         Ok(()) => {}
         Err(Errno::AGAIN) => {
@@ -295,18 +293,18 @@ fn shows_exit(stat: &str) -> bool {
     stat.starts_with('Z') || field(9) & (PF_EXITING | PF_SIGNALED) != 0 || field(31) & SIGKILL_PENDING != 0
 }
 
-/// `/proc/PID/stat` from the third field on. The second is the command in parentheses and may hold spaces and parentheses itself.
+/// Returns `/proc/PID/stat` from field 3 on. Field 2, the command name, may contain spaces and parentheses.
 fn stat(pid: impl std::fmt::Display) -> io::Result<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     Ok(stat.rsplit_once(") ").map(|(_, after)| after.to_owned()).unwrap_or_default())
 }
 
-/// By its command line, since builds started through a loader or renamed packages differ in all else.
+/// Checks the command line, which also works for renamed packages and builds started through a loader.
 fn is_mysqld(pid: Pid) -> bool {
     fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).is_ok_and(|line| names_mysqld(&line))
 }
 
-/// `mysqld`, `mysqld-debug`; not the exporter of its metrics, nor a program that was given a path below `/var/run/mysqld`.
+/// Matches `mysqld` and `mysqld-debug`, but not `mysqld_exporter` or a path under `/var/run/mysqld`.
 fn names_mysqld(line: &[u8]) -> bool {
     line.split(|byte| *byte == 0).any(|word| {
         let name = word.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
@@ -320,7 +318,7 @@ mod tests {
     use std::os::unix::net::UnixListener;
     use std::process::{Child, Command, Stdio};
 
-    /// Ends with the test, also a failing one.
+    /// A child process that is killed on drop.
     struct Sleeper(Child);
 
     impl Drop for Sleeper {
@@ -357,7 +355,7 @@ mod tests {
         assert!(matches!(Mysqld::behind(&socket), Err(FindError::NobodyListens { .. })));
     }
 
-    /// Nobody accepts, and the queue is full: a connect that waits would hang here for ever.
+    /// A blocking connect would hang on the full backlog.
     #[tokio::test]
     async fn a_full_queue_is_said_and_not_waited_for() {
         let folder = tempfile::tempdir().unwrap();

@@ -1,9 +1,7 @@
-//! Words for somebody who may not listen: the log's reader, systemd.
+//! Bounded, non-blocking queue for log messages and systemd notifications. Drops and counts messages when full.
 //!
-//! A journal whose disk hangs, or a pipe that nobody reads, takes a few lines more and then lets whoever writes wait. Said in place, a line of
-//! the log would hold up the thread that says it, and with it, soon, all of the agent: no renewal, no fence; the guard the same, at the same
-//! moment and for the same disk. Another server takes over, and this one is still open. So one thread waits for the listener, and
-//! whoever speaks hands its words over and goes on. What has no room any more is dropped, and counted.
+//! Writing to a stalled journal or an unread pipe eventually blocks. That would stop the agent and the guard at the
+//! same time, leaving this server writable while another is promoted. A dedicated thread therefore does the writing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,11 +10,11 @@ use std::time::Duration;
 
 enum Job<T> {
     Say(T),
-    /// All before it has been said.
+    /// A barrier, signalled once all earlier items are written.
     Reached(SyncSender<()>),
 }
 
-/// The way to a listener. Clones lead to the same.
+/// The sending end of the queue. Clones share one writer thread.
 #[derive(Debug)]
 pub struct Queue<T> {
     jobs: SyncSender<Job<T>>,
@@ -30,8 +28,10 @@ impl<T> Clone for Queue<T> {
 }
 
 impl<T: Send + 'static> Queue<T> {
-    /// Starts the thread `name`, on which `say` is made by `open` and called for each item, with how many before it were dropped. So many as
-    /// `room` wait. Where no thread can be started everything is dropped.
+    /// Starts the writer thread `name` with a queue of capacity `room`. If that fails, all items are dropped.
+    ///
+    /// `open` runs on the thread and returns the writer, which gets each item and the number dropped since its last
+    /// call.
     pub fn start<Say: FnMut(T, u64)>(name: &str, room: usize, open: impl FnOnce() -> Say + Send + 'static) -> Self {
         let (jobs, waiting) = sync_channel(room);
         let dropped = Arc::<AtomicU64>::default();
@@ -41,14 +41,15 @@ impl<T: Send + 'static> Queue<T> {
         Self { jobs, dropped }
     }
 
-    /// Hands it over; waits for nothing.
+    /// Enqueues an item without blocking.
     pub fn put(&self, item: T) {
         if self.jobs.try_send(Job::Say(item)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    /// Waits until all that was handed over by now is said, for `limit` at the most: for a process that is about to end.
+    /// Waits up to `limit` for queued items to be written, before the process exits. Returns at once if the queue is
+    /// full.
     pub fn settle(&self, limit: Duration) {
         let (reached, told) = sync_channel(1);
         if self.jobs.try_send(Job::Reached(reached)).is_ok() {
@@ -89,7 +90,7 @@ mod tests {
         for item in 2..=9 {
             queue.put(item);
         }
-        queue.settle(Duration::from_millis(1)); // full: not waited for
+        queue.settle(Duration::from_millis(1)); // dropped if the queue is full
         for _ in 0..3 {
             listen.send(()).unwrap();
         }

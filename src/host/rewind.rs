@@ -1,5 +1,5 @@
-//! What `state_dir` keeps for `prestart`: the agent's note of its server, the file on which mysqld was let start last, and copies of
-//! what was taken back.
+//! Files in `state_dir` for `prestart`: the last observed server state, the binlog that mysqld last started with, and
+//! copies of rewound transactions.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,7 +10,7 @@ use super::private;
 use super::state_dir::write_whole;
 use crate::core::rewind::{Cut, LastSeen, StartedOn};
 
-/// So many copies are kept, the newest.
+/// How many of the newest copies are kept.
 const COPIES: usize = 20;
 /// Size limit of all earlier copies together when a new one is made. Unit: bytes.
 const EARLIER_BYTES: u64 = 512 << 20;
@@ -19,10 +19,10 @@ fn note(state_dir: &Path) -> PathBuf {
     state_dir.join("server.json")
 }
 
-/// The agent's note; none where it has left none.
+/// Reads the server state that the agent last recorded, if any.
 ///
 /// # Errors
-/// Unreadable, or of another form. The text names the file.
+/// The file is unreadable or invalid. The message includes its path.
 pub fn last_seen(state_dir: &Path) -> io::Result<Option<LastSeen>> {
     let path = note(state_dir);
     let named = |kind, why: String| io::Error::new(kind, format!("{}: {why}", path.display()));
@@ -35,10 +35,10 @@ pub fn last_seen(state_dir: &Path) -> io::Result<Option<LastSeen>> {
     }
 }
 
-/// Replaces the note, so that it outlives a power cut.
+/// Records the server state atomically and durably.
 ///
 /// # Errors
-/// The file system says no; the old one then still stands whole.
+/// Any I/O error.
 pub fn note_last_seen(state_dir: &Path, seen: &LastSeen) -> io::Result<()> {
     write_whole(&note(state_dir), &serde_json::to_vec(seen)?)
 }
@@ -47,29 +47,29 @@ fn marker(state_dir: &Path) -> PathBuf {
     state_dir.join("started_on")
 }
 
-/// The binary log file that was the newest when `prestart` let mysqld start last.
+/// Returns the binlog file that was newest when `prestart` last let mysqld start.
 #[must_use]
 pub fn started_on(state_dir: &Path) -> Option<StartedOn> {
     let text = fs::read_to_string(marker(state_dir)).ok()?;
-    // Earlier versions have noted the path alone.
+    // Earlier versions stored only the path.
     let path_alone = |_| StartedOn { path: text.trim().to_owned(), id: None };
     Some(serde_json::from_str(&text).unwrap_or_else(path_alone))
 }
 
-/// Notes it, so that it outlives a power cut: from here on mysqld may commit what stands in that file.
+/// Durably records that mysqld starts with `file`. From then on, mysqld may commit the transactions in it.
 ///
 /// # Errors
-/// The file system says no.
+/// Any I/O error.
 pub fn note_started_on(state_dir: &Path, file: &StartedOn) -> io::Result<()> {
     private::create_folder(state_dir)?;
     write_whole(&marker(state_dir), &serde_json::to_vec(file)?)
 }
 
-/// Keeps what `cut` takes out of `file` as a binary log file of its own, which `mysqlbinlog` reads: what stands ahead
-/// of all transactions in it, then these as they stand. On the disk when this returns.
+/// Durably saves the transactions that `cut` removes from `file`, and returns the copy's path. The copy includes the
+/// binlog's header events, so `mysqlbinlog` can read it.
 ///
 /// # Errors
-/// The file system says no, or the time is over; nothing is left behind then.
+/// I/O fails, disk space is low or `late` returns true. A partial copy is removed.
 pub fn keep_copy(state_dir: &Path, name: &str, file: &File, cut: &Cut, late: &dyn Fn() -> bool) -> io::Result<PathBuf> {
     let folder = state_dir.join("rewound");
     private::create_folder(&folder)?;
@@ -89,7 +89,7 @@ pub fn keep_copy(state_dir: &Path, name: &str, file: &File, cut: &Cut, late: &dy
     Ok(path)
 }
 
-/// Their names begin with the time, so that the oldest comes first.
+/// File names start with a timestamp, so they sort by age.
 fn remove_oldest(folder: &Path) -> io::Result<()> {
     let mut copies: Vec<PathBuf> =
         fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
@@ -145,7 +145,7 @@ mod tests {
         let mut file = StartedOn { path: "/data/binlog.000007".into(), id: Some(FileId { inode: 1, born: 2 }) };
         note_started_on(folder.path(), &file).unwrap();
         assert_eq!(started_on(folder.path()).as_ref(), Some(&file));
-        // As earlier versions have noted it.
+        // The format of earlier versions.
         fs::write(folder.path().join("started_on"), "/data/binlog.000007\n").unwrap();
         file.id = None;
         assert_eq!(started_on(folder.path()), Some(file));

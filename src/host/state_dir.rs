@@ -1,4 +1,4 @@
-//! `state_dir`: what must outlive a restart of the agent, and the proof that only one agent uses it.
+//! `state_dir`: persistent state, locked by one agent at a time.
 //!
 //! Holding the lock proves that the previous agent in this directory is dead. The holder may therefore take over that
 //! agent's ZooKeeper nodes (`docs/protocol.md#agent-restart`).
@@ -14,10 +14,10 @@ use tracing::warn;
 use super::private;
 use crate::core::rejoin::{Copy, Wish};
 
-/// What is wrong with the directory.
+/// A failure to use `state_dir`.
 #[derive(Debug, thiserror::Error)]
 pub enum StateDirError {
-    /// Another agent runs on it, or another router.
+    /// Another agent or router holds the lock.
     #[error(
         "another process{} is using state_dir {}; hint: stop that process, or configure a separate state_dir",
         .pid.map_or(String::new(), |pid| format!(" (pid {pid})")), .path.display()
@@ -25,39 +25,39 @@ pub enum StateDirError {
     InUse {
         /// The directory.
         path: PathBuf,
-        /// Its pid, where it could be read.
+        /// The lock holder's pid, if known.
         pid: Option<u32>,
     },
-    /// The file system says no.
+    /// A file operation failed.
     #[error("{what} {}: {source}; hint: state_dir must be a directory that the agent can write to", .path.display())]
     Io {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// On which file.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The marker is there and says nothing that can be understood.
+    /// `member.json` cannot be parsed.
     #[error("cannot parse {}: {source}; hint: remove the file to have this server adopted again", .path.display())]
     Marker {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         source: serde_json::Error,
     },
-    /// A file of the agent's own is there and says nothing that can be understood.
+    /// `rejoin.json` or `copy.json` cannot be parsed.
     #[error("cannot parse {}: {source}; hint: run 'mysql-ha-agent rejoin --clone' on this host", .path.display())]
     Json {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         source: serde_json::Error,
     },
 }
 
 impl StateDirError {
-    /// Whether the disk fails, which may pass; all else stays as it is until somebody mends it.
+    /// Returns whether this is a possibly transient disk failure. Other errors need an operator.
     #[must_use]
     pub fn may_pass(&self) -> bool {
         const LASTING: [io::ErrorKind; 7] = [
@@ -67,14 +67,14 @@ impl StateDirError {
             io::ErrorKind::NotADirectory,
             io::ErrorKind::IsADirectory,
             io::ErrorKind::Unsupported,
-            // Something was to be made there. A lock that is there can be had all the same.
+            // Means that the lock file is missing: an existing one can be locked read-only.
             io::ErrorKind::ReadOnlyFilesystem,
         ];
         matches!(self, Self::Io { source, .. } if !LASTING.contains(&source.kind()))
     }
 }
 
-/// `member.json`: tells a later start that this server is under the product's care, also while ZooKeeper is away.
+/// `member.json`: tells a restarted agent that the server is managed, even if ZooKeeper is unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// `cluster`.
@@ -85,19 +85,19 @@ pub struct Member {
     pub adopted: bool,
 }
 
-/// The directory, held by this process until it ends.
+/// The directory, locked by this process.
 #[derive(Debug)]
 pub struct StateDir {
     path: PathBuf,
-    /// Holds the lock; the kernel takes it back when the process ends, however it ends.
+    /// The kernel releases the lock however the process exits.
     _lock: File,
 }
 
 impl StateDir {
-    /// Takes the directory, creating it where it is missing.
+    /// Locks the directory, creating it if necessary.
     ///
     /// # Errors
-    /// [`StateDirError::InUse`] names the other agent; [`StateDirError::Io`] what could not be created or locked.
+    /// [`StateDirError::InUse`] if another process holds the lock, otherwise [`StateDirError::Io`].
     pub fn take(path: &Path) -> Result<Self, StateDirError> {
         let file = path.join("lock");
         private::create_folder(path).map_err(failed("cannot create", path))?;
@@ -109,29 +109,29 @@ impl StateDir {
             }
             Err(error) => return Err(failed("cannot lock", &file)(error.into())),
         }
-        // The pid is for the message of the next one alone. A full disk must not keep the agent from starting.
+        // The pid is only informational. A full disk must not prevent startup.
         let _ = lock.set_len(0).and_then(|()| lock.rewind()).and_then(|()| write!(lock, "{}", std::process::id()));
         Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// The marker, where this server has been under our care.
+    /// Reads `member.json`, if it exists.
     ///
     /// # Errors
-    /// Unreadable, or no JSON of this form.
+    /// The file is unreadable or invalid.
     pub fn member(&self) -> Result<Option<Member>, StateDirError> {
         member_in(&self.path)
     }
 
-    /// Writes the marker; writes nothing where it already says so.
+    /// Replaces `member.json` atomically, unless it is already up to date.
     ///
     /// # Errors
-    /// The file system says no; the old marker then still stands whole.
+    /// Any I/O error.
     pub fn set_member(&self, member: &Member) -> Result<(), StateDirError> {
         if self.member().is_ok_and(|old| old.as_ref() == Some(member)) {
             return Ok(());
@@ -140,12 +140,12 @@ impl StateDir {
     }
 }
 
-/// A file system makes itself read-only after an error (ext4). The lock can be had there, too: without it a primary's agent that is
-/// restarted would not come back, and the role would move.
+/// Falls back to read-only access, because ext4 remounts itself read-only after an error. Otherwise the primary's agent
+/// could not restart, which would cause a failover.
 fn open_lock(file: &Path) -> io::Result<File> {
     match private::open(file) {
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
-            // A unit's `ProtectSystem=strict` looks the same. That the lock is missing would hide it.
+            // Keep the first error. "Not found" would hide a cause such as `ProtectSystem=strict`.
             let lock = File::open(file).map_err(|_| error)?;
             warn!(
                 event = "state_dir_read_only",
@@ -159,11 +159,10 @@ fn open_lock(file: &Path) -> io::Result<File> {
     }
 }
 
-/// Whether the disk lets a start open the lock, which is not taken. One that is not there yet, or not for this user, is no fault of
-/// the disk's.
+/// Checks for disk failures by opening the lock file without locking it. Ignores a missing file and denied access.
 ///
 /// # Errors
-/// [`StateDirError::may_pass`]: what the system said.
+/// An I/O error for which [`StateDirError::may_pass`] is true.
 pub fn lock_opens(state_dir: &Path) -> Result<(), StateDirError> {
     let file = state_dir.join("lock");
     match File::open(&file).map_err(failed("cannot open", &file)) {
@@ -172,22 +171,22 @@ pub fn lock_opens(state_dir: &Path) -> Result<(), StateDirError> {
     }
 }
 
-/// The process that took the directory last, which may have ended.
+/// Returns the pid that last locked the directory. That process may have exited.
 #[must_use]
 pub fn holder(state_dir: &Path) -> Option<u32> {
     fs::read_to_string(state_dir.join("lock")).ok()?.trim().parse().ok()
 }
 
-/// The marker in a directory that another process holds.
+/// Reads `member.json` without locking the directory.
 ///
 /// # Errors
-/// Unreadable, or no JSON of this form.
+/// The file is unreadable or invalid.
 pub fn member_in(state_dir: &Path) -> Result<Option<Member>, StateDirError> {
     read_json(&state_dir.join("member.json"), marker)
 }
 
-/// Why this host's server is not for an agent of `cluster`: it is under another's care, as a rule since the name has a slip of the pen in it. Under the
-/// wrong one it would be adopted as a cluster of its own beside the primary of the right one.
+/// Returns an error message if the server belongs to a cluster other than `cluster`. Without this check, a typo in the
+/// name would get the server adopted as a separate cluster, next to the real primary.
 #[must_use]
 pub fn belongs_elsewhere(state_dir: &Path, cluster: &str) -> Option<String> {
     let member = member_in(state_dir).ok()??;
@@ -202,17 +201,17 @@ pub fn belongs_elsewhere(state_dir: &Path, cluster: &str) -> Option<String> {
     })
 }
 
-/// The marker of the verb `fence`: while it is there the agent gives no write to this server. The verb sets it before it
-/// touches the server, the agent looks for it all the time, also before anything else at its start.
+/// Returns the path of the manual fence marker. While it exists, the agent does not enable writes. `fence` creates it
+/// before touching the server. The agent checks it first at startup, and continuously afterwards.
 #[must_use]
 pub fn fence_marker(state_dir: &Path) -> PathBuf {
     state_dir.join("fenced_by_hand")
 }
 
-/// Sets the marker, so that it outlives a power cut. No lock is needed: it has no content to spoil.
+/// Durably creates the fence marker. No lock is needed, because only its existence matters.
 ///
 /// # Errors
-/// The file system says no.
+/// Any I/O error.
 pub fn set_fence_marker(state_dir: &Path) -> Result<(), StateDirError> {
     let path = fence_marker(state_dir);
     private::create_folder(state_dir).map_err(failed("cannot create", state_dir))?;
@@ -220,47 +219,47 @@ pub fn set_fence_marker(state_dir: &Path) -> Result<(), StateDirError> {
         .map_err(failed("cannot write", &path))
 }
 
-/// Removes it; whether it was there.
+/// Removes the fence marker and returns whether it existed.
 ///
 /// # Errors
-/// The file system says no.
+/// Any I/O error.
 pub fn clear_fence_marker(state_dir: &Path) -> Result<bool, StateDirError> {
     remove(&fence_marker(state_dir))
 }
 
-/// What `rejoin` has asked for ([`Wish`]): the verb sets it, the agent removes it when it has come to an end.
+/// Reads the pending request ([`Wish`]) of the `rejoin` subcommand. The agent removes it when it is finished.
 ///
 /// # Errors
-/// Unreadable, or no JSON of this form.
+/// The file is unreadable or invalid.
 pub fn wish(state_dir: &Path) -> Result<Option<Wish>, StateDirError> {
     read_json(&state_dir.join("rejoin.json"), json)
 }
 
-/// Sets or removes it, so that it outlives a power cut.
+/// Durably writes the rejoin request. `None` removes it.
 ///
 /// # Errors
-/// The file system says no.
+/// Any I/O error.
 pub fn set_wish(state_dir: &Path, wish: Option<&Wish>) -> Result<(), StateDirError> {
     write_json(&state_dir.join("rejoin.json"), wish, json)
 }
 
-/// A copy that was begun ([`struct@Copy`]): the agent's own.
+/// Reads the agent's record of a started clone ([`struct@Copy`]).
 ///
 /// # Errors
-/// Unreadable, or no JSON of this form.
+/// The file is unreadable or invalid.
 pub fn copy(state_dir: &Path) -> Result<Option<Copy>, StateDirError> {
     read_json(&state_dir.join("copy.json"), json)
 }
 
-/// Sets or removes it, so that it outlives a power cut.
+/// Durably writes the clone record. `None` removes it.
 ///
 /// # Errors
-/// The file system says no.
+/// Any I/O error.
 pub fn set_copy(state_dir: &Path, copy: Option<&Copy>) -> Result<(), StateDirError> {
     write_json(&state_dir.join("copy.json"), copy, json)
 }
 
-/// What is wrong with a file that says nothing that can be understood.
+/// Builds the error for an unparsable file.
 type Spoilt = fn(PathBuf, serde_json::Error) -> StateDirError;
 
 fn marker(path: PathBuf, source: serde_json::Error) -> StateDirError {
@@ -280,14 +279,14 @@ fn read_json<T: serde::de::DeserializeOwned>(path: &Path, spoilt: Spoilt) -> Res
     serde_json::from_slice(&text).map(Some).map_err(|source| spoilt(path.to_owned(), source))
 }
 
-/// None: removes it.
+/// `None` removes the file.
 fn write_json<T: Serialize>(path: &Path, value: Option<&T>, spoilt: Spoilt) -> Result<(), StateDirError> {
     let Some(value) = value else { return remove(path).map(drop) };
     let text = serde_json::to_vec(value).map_err(|source| spoilt(path.to_owned(), source))?;
     write_whole(path, &text).map_err(failed("cannot write", path))
 }
 
-/// Whether it was there.
+/// Returns whether the file existed.
 fn remove(path: &Path) -> Result<bool, StateDirError> {
     match fs::remove_file(path) {
         Ok(()) => Ok(true),
@@ -300,22 +299,21 @@ fn failed<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> S
     move |source| StateDirError::Io { what, path: path.to_owned(), source }
 }
 
-/// Replaces a file so that a reader, also one after a power cut, sees the old content or the new.
+/// Replaces a file atomically and durably.
 pub(super) fn write_whole(path: &Path, content: &[u8]) -> io::Result<()> {
     replace(path, content, true)
 }
 
-/// Replaces a private file; whoever reads it meanwhile, or after the end of this process, sees the old content or the new. `synced`: also
-/// after a power cut, for which the disk is waited for.
+/// Atomically replaces a private file. With `synced`, waits until the change would survive a power failure.
 ///
 /// # Errors
-/// The file system says no: the old content stays.
+/// Any I/O error. The file is never left partly written.
 pub fn replace(path: &Path, content: &[u8], synced: bool) -> io::Result<()> {
     let draft = path.with_extension("new");
     let mut file = private::create_new(&draft)?;
     file.write_all(content)?;
     if synced {
-        // Before the rename: some file systems order the rename first and would leave an empty file.
+        // Otherwise some file systems persist the rename first, and a crash leaves an empty file.
         file.sync_all()?;
     }
     fs::rename(&draft, path)?;

@@ -1,30 +1,31 @@
-//! systemd's word on mysqld's unit, and its start, by `systemctl` from PATH. Each call is bounded; one that hangs is killed, which takes no job back that
-//! it has given to systemd: a later look shows it.
+//! Queries and starts mysqld's unit with `systemctl` from PATH.
+//!
+//! A call that times out is killed. A job that it already submitted continues, and shows in later queries.
 
 use std::time::Duration;
 
 use super::command::ask;
 use crate::core::unit::{Unit, property};
 
-/// A question's limit.
+/// Timeout for queries.
 const ASK: Duration = Duration::from_secs(5);
-/// A start's: mysqld may have to recover, and `prestart` to wait. What takes longer goes on without us.
+/// Timeout for a start, including `prestart` and crash recovery. A slower start continues in the background.
 const START: Duration = Duration::from_secs(60);
 
-/// What a unit file says.
+/// The relevant settings of a unit file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// `loaded`, or what is wrong with it (`not-found`, `masked`, …).
+    /// `LoadState`, such as `loaded`, `not-found` or `masked`.
     pub load: String,
     /// `Restart=`.
     pub restart: String,
-    /// The first of its `ExecStop=` runs our verb `prestop`.
+    /// The first `ExecStop=` command runs `prestop`.
     pub prestop: bool,
-    /// One of its `ExecStartPre=` runs our verb `prestart`.
+    /// An `ExecStartPre=` command runs `prestart`.
     pub prestart: bool,
 }
 
-/// `systemctl`, or a program in its place.
+/// Runs `systemctl`, or a stub in tests.
 #[derive(Debug, Clone)]
 pub struct Systemctl(String);
 
@@ -35,7 +36,7 @@ impl Default for Systemctl {
 }
 
 impl Systemctl {
-    /// How the unit is.
+    /// Returns the unit's state.
     pub async fn look(&self, unit: &str) -> Unit {
         match self.said(&["show", "-p", "LoadState,ActiveState,SubState,Job", unit], ASK).await {
             Ok(text) => Unit::of(&text),
@@ -43,35 +44,35 @@ impl Systemctl {
         }
     }
 
-    /// Starts the unit, whatever limit of starts it has reached, where `may` still says so of a last look. Never in place of a job that waits for it.
+    /// Starts the unit if `may` accepts its current state. Resets the start limit, but never replaces a pending job.
     ///
     /// # Errors
-    /// Why it was not started, in systemd's words where it has some.
+    /// Why the unit was not started, including systemd's message.
     pub async fn start(&self, unit: &str, may: impl Fn(&Unit) -> bool) -> Result<(), String> {
         let seen = self.look(unit).await;
         if !may(&seen) {
             return Err(format!("the unit's state has changed ({seen:?})"));
         }
-        // Nothing to be reset is no fault: the start says what is.
+        // Ignore errors here. `start` reports any real problem.
         let _ = self.said(&["reset-failed", unit], ASK).await;
         self.said(&["start", "--job-mode=fail", "--no-ask-password", unit], START).await.map(drop)
     }
 
-    /// What the unit file says.
+    /// Reads the unit's settings.
     ///
     /// # Errors
-    /// systemd does not answer on this host; why, in words.
+    /// `systemctl` fails or prints no `LoadState`.
     pub async fn settings(&self, unit: &str) -> Result<Settings, String> {
         let text = self.said(&["show", "-p", "LoadState,Restart,ExecStop,ExecStartPre", unit], ASK).await?;
         let value = |key| property(&text, key).map(str::to_owned);
         let load = value("LoadState").ok_or_else(|| format!("no LoadState in '{}'", text.trim()))?;
-        // An earlier one may end mysqld, with commits that no replica has.
+        // An earlier command could stop mysqld with commits that no replica has.
         let prestop = commands(&text, "ExecStop").next().is_some_and(|first| first.contains("prestop"));
         let prestart = commands(&text, "ExecStartPre").any(|command| command.contains("prestart"));
         Ok(Settings { load, restart: value("Restart").unwrap_or_default(), prestop, prestart })
     }
 
-    /// What `systemctl` prints.
+    /// Runs `systemctl` and returns its output.
     async fn said(&self, arguments: &[&str], limit: Duration) -> Result<String, String> {
         let words: Vec<String> = [self.0.as_str()].iter().chain(arguments).map(ToString::to_string).collect();
         let (ended, text) = ask(&words, limit).await;
@@ -87,7 +88,7 @@ impl Systemctl {
     }
 }
 
-/// The commands of a setting, in their order. A unit may have several, each of which is printed as a line of its own.
+/// Returns a setting's commands in order. `systemctl show` prints one per line.
 fn commands<'a>(text: &'a str, key: &str) -> impl Iterator<Item = &'a str> {
     text.lines().filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='))
 }
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
     use crate::core::unit::Hand;
 
-    /// A program in systemctl's place (systemd does not run where this is built), which says `state`, notes what it was asked for and ends a start with `end`.
+    /// Creates a `systemctl` stub that logs its calls, prints `state` for `show`, and runs `end` for `start`.
     fn systemctl(folder: &std::path::Path, state: &str, end: &str) -> Systemctl {
         let path = folder.join("systemctl");
         let calls = folder.join("calls");
@@ -105,8 +106,8 @@ mod tests {
             "#!/bin/sh\necho \"$*\" >> '{}'\ncase $1 in\nshow) printf '{state}' ;;\nstart) {end} ;;\nesac\n",
             calls.display()
         );
-        // By another process: what this one has open for writing is open in a child, too, that another test begins at that moment, and until that
-        // one has become its own program nobody can start the file ("Text file busy").
+        // Write from a child process. A concurrent test's fork would inherit our descriptor until it execs, and running
+        // the stub would fail with "Text file busy".
         let write = r#"printf %s "$1" > "$0" && chmod 755 "$0""#;
         let written = std::process::Command::new("sh").args(["-c", write]).arg(&path).arg(text).status();
         assert!(written.unwrap().success());

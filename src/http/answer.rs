@@ -1,4 +1,4 @@
-//! One pure function from a request, what is known, and now to the answer.
+//! Computes HTTP responses as a pure function of the request and the agent's state.
 
 use serde::Serialize;
 
@@ -12,37 +12,37 @@ use crate::core::status::{Ages, status};
 use crate::core::time::Moment;
 use crate::core::view::Server;
 
-/// The methods there are: nothing over HTTP changes anything.
+/// The allowed methods. The API is read-only.
 pub const METHODS: &str = "GET, HEAD, OPTIONS";
 
-/// All that an answer may go by.
+/// The state that responses are computed from.
 #[derive(Debug, Clone, Copy)]
 pub struct Known<'a> {
-    /// The decision loop's last turn; none before the first.
+    /// Snapshot of the control loop's last cycle. `None` before the first.
     pub sight: Option<&'a Sight>,
-    /// Our server as it is known now.
+    /// The latest observation of the local server.
     pub server: &'a Server,
-    /// The newest role changes, the newest last; none while they have not been read.
+    /// Recent role changes, oldest first. `None` until they are read.
     pub history: Option<&'a [HistoryRecord]>,
-    /// Whether a guard runs here; none while not looked for.
+    /// Whether the guard is running. `None` until it is checked.
     pub guard: Option<bool>,
-    /// What was counted.
+    /// Counters and histograms.
     pub tally: &'a Tally,
-    /// How old is what hosts have written.
+    /// The ages of the records that hosts have published.
     pub ages: &'a Ages,
-    /// Now.
+    /// The current time.
     pub now: Moment,
 }
 
 impl<'a> Known<'a> {
-    /// None before the first turn.
+    /// Returns the input for health checks, or `None` before the first cycle.
     #[must_use]
     pub fn question(&self) -> Option<Question<'a>> {
         Some(Question { sight: self.sight?, server: self.server, now: self.now })
     }
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     /// The status code.
@@ -51,9 +51,9 @@ pub struct Answer {
     pub media_type: &'static str,
     /// The body, as for GET.
     pub body: String,
-    /// The body is sent, and not only its length.
+    /// Whether to send the body. Its length is always sent.
     pub with_body: bool,
-    /// [`METHODS`] are to be named.
+    /// Whether to send [`METHODS`] in an `Allow` header.
     pub allow: bool,
 }
 
@@ -61,14 +61,14 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 
 impl Answer {
-    /// A line for whoever asked.
+    /// Creates a one-line plain text response.
     #[must_use]
     pub fn line(status: u16, text: impl AsRef<str>) -> Self {
         let body = format!("{}\n", text.as_ref().trim_end());
         Self { status, media_type: TEXT, body, with_body: true, allow: false }
     }
 
-    /// `value` as JSON.
+    /// Creates a JSON response.
     #[must_use]
     pub fn json(status: u16, value: &impl Serialize) -> Self {
         match serde_json::to_string_pretty(value) {
@@ -82,17 +82,17 @@ impl Answer {
     }
 }
 
-/// The agent's answer to a request.
+/// Returns the agent's response to a request.
 #[must_use]
 pub fn answer(method: &str, target: &str, known: &Known<'_>) -> Answer {
     read_only(method, || page(target, known))
 }
 
-/// What `method` makes of a page.
+/// Serves `page` for GET, HEAD and OPTIONS. Returns 405 for other methods.
 #[must_use]
 pub fn read_only(method: &str, page: impl FnOnce() -> Answer) -> Answer {
     let with_body = match method {
-        // OPTIONS as well: whoever asks by it (HAProxy's plain `option httpchk`) waits for as much as the length says.
+        // HAProxy's plain `option httpchk` sends OPTIONS and waits for Content-Length bytes.
         "GET" | "OPTIONS" => true,
         "HEAD" => false,
         _ => {
@@ -130,7 +130,7 @@ fn page(target: &str, known: &Known<'_>) -> Answer {
     }
 }
 
-/// 200 or 503, and why.
+/// Runs a health check and returns 200 or 503 with the reason.
 fn verdict(known: &Known<'_>, of: impl Fn(&Question<'_>) -> Verdict) -> Answer {
     match known.question().map_or_else(|| Err(NOT_YET.to_owned()), |question| of(&question)) {
         Ok(text) => Answer::line(200, text),
@@ -138,7 +138,7 @@ fn verdict(known: &Known<'_>, of: impl Fn(&Question<'_>) -> Verdict) -> Answer {
     }
 }
 
-/// The same for what a reader asks; a query that cannot be meant is its fault.
+/// Like `verdict`, with a replica filter from the query string. Returns 400 if the query is invalid.
 fn reader(known: &Known<'_>, asked: &str, of: impl Fn(&Question<'_>, &Wish) -> Verdict) -> Answer {
     match query::wish(asked) {
         Ok(wish) => verdict(known, |question| of(question, &wish)),
@@ -146,7 +146,7 @@ fn reader(known: &Known<'_>, asked: &str, of: impl Fn(&Question<'_>, &Wish) -> V
     }
 }
 
-/// The same JSON as `status --json`. Without ZooKeeper it is what was seen last, and says so: 503.
+/// Returns the same JSON as `status --json`. Without ZooKeeper, returns the last known state with 503.
 fn cluster(known: &Known<'_>) -> Answer {
     let Some(question) = known.question() else { return Answer::error(503, NOT_YET) };
     let view = &question.sight.view;
@@ -159,7 +159,7 @@ fn cluster(known: &Known<'_>) -> Answer {
     Answer::json(503, &now.seen_last(view.ensemble.lost_for(known.now)))
 }
 
-/// `topology` as it stands in ZooKeeper. What was seen before an outage is no answer: clients would go by it.
+/// Returns the current `topology`. Never serves a stale copy during an outage, because clients would route by it.
 fn topology(known: &Known<'_>) -> Answer {
     let Some(Sight { view, .. }) = known.sight else { return Answer::error(503, NOT_YET) };
     match view.ensemble.topology.record() {

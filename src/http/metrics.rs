@@ -1,4 +1,4 @@
-//! The agent's `/metrics`. A value that is not known is left out, never made up.
+//! The agent's `/metrics`. Unknown values are omitted.
 
 use super::answer::Known;
 use super::page::{Page, flag};
@@ -9,7 +9,7 @@ use crate::core::prospects;
 use crate::core::records::{HistoryRecord, Role};
 use crate::core::serving::Question;
 
-/// The whole page.
+/// Renders all metrics.
 #[must_use]
 pub fn page(known: &Known<'_>) -> Page {
     let mut page = Page::begin();

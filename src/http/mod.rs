@@ -1,16 +1,16 @@
 //! The agent's HTTP API (`docs/reference/http.md`), and the parts that [`crate::router`] shares.
 //!
-//! | module | holds |
+//! | Module | Purpose |
 //! | --- | --- |
-//! | [`answer`] | one pure function: method, target, what is known, now → status and body |
-//! | [`query`] | the target of a request: path, and what a reader asks of a replica |
-//! | [`metrics`] | the same for `/metrics` |
-//! | [`page`] | the format of metrics |
-//! | [`tally`] | what is counted while the agent runs: histograms and counters |
-//! | [`server`] | sockets: reads a head, writes an answer, closes; everything bounded |
+//! | [`answer`] | pure mapping from requests to responses |
+//! | [`query`] | parsing of paths and replica filters |
+//! | [`metrics`] | `/metrics` |
+//! | [`page`] | the Prometheus text format |
+//! | [`tally`] | histograms and counters |
+//! | [`server`] | sockets, with time and size limits |
 //!
-//! What may not live here: a decision (whether this server takes writes is [`crate::core::serving`]'s word), anything that waits for
-//! MySQL or ZooKeeper, and anything that changes something. Nobody in the agent waits for anything here.
+//! Health decisions belong in [`crate::core::serving`]. Handlers must not change state or wait for MySQL or ZooKeeper.
+//! The rest of the agent never waits for this module.
 
 pub mod answer;
 pub mod metrics;

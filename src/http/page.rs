@@ -1,19 +1,18 @@
-//! A page of metrics: the Prometheus text format, version 0.0.4.
+//! The Prometheus text format, version 0.0.4.
 //!
-//! Written here and not by a library: what there is writes OpenMetrics, whose `info` and `stateset` types `promtool check metrics`
-//! refuses.
+//! The available libraries write OpenMetrics, whose `info` and `stateset` types `promtool check metrics` rejects.
 
 use std::fmt::Write;
 
 use super::answer::Answer;
 use super::tally::{BOUNDS, Counts, Histogram};
 
-/// Text in the making. Every name in it begins with `mysql_ha_`.
+/// Builds a metrics page. Prefixes every name with `mysql_ha_`.
 #[derive(Debug)]
 pub struct Page(String);
 
 impl Page {
-    /// One that names the program.
+    /// Starts a page with `build_info`.
     #[must_use]
     pub fn begin() -> Self {
         let mut page = Self(String::new());
@@ -22,17 +21,17 @@ impl Page {
         page
     }
 
-    /// What the samples that follow are.
+    /// Writes a metric's HELP and TYPE lines.
     pub fn head(&mut self, name: &str, kind: &str, help: &str) {
         let _ = write!(self.0, "# HELP mysql_ha_{name} {help}\n# TYPE mysql_ha_{name} {kind}\n");
     }
 
-    /// `labels` with their braces, or empty.
+    /// Writes a sample. `labels` is empty or includes the braces.
     pub fn sample(&mut self, name: &str, labels: &str, value: f64) {
         let _ = writeln!(self.0, "mysql_ha_{name}{labels} {value}");
     }
 
-    /// Nothing where the value is not known.
+    /// Writes a gauge, unless `value` is `None`.
     pub fn gauge(&mut self, name: &str, help: &str, value: Option<f64>) {
         if let Some(value) = value {
             self.head(name, "gauge", help);
@@ -40,7 +39,7 @@ impl Page {
         }
     }
 
-    /// A counter for each value of `label`.
+    /// Writes a counter for each value of `label`.
     pub fn counts(&mut self, name: &str, label: &str, help: &str, counts: &Counts) {
         self.head(name, "counter", help);
         for (value, count) in counts.read() {
@@ -48,7 +47,7 @@ impl Page {
         }
     }
 
-    /// Its buckets, sum and count.
+    /// Writes a histogram's buckets, sum and count.
     pub fn histogram(&mut self, name: &str, help: &str, histogram: &Histogram) {
         self.head(name, "histogram", help);
         let (counts, sum) = histogram.read();
@@ -60,14 +59,14 @@ impl Page {
         self.sample(&format!("{name}_count"), "", counts.last().map_or(0.0, |count| *count as f64));
     }
 
-    /// The answer that it is.
+    /// Converts the page to an HTTP response.
     #[must_use]
     pub fn answer(self) -> Answer {
         Answer { media_type: "text/plain; version=0.0.4; charset=utf-8", ..Answer::line(200, self.0) }
     }
 }
 
-/// Yes is 1.
+/// Returns 1 for true and 0 for false.
 #[must_use]
 pub fn flag(value: bool) -> f64 {
     if value { 1.0 } else { 0.0 }

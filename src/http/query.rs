@@ -1,9 +1,9 @@
-//! The target of a request.
+//! Parses request targets.
 
 use crate::core::duration;
 use crate::core::serving::Wish;
 
-/// Path and query of a target; also of one in absolute form (`http://host/path`), which every server has to take.
+/// Splits a target into path and query. Accepts the absolute form (`http://host/path`), as HTTP requires.
 #[must_use]
 pub fn split(target: &str) -> (&str, &str) {
     let local = match target.split_once("://") {
@@ -15,11 +15,10 @@ pub fn split(target: &str) -> (&str, &str) {
     local.split_once('?').unwrap_or((local, ""))
 }
 
-/// What `lag=5s&tag_rack=a` asks for. A key that is not known is refused: `lga=5s`, passed over, would send readers to a
-/// replica that lags.
+/// Parses a replica filter such as `lag=5s&tag_rack=a`.
 ///
 /// # Errors
-/// What is wrong, and what to write.
+/// A parameter is invalid, repeated or unknown. Ignoring a typo such as `lga=5s` would send reads to a lagging replica.
 pub fn wish(query: &str) -> Result<Wish, String> {
     let mut wish = Wish::default();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -40,7 +39,7 @@ pub fn wish(query: &str) -> Result<Wish, String> {
     Ok(wish)
 }
 
-/// `%2F` and `+` as what they stand for.
+/// Decodes percent escapes and `+`.
 fn decoded(text: &str) -> Result<String, String> {
     let fault =
         || format!("invalid percent-encoding in `{text}`; hint: use UTF-8, with two hexadecimal digits after each %");

@@ -1,18 +1,18 @@
-//! Sockets: reads the head of a request, writes the answer, closes. One request a connection.
+//! A minimal HTTP server that handles one request per connection.
 //!
-//! Whoever asks may be slow, broken or hostile, and neither memory nor anybody else's answer may depend on it:
+//! Slow, broken or hostile clients must not exhaust memory or delay other clients:
 //!
-//! | bad input | what becomes of it |
+//! | Input | Handling |
 //! | --- | --- |
-//! | a head that does not come in time | 408, closed |
-//! | a head that is too large, or has too many lines | 431, closed |
-//! | no HTTP | 400, closed |
-//! | another version of HTTP than 1.0 and 1.1 | 505, closed |
-//! | a body | never read into memory: drained for a moment after the answer, so that the answer arrives |
-//! | an answer that nobody reads | given up after the same time |
-//! | more connections than [`Limits::connections`] | the oldest goes: whoever asks in earnest has been answered within milliseconds |
+//! | headers arrive too slowly | 408 |
+//! | headers are too large or too many | 431 |
+//! | not HTTP | 400 |
+//! | not HTTP 1.0 or 1.1 | 505 |
+//! | a request body | never buffered; drained briefly so that the response arrives |
+//! | the client does not read | closed after the timeout |
+//! | more than [`Limits::connections`] | the oldest is closed; real clients need only milliseconds |
 //!
-//! All of it runs on one thread with a runtime of its own ([`crate::agent`] starts it), so that no flood delays the decision loop.
+//! [`crate::agent`] runs the server on its own thread and runtime, so a flood cannot delay the control loop.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,31 +27,31 @@ use tracing::{info, warn};
 
 use super::answer::{Answer, METHODS};
 
-/// What one connection, and all of them together, may take.
+/// Connection limits.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// How many may be open at once.
+    /// Maximum number of open connections.
     pub connections: usize,
-    /// For the head to come, and again for the answer to be taken.
+    /// Timeout for reading the headers, and separately for writing the response.
     pub time: Duration,
 }
 
-/// The largest head, in bytes.
+/// Maximum size of the request line and headers, in bytes.
 const HEAD: usize = 8192;
-/// The most lines of a head.
+/// Maximum number of headers.
 const LINES: usize = 64;
-/// How much memory a connection takes at first.
+/// Initial buffer size, in bytes.
 const FIRST: usize = 512;
-/// For how long what is left of a request is thrown away after the answer.
+/// How long to discard remaining input after the response.
 const DRAIN: Duration = Duration::from_secs(1);
-/// Between two tries to listen.
+/// Interval between attempts to bind.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// Who answers: method and target → answer. Must not block.
+/// Maps a method and target to a response. Must not block.
 pub type Handler = Arc<dyn Fn(&str, &str) -> Answer + Send + Sync>;
 
-/// Serves at the address that `listen` names, now and after every change; none: nowhere. `who` stands in every answer, so that
-/// `check` knows an agent when it meets one. Ends with the sender of `listen`.
+/// Serves on the address in `listen`, if any, and rebinds when it changes. Returns when the sender is dropped. `who` is
+/// the `Server` header, by which `check` recognizes an agent.
 pub async fn serve(mut listen: watch::Receiver<Option<String>>, who: String, limits: Limits, handler: Handler) {
     let who: Arc<str> = who.into();
     let mut complained = None;
@@ -68,13 +68,13 @@ pub async fn serve(mut listen: watch::Receiver<Option<String>>, who: String, lim
                 complained = None;
                 info!(event = "http", address, "listening for HTTP");
                 tokio::select! {
-                    // It goes before the next one is bound, which may be the same port.
+                    // The listener is dropped before the next bind, which may use the same port.
                     () = accept(listener, &who, limits, &handler) => {}
                     changed = listen.changed() => if changed.is_err() { return },
                 }
             }
             Err(error) => {
-                // Once for each address: it is tried again for as long as it takes.
+                // Retries are unlimited, so warn only once per address.
                 if complained.as_ref() != Some(&address) {
                     warn!(
                         event = "http_failed", address, %error,
@@ -102,7 +102,7 @@ async fn accept(listener: TcpListener, who: &Arc<str>, limits: Limits, handler: 
                 let task = tokio::spawn(async move { converse(stream, &who, limits.time, &handler).await });
                 open.admit(task.abort_handle());
             }
-            // No file descriptor is left, as a rule: an error of one connection would have been its own.
+            // Usually the process is out of file descriptors.
             Err(error) => {
                 warn!(event = "http_failed", %error, "cannot accept a connection");
                 sleep(Duration::from_millis(100)).await;
@@ -138,12 +138,12 @@ impl Open {
     }
 }
 
-/// One request and its answer.
+/// Handles one request.
 async fn converse(mut stream: TcpStream, who: &str, limit: Duration, handler: &Handler) {
     let answer = match timeout(limit, head(&mut stream)).await {
         Ok(Some(Ok((method, target)))) => handler(&method, &target),
         Ok(Some(Err(answer))) => answer,
-        // Whoever connects and says nothing, or goes away, gets nothing.
+        // The client disconnected.
         Ok(None) => return,
         Err(_) => Answer::line(408, format!("no complete request within {} s", limit.as_secs_f64())),
     };
@@ -151,15 +151,15 @@ async fn converse(mut stream: TcpStream, who: &str, limit: Duration, handler: &H
     if !matches!(timeout(limit, stream.write_all(&bytes)).await, Ok(Ok(()))) {
         return;
     }
-    // Closed with something unread the kernel would reset the connection, and the answer might be lost.
+    // Closing with unread input resets the connection, which could lose the response.
     if stream.shutdown().await.is_ok() {
         let _ = timeout(DRAIN, drain(&mut stream)).await;
     }
 }
 
-/// Method and target, or the answer to what is none; none where the connection ended before.
+/// Reads the method and target. Returns an error response for a bad request, or `None` if the client disconnects.
 async fn head(stream: &mut TcpStream) -> Option<Result<(String, String), Answer>> {
-    // Nothing is allocated for who says nothing.
+    // Allocate no buffer for an idle client.
     stream.readable().await.ok()?;
     let mut bytes = Vec::with_capacity(FIRST);
     loop {
@@ -171,7 +171,7 @@ async fn head(stream: &mut TcpStream) -> Option<Result<(String, String), Answer>
         if (&mut *stream).take(room).read_buf(&mut bytes).await.ok()? == 0 {
             return None;
         }
-        // One byte at a time, a head must not be parsed at each of them.
+        // Avoid reparsing after every byte from a slow client.
         if before == 0 || bytes[before..].contains(&b'\n') {
             match parsed(&bytes) {
                 Ok(None) => {}

@@ -1,4 +1,4 @@
-//! What is counted while the agent runs. Written by its tasks, read by `/metrics`; nobody waits for anybody.
+//! Counters and histograms that the agent's tasks update and `/metrics` reads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,19 +8,19 @@ use std::time::Duration;
 use crate::core::fencing::Rung;
 use crate::core::reason::Reason;
 
-/// Upper bounds of the buckets, in seconds: from a statement on a quiet server to a call that has run into its limit.
+/// Upper bucket bounds in seconds. They range from a statement on an idle server to a timed-out call.
 pub const BOUNDS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
 
-/// How long something took, each time.
+/// A histogram of durations.
 #[derive(Debug, Default)]
 pub struct Histogram {
-    /// By bucket, the last for what is beyond all bounds; not cumulated.
+    /// Non-cumulative counts. The last is the overflow bucket.
     counts: [AtomicU64; BOUNDS.len() + 1],
     nanos: AtomicU64,
 }
 
 impl Histogram {
-    /// Takes one in.
+    /// Records a duration.
     pub fn observe(&self, took: Duration) {
         let seconds = took.as_secs_f64();
         let bucket = BOUNDS.iter().position(|bound| seconds <= *bound).unwrap_or(BOUNDS.len());
@@ -28,7 +28,7 @@ impl Histogram {
         self.nanos.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
-    /// How many took at most each bound, then how many there were, and their sum in seconds.
+    /// Returns the cumulative bucket counts, ending with the total, and the sum in seconds.
     #[must_use]
     pub fn read(&self) -> (Vec<u64>, f64) {
         let mut so_far = 0;
@@ -41,23 +41,23 @@ impl Histogram {
     }
 }
 
-/// Counts by label. Every label that can come is there from the start, at 0, so that its first event is seen as an increase.
+/// Counters by label. All known labels start at 0, so that Prometheus sees the first event as an increase.
 #[derive(Debug)]
 pub struct Counts(Mutex<BTreeMap<&'static str, u64>>);
 
 impl Counts {
-    /// All of these at 0.
+    /// Creates a counter at 0 for each label.
     #[must_use]
     pub fn starting(labels: impl IntoIterator<Item = &'static str>) -> Self {
         Self(Mutex::new(labels.into_iter().map(|label| (label, 0)).collect()))
     }
 
-    /// One more.
+    /// Increments a counter.
     pub fn add(&self, label: &'static str) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(label).or_default() += 1;
     }
 
-    /// All of them.
+    /// Returns all counters.
     #[must_use]
     pub fn read(&self) -> BTreeMap<&'static str, u64> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -67,18 +67,18 @@ impl Counts {
 /// `fences_total{rung}` of a fence that found the server read-only or dead already.
 pub const NO_RUNG: &str = "none";
 
-/// All that is counted.
+/// The agent's counters and histograms.
 #[derive(Debug)]
 pub struct Tally {
-    /// From sending a renewal of the lease to its acknowledgement.
+    /// Latency of lease renewals.
     pub renewals: Histogram,
-    /// One probe of our server, whatever it showed.
+    /// Duration of probes, including failed ones.
     pub probes: Histogram,
-    /// Promotions of this server that were no planned switch, by cause.
+    /// Unplanned promotions of this server, by cause.
     pub failovers: Counts,
-    /// Planned switches: done, counted where the role went to; refused and undone, where it stayed.
+    /// Switchovers. The new primary counts `done`, and the old one counts `refused` and `undone`.
     pub switchovers: Counts,
-    /// Fences of this server by this agent that succeeded, by the last rung that was needed.
+    /// This agent's successful local fences, by the last step needed.
     pub fences: Counts,
 }
 

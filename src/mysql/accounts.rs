@@ -1,4 +1,4 @@
-//! Shutting a member out by its replication account, and letting it in again.
+//! Evicts and readmits members by locking and unlocking their replication accounts.
 //!
 //! Locking an account does not end its connections, and killing a connection does not prevent a reconnect
 //! (`docs/hazards.md#6-incomplete-eviction`). So lock first, then kill until no connection is left.
@@ -7,8 +7,8 @@
 //! acknowledgement, including the replica's (`docs/hazards.md#16-stuck-commits`). The lock is also meant to be local:
 //! each primary evicts for itself. A separate session keeps `sql_log_bin=0` from affecting our other statements.
 //!
-//! Each account that is locked gets an attribute with the member's name, and only such are unlocked: one that an operator has
-//! locked stays so.
+//! A locked account gets an attribute with the member's name. Only such accounts are unlocked, so an operator's locks
+//! stay in place.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,33 +19,32 @@ use super::connect::{Connection, Line, Row, Target, literal, within};
 use super::control::{Control, ControlError, Doing, Done, STEP};
 use super::fault::{Fault, code};
 
-/// The lock on the server that both actions take. One that a dead process of ours has sent may be under way still: unlocking must
-/// not end after the next locking has been read back.
+/// Named lock that serializes account changes. Without it, an unlock sent by a dead agent could complete after a later
+/// eviction was verified.
 const MUTEX: &str = "mysql_ha_agent.accounts";
-/// How long it is waited for. Unit: seconds.
+/// Timeout for the named lock, in seconds.
 const MUTEX_WAIT: u32 = 2;
 
-/// How long connections may take to end.
+/// Timeout for killed connections to disappear.
 const ENDING: Duration = Duration::from_secs(4);
-/// How long somebody may take to log in who had begun to when the accounts were locked.
+/// Grace period for logins that were in progress when the accounts were locked.
 const LOGIN: Duration = Duration::from_millis(500);
-/// Between two looks; the server offers no way to wait for it.
+/// Poll interval. MySQL offers no way to wait for a connection to close.
 const POLL: Duration = Duration::from_millis(5);
 
-/// Accounts that are locked for a member.
+/// Lists the accounts that an eviction has locked.
 const MARKED: &str = "SELECT USER AS user, HOST AS host, ATTRIBUTE->>'$.mysql_ha_agent.shut_out' AS member \
                       FROM information_schema.USER_ATTRIBUTES \
                       WHERE ATTRIBUTE->>'$.mysql_ha_agent.shut_out' IS NOT NULL";
 
-/// An account as the server has it.
 struct Account {
-    /// Quoted, for statements.
+    /// Quoted as `'user'@'host'`.
     name: String,
     user: String,
     locked: bool,
 }
 
-/// A session whose statements are in no binary log, holding the lock. It ends with the session, so nothing has to be undone.
+/// Opens a session with `sql_log_bin=0` that holds the named lock until it is closed.
 async fn session(control: &Control) -> Result<Connection, ControlError> {
     const DOING: &str = "preparing to change accounts";
     let mut session = Connection::open(control.line.target(), STEP).await.doing(DOING)?;
@@ -76,7 +75,7 @@ pub(crate) async fn shut_out(
     }
     all_locked(&mut session, users).await?;
     end_connections(&mut session, users).await?;
-    // After the look: nobody can have come in since.
+    // Verify again that no new login was possible.
     all_locked(&mut session, users).await?;
     Ok(Done::Done)
 }
@@ -99,7 +98,7 @@ pub(crate) async fn find_locked(line: &mut Line) -> Result<Done, ControlError> {
     Ok(Done::Locked { members: locked.into_iter().map(|(_, member)| member).collect() })
 }
 
-/// Accounts of this server that are locked for a member: each in SQL's words, and the member.
+/// Returns the quoted name and the member of each account that an eviction has locked.
 ///
 /// # Errors
 /// See [`Fault`].
@@ -107,16 +106,16 @@ pub async fn locked_for_members(line: &mut Line, limit: Duration) -> Result<Vec<
     Ok(marked(&line.rows(MARKED, limit).await?))
 }
 
-/// Each account of [`MARKED`] in SQL's words, and the member.
+/// Converts rows of [`MARKED`] to pairs of quoted account name and member.
 fn marked(rows: &[Row]) -> Vec<(String, String)> {
     let name = |row: &Row| account_name(&row.text_or_empty("user"), &row.text_or_empty("host"));
     rows.iter().map(|row| (name(row), row.text_or_empty("member"))).collect()
 }
 
-/// What is merged into an account's attribute; null takes it out again.
+/// Returns the JSON patch for an account's attribute. `None` removes the mark.
 fn mark(member: Option<&str>) -> String {
     match member {
-        // The name as JSON: quotes and backslashes cannot stand in an agent's name.
+        // Valid agent names contain no quotes or backslashes.
         Some(member) => format!("{{\"mysql_ha_agent\": {{\"shut_out\": \"{}\"}}}}", member.replace(['"', '\\'], "")),
         None => "{\"mysql_ha_agent\": null}".to_owned(),
     }
@@ -126,8 +125,8 @@ fn account_name(user: &str, host: &str) -> String {
     format!("{}@{}", literal(user), literal(host))
 }
 
-/// All accounts of these users, whatever hosts they are for. A user without one cannot come in, unless somebody else lets it in: an
-/// anonymous account, which there is nothing of its own to lock.
+/// Returns these users' accounts for all hosts. Fails if a user has no account to lock but could log in through an
+/// anonymous one.
 async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<Vec<Account>, ControlError> {
     let sql = format!(
         "SELECT User AS user, Host AS host, account_locked = 'Y' AS locked FROM mysql.user WHERE User = '' OR User IN ({})",
@@ -150,10 +149,10 @@ async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<
     }
 }
 
-/// What still lets somebody in as one of these users, or whoever is connected so, in words; none: nobody is, nor can be again.
+/// Describes any account or connection that still gives these users access. `None` means that they have none.
 ///
 /// # Errors
-/// See [`Fault`]; another server than `server_uuid` counts as one that does not answer.
+/// See [`Fault`]. A server with a different `server_uuid` counts as unreachable.
 pub async fn lets_in(
     target: &Target,
     server_uuid: &str,
@@ -168,7 +167,7 @@ pub async fn lets_in(
     );
     let at = target.place().to_string();
     let asked = async {
-        // One look after the other: whoever was logging in while the account was dropped shows in the second.
+        // Accounts are read before connections, to catch a login that raced with DROP USER.
         let row = Connection::open(target, limit).await?.row(&sql, limit).await?;
         if !row.text_or_empty("uuid").eq_ignore_ascii_case(server_uuid) {
             return Err(Fault::Lost { at: at.clone(), why: "unexpected server_uuid".into() });
@@ -194,8 +193,8 @@ fn list(users: &BTreeSet<String>) -> String {
     users.iter().map(|user| literal(user)).collect::<Vec<_>>().join(", ")
 }
 
-/// Ends every connection of these users, again and again, until a look shows none. Whoever was logging in when the accounts were
-/// locked may have passed that check without being known by a name yet: waited for a moment, then ended as well.
+/// Kills these users' connections until none is left. A login in progress may have passed the lock check but show no
+/// user name yet. It is killed too if it stays unnamed beyond a grace period.
 async fn end_connections(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
     const DOING: &str = "killing the connections of a replication account";
     let sql = format!(

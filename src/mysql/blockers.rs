@@ -1,4 +1,4 @@
-//! Who holds a statement up, in words for people, and what kind of holding up it is.
+//! Finds and describes the sessions that block a statement.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ pub struct Session {
     pub user: String,
     /// `Query`, `Sleep`, `Binlog Dump GTID`, …
     pub command: String,
-    /// What it waits for, as the server words it.
+    /// The `STATE` column.
     pub state: String,
-    /// Holds a lock that keeps the server from becoming read-only (`GLOBAL` or `COMMIT`: every statement that writes,
-    /// `LOCK TABLES … WRITE` and `FLUSH TABLES WITH READ LOCK` until they are undone).
+    /// Holds a `GLOBAL` or `COMMIT` metadata lock, which can block read-only. Write statements, `LOCK TABLES … WRITE`
+    /// and `FLUSH TABLES WITH READ LOCK` take these.
     pub holds: bool,
     /// The beginning of its statement.
     pub statement: String,
-    /// For how long it has been doing that, or nothing. Whole seconds, rounded by the server: 2 or more is more than one.
+    /// The `TIME` column. The server rounds it, so only 2 or more guarantees that a full second has passed.
     pub seconds: u64,
 }
 
@@ -31,7 +31,7 @@ pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-s
 /// help (`docs/hazards.md#16-stuck-commits`).
 const NOBODY_LOGS_IN: &str = "a blocked account statement prevents all logins, including replicas; \
      hint: set degrade.allow_times above 0 and reload the agent, or kill -9 mysqld";
-/// How account statements begin.
+/// Prefixes of account statements.
 const ACCOUNT_STATEMENTS: [&str; 10] = [
     "CREATE USER",
     "ALTER USER",
@@ -45,7 +45,7 @@ const ACCOUNT_STATEMENTS: [&str; 10] = [
     "SET DEFAULT ROLE",
 ];
 
-/// How a write of ours can hang without the server being at fault.
+/// Session states in which the agent's write can block on a healthy server, with their explanations.
 const EXCUSES: [(&str, &str); 7] = [
     ("Waiting for semi-sync ACK", NO_ACKNOWLEDGEMENT),
     ("Waiting for global read lock", "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)"),
@@ -56,16 +56,16 @@ const EXCUSES: [(&str, &str); 7] = [
     ("Waiting for table metadata lock", "a lock on the heartbeat table (LOCK TABLES, or DDL on it)"),
 ];
 
-/// What excuses a session in this state; none where nothing does (a full disk, a hung engine).
+/// Returns a benign explanation for a session state. There is none for a full disk or a hung storage engine.
 #[must_use]
 pub fn excuse(state: &str) -> Option<&'static str> {
     EXCUSES.iter().find(|(start, _)| state.starts_with(start)).map(|(_, words)| *words)
 }
 
-/// That acknowledgements are missing, in words.
+/// Returns the message for missing acknowledgements.
 #[must_use]
 pub fn without_acknowledgement(sessions: &[Session]) -> String {
-    // Behind another commit that waits it shows no more than `waiting for handler commit`.
+    // Match the statement. Behind another blocked commit, its state is just `waiting for handler commit`.
     match sessions.iter().any(Session::changes_accounts) {
         true => format!("{NO_ACKNOWLEDGEMENT}; {NOBODY_LOGS_IN}"),
         false => NO_ACKNOWLEDGEMENT.to_owned(),
@@ -73,7 +73,7 @@ pub fn without_acknowledgement(sessions: &[Session]) -> String {
 }
 
 impl Session {
-    /// Executes an account statement. Its text is for nobody's eyes: it may hold a password.
+    /// Whether this is an account statement. Never print its text, which may contain a password.
     fn changes_accounts(&self) -> bool {
         let statement = self.statement.to_ascii_uppercase();
         self.command == "Query" && ACCOUNT_STATEMENTS.iter().any(|beginning| statement.starts_with(beginning))
@@ -85,21 +85,20 @@ impl Session {
         self.state.starts_with(EXCUSES[0].0)
     }
 
-    /// A thread of the server itself or one that feeds a replica: never killed, never a blocker.
+    /// Whether this is a server thread, a dump thread or an unfinished login. These never count as blockers.
     #[must_use]
     pub fn is_systems(&self) -> bool {
         matches!(self.user.as_str(), "system user" | "event_scheduler" | "unauthenticated user")
             || matches!(self.command.as_str(), "Daemon" | "Binlog Dump" | "Binlog Dump GTID" | "Register Replica")
     }
 
-    /// Has been holding for more than a second what read-only has to wait for. What it took within this second may be an ordinary
-    /// statement, which is over in a moment.
+    /// Whether this session has held a lock that blocks read-only for over a second. Ordinary statements finish sooner.
     #[must_use]
     pub fn holds_up(&self) -> bool {
         self.holds && !self.is_systems() && self.seconds >= 2
     }
 
-    /// What it does, and for how long it has.
+    /// Describes the session's activity and its duration.
     #[must_use]
     pub fn for_how_long(&self) -> String {
         format!("{} (for {} s)", self.in_words(), self.seconds)
@@ -116,7 +115,7 @@ impl Session {
     }
 }
 
-/// All sessions but the own one. Reads `performance_schema` only, which takes no lock that they could hold.
+/// Lists all other sessions. Reads only `performance_schema`, so their locks cannot block it.
 ///
 /// # Errors
 /// See [`Fault`].
@@ -138,11 +137,11 @@ pub async fn sessions(line: &mut Line, limit: Duration) -> Result<Vec<Session>, 
     Ok(others.iter().map(session).collect())
 }
 
-/// Between two looks at the sessions.
+/// Interval between two samples of the sessions.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
-/// Those that would hold read-only up. Locks and sessions are not read at one moment, so whoever was idle for long and is writing just
-/// now looks like one that sits on its locks: only who is seen twice does.
+/// Returns the sessions that would block read-only. They must appear in two samples: locks and sessions are not read
+/// atomically, so a long-idle session that just started writing can look like a long lock holder.
 ///
 /// # Errors
 /// See [`Fault`].
@@ -170,7 +169,7 @@ fn session(row: &Row) -> Session {
     }
 }
 
-/// Those that hold what others wait for, and wait for nothing themselves, in words; empty where nobody does.
+/// Describes up to three lock holders that are not waiting themselves. Empty if there are none.
 #[must_use]
 pub fn holders_in_words(sessions: &[Session]) -> String {
     let holds =
@@ -178,7 +177,7 @@ pub fn holders_in_words(sessions: &[Session]) -> String {
     sessions.iter().filter(holds).take(3).map(Session::in_words).collect::<Vec<_>>().join("; ")
 }
 
-/// The likely culprits among the sessions, in words; for a message.
+/// Describes the likely blockers for an error message.
 #[must_use]
 pub fn in_words(sessions: &[Session]) -> String {
     let waits: Vec<_> = sessions.iter().filter(|session| session.waits_for_ack()).collect();
@@ -249,7 +248,7 @@ mod tests {
             seconds,
         };
         assert!(session("Sleep", "", 2).holds_up() && session("Query", "copy to tmp table", 60).holds_up());
-        // 1 is anything between nothing and two seconds.
+        // A TIME of 1 can mean anything from 0 to 2 seconds.
         assert!(!session("Query", "updating", 1).holds_up() && !session("Binlog Dump GTID", "", 60).holds_up());
         assert!(!Session { holds: false, ..session("Sleep", "", 60) }.holds_up());
         assert_eq!(

@@ -1,17 +1,16 @@
-//! Becoming read-only in an orderly way: within a limit, or not at all.
+//! Makes a server read-only gracefully, and gives up after a timeout.
 //!
-//! Before it is tried the sessions are looked at: whoever has held a lock for more than a second that read-only has to wait for
-//! (`LOCK TABLES`, a read lock, a long statement) would only cost the others their writes for the length of the limit.
+//! `SET GLOBAL super_read_only=ON` waits for commits in flight and for lock holders, and blocks new writes meanwhile.
+//! It is therefore not attempted if a session has held a conflicting lock for over a second (`LOCK TABLES`, a read
+//! lock, a long statement).
 //!
-//! `SET GLOBAL super_read_only=ON` waits for commits in flight and for sessions with locks, and keeps new writes
-//! waiting meanwhile. Ended half way it may have set `read_only` already; whoever goes back to writing has to undo
-//! that too, and an outcome that is not known has to be read back.
+//! An interrupted statement may leave `read_only` set, which must be undone to resume writes. An unknown outcome must
+//! be read back.
 //!
-//! **Only both variables together say that it is in force.** The statement sets `read_only` first, then `super_read_only`, and waits in
-//! each step; meanwhile the variable that is being set shows what it will be or what it was, whoever said it and in whatever
-//! words, while sessions with locks go on writing: `super_read_only` alone reads ON in the first step (seen on 9.7, also beside a
-//! `LOCK TABLES` that went on inserting), and `read_only` alone in the second. So no statement of others that waits is taken for
-//! done by its text, which may be anything.
+//! **Read-only is in effect only if both variables are ON.** The statement sets `read_only`, then `super_read_only`,
+//! and can wait in each step while lock holders keep writing. Only `super_read_only` reads ON in the first step, and
+//! only `read_only` in the second (observed on 9.7, with inserts under `LOCK TABLES`). Checking both also covers
+//! another client's pending statement, whatever its text.
 
 use std::time::Duration;
 
@@ -26,16 +25,15 @@ use super::{blockers, facts, xa};
 const READ_ONLY: &str = "SET GLOBAL super_read_only=ON";
 const STATE: &str = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.read_only AS read_only, @@global.gtid_executed AS executed";
 
-/// Both from one look, for which the server gathers all of its status: whether any branch was begun since mysqld's start, and how many connections
-/// there were, which is the newest session's number.
+/// Reads whether XA was used since startup, and the newest session id. One query, because each gathers all status.
 const COUNTED: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_xa_start', 'Connections')";
 
-/// See [`crate::core::action::MysqlAction::Close`]. Where two-phase commits stay open the server stays read-only, and the caller opens it
-/// again under its lease.
+/// See [`crate::core::action::MysqlAction::Close`]. If XA transactions do not finish, the server stays read-only and
+/// the caller re-enables writes under its lease.
 pub(crate) async fn close_for_switch(control: &mut Control, limit: Duration) -> Result<Done, ControlError> {
     let begun = Instant::now();
     let done = close(control, limit).await?;
-    // Asked now: no later branch can write. One from before mysqld's start has kept the switch from coming this far.
+    // XA transactions that start later cannot write. Those from before mysqld started failed the precheck.
     let counted = control.line.rows(COUNTED, STEP).await.doing("checking for XA transactions")?;
     let count = |name: &str| {
         counted.iter().find(|row| row.text_or_empty("Variable_name") == name).and_then(|row| row.number("Value"))
@@ -58,7 +56,7 @@ fn cleared() -> ControlError {
     ControlError::NotInForce("another client turned super_read_only off again".into())
 }
 
-/// Makes our server read-only.
+/// Makes the local server read-only.
 pub(crate) async fn close(control: &mut Control, limit: Duration) -> Result<Done, ControlError> {
     let before = control.line.row(STATE, STEP).await.doing("reading super_read_only")?;
     if before.is_on("closed") {
@@ -101,9 +99,9 @@ pub(crate) async fn look_before_switch(control: &mut Control) -> Result<Done, Co
 }
 
 pub(crate) async fn look(control: &mut Control) -> Result<(), ControlError> {
-    // The killer is opened before it is needed: 25 ms for a login are too long in the middle of a switch.
+    // Connect in advance. A 25 ms login is too slow in the middle of a switchover.
     control.killer.open(STEP).await.doing("opening a second connection for KILL QUERY")?;
-    // Without the privilege to look it is tried, as far as its limit goes.
+    // If sessions cannot be listed, proceed and rely on the timeout.
     let held_up_by = blockers::holding_up(&mut control.killer, STEP).await.unwrap_or_default();
     if held_up_by.is_empty() {
         return Ok(());
@@ -111,14 +109,14 @@ pub(crate) async fn look(control: &mut Control) -> Result<(), ControlError> {
     Err(ControlError::HeldUp { blockers: blockers::in_words(&held_up_by) })
 }
 
-/// The final set comes in the row that shows the server read-only: the release waits for nothing else.
+/// Takes the final GTID set from the row that confirmed read-only, so that no further query delays the release.
 fn closed(control: &Control, row: &Row) -> Result<Done, ControlError> {
     let at = control.line.target().place().to_string();
     let executed = facts::set(&row.text_or_empty("executed"), &at).doing("reading gtid_executed")?;
     Ok(Done::Closed { executed })
 }
 
-/// After the limit: closed after all, or as writable as before.
+/// After a timeout, either confirms that the server is read-only or restores its previous state.
 async fn settle(control: &mut Control, limit: Duration, was_read_only: bool) -> Result<Done, ControlError> {
     let blockers = match blockers::sessions(&mut control.killer, STEP).await {
         Ok(sessions) => blockers::in_words(&sessions),
@@ -129,7 +127,7 @@ async fn settle(control: &mut Control, limit: Duration, was_read_only: bool) -> 
         return closed(control, &after);
     }
     if after.is_on("read_only") && !was_read_only {
-        // Half way: read_only came, super_read_only did not. Turning it off waits for nothing.
+        // Only read_only was set. Turning it off never blocks.
         control.line.run("SET GLOBAL read_only=OFF", STEP).await.doing("making the server writable again")?;
     }
     Err(ControlError::NotClosed { limit, blockers })
@@ -148,8 +146,8 @@ pub(crate) async fn fence_remote(
     let work = async {
         let mut connection = connect_to(control, address, server_uuid, limit).await?;
         if acknowledged {
-            // While its replicas still acknowledge, commits in flight end by themselves; `offline_mode` would cut those
-            // replicas too, and the heartbeat of an agent that is still there would wait for ever and keep read-only from coming.
+            // Try read-only first, while replicas still acknowledge. `offline_mode` disconnects them, so a live agent's
+            // heartbeat would hang and block read-only.
             let mut killer = killer_for(control, address)?;
             if let Err(fault) = connection.run_or_kill(READ_ONLY, limit / 2, &mut killer).await {
                 tracing::debug!(%fault, "cannot make the old primary read-only; enabling offline_mode");
@@ -161,10 +159,10 @@ pub(crate) async fn fence_remote(
         let mut killer = killer_for(control, address)?;
         killer.open(limit).await.doing("connecting to the old primary")?;
         connection.run_or_kill(READ_ONLY, limit, &mut killer).await.doing("making the old primary read-only")?;
-        // Looked at again, and last: its agent may have taken its lease over and opened it in between, lifting `offline_mode` before
-        // read-only came. That alone would look as if an operator had set it, and be respected for ever (seen: five hosts, chaos).
-        // Never said again for nothing: mysqld closes the socket of a login that it cuts while that one's thread still writes, and
-        // whoever gets the same descriptor next reads a greeting meant for another (strace, 9.7: his login hangs).
+        // The old primary's agent may have resumed its lease and cleared `offline_mode` in between. Read-only alone
+        // would look like an operator's setting and never be undone (seen in a five-host chaos test). Repeat the SET
+        // only if necessary. mysqld closes an interrupted login's socket while its thread still writes, so the next
+        // login on that descriptor gets the wrong greeting and hangs (strace, 9.7).
         if !connection.row("SELECT @@global.offline_mode AS offline", limit).await.doing(CUTTING)?.is_on("offline") {
             connection.run(OFFLINE, limit).await.doing(CUTTING)?;
         }

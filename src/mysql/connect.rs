@@ -1,10 +1,7 @@
-//! Connections: one statement at a time, each with a limit.
+//! MySQL connections with a timeout on every statement.
 //!
-//! Two rules that the client crate does not keep for us:
-//! - a connection whose statement timed out is closed and never used again: it would answer the next statement with
-//!   the rows of the old one;
-//! - closing it leaves the statement running on the server. Where that matters, [`Connection::run_or_kill`] ends it
-//!   through another connection and waits for what became of it.
+//! A connection whose statement timed out is closed, or the next statement would receive the old result. Closing it
+//! does not stop the statement on the server. If that matters, use [`Connection::run_or_kill`].
 
 use std::fmt;
 use std::future::Future;
@@ -22,7 +19,7 @@ use super::fault::{Fault, code};
 use crate::driver;
 use crate::tls::files::{Files, Material};
 
-/// How long a statement that was killed may take to say so.
+/// How long to wait for a killed statement to return.
 const KILL_GRACE: Duration = Duration::from_millis(200);
 
 /// Where a server listens.
@@ -39,7 +36,7 @@ pub enum Place {
     },
 }
 
-/// A text that is no `host:port`.
+/// An address that is not a valid `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid address '{0}'; hint: use host:port, or [address]:port for IPv6")]
 pub struct BadAddress(String);
@@ -74,24 +71,24 @@ pub struct Target {
     place: Place,
     user: String,
     password: String,
-    /// None: plain. Never in use over a socket.
+    /// `None` disables TLS. Ignored for unix sockets.
     tls: Option<Files>,
 }
 
 impl Target {
-    /// A server and the account.
+    /// Creates a target without TLS.
     #[must_use]
     pub fn new(place: Place, user: &str, password: &str) -> Self {
         Self { place, user: user.to_owned(), password: password.to_owned(), tls: None }
     }
 
-    /// The same with TLS over TCP, by these files.
+    /// Enables TLS for TCP connections.
     #[must_use]
     pub fn with_tls(self, files: Files) -> Self {
         Self { tls: Some(files), ..self }
     }
 
-    /// Another account on the server at `address` (`host:port`), reached in the same way.
+    /// Returns a target for another account at `address` (`host:port`), with the same TLS settings.
     ///
     /// # Errors
     /// [`BadAddress`].
@@ -107,7 +104,7 @@ impl Target {
         Ok(Self { place: Place::tcp(address)?, ..self.clone() })
     }
 
-    /// Where it listens.
+    /// Returns the server's address.
     #[must_use]
     pub fn place(&self) -> &Place {
         &self.place
@@ -119,21 +116,20 @@ impl Target {
         &self.user
     }
 
-    /// The files of TLS; none: plain, also over TCP.
+    /// Returns the TLS files, or `None` if TLS is disabled.
     #[must_use]
     pub fn tls(&self) -> Option<&Files> {
         self.tls.as_ref()
     }
 
-    /// Its password.
     pub(crate) fn password(&self) -> &str {
         &self.password
     }
 
-    /// The same for MySQL's client tools: the text of an option file (`--defaults-file`), password included.
+    /// Returns an option file (`--defaults-file`) for MySQL's client tools. It contains the password.
     #[must_use]
     pub fn option_file(&self) -> String {
-        // In quotes, where a backslash escapes (manual: "Using Option Files").
+        // Quoting follows "Using Option Files" in the MySQL manual.
         let escape = |value: &str| value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
         let line = |key: &str, value: &str| format!("{key}=\"{}\"\n", escape(value));
         let mut text = format!("[client]\n{}{}", line("user", &self.user), line("password", &self.password));
@@ -179,7 +175,7 @@ impl Target {
             .pass(Some(self.password.clone()))
             // Otherwise a connection to another host would be swapped for one to a local socket of the same name.
             .prefer_socket(false)
-            // Given, so that the client does not spend a round trip on asking for them.
+            // Setting these saves the driver a round trip.
             .max_allowed_packet(Some(64 << 20))
             .wait_timeout(Some(1 << 24))
             .stmt_cache_size(Some(0));
@@ -193,7 +189,7 @@ impl Target {
         Ok(opts.ssl_opts(secured(&*files.current().await.map_err(bad)?)).into())
     }
 
-    /// In the words of TLS where the files and the server's name belong to it.
+    /// Classifies a connection error, with a specific diagnosis for TLS failures.
     fn fault(&self, error: mysql_async::Error) -> Fault {
         let host = match &self.place {
             Place::Tcp { host, .. } => host.as_str(),
@@ -204,7 +200,7 @@ impl Target {
     }
 }
 
-/// The authorities of the file and nobody else, and the server's name has to stand in its certificate.
+/// Trusts only the configured CAs, and verifies the host name.
 fn secured(material: &Material) -> SslOpts {
     let bytes = |pem: &str| pem.as_bytes().to_vec().into();
     let identity = material.identity.as_ref().map(|(chain, key)| ClientIdentity::new(bytes(chain), bytes(key)));
@@ -218,7 +214,7 @@ fn secured(material: &Material) -> SslOpts {
 /// `init_connect` and `skip-character-set-client-handshake` override it.
 pub(super) const UTF8: &str = "NAMES utf8mb4 COLLATE utf8mb4_general_ci";
 
-/// What every session of ours has, whatever the server's defaults are.
+/// Returns the statement that makes a session independent of the server's defaults.
 fn session(lock_wait: u64) -> String {
     format!(
         "SET SESSION autocommit=1, sql_mode='', time_zone='+00:00', max_execution_time=0, wait_timeout=16777216, \
@@ -234,12 +230,12 @@ impl fmt::Debug for Target {
     }
 }
 
-/// A row by column names. Values are text, as `SHOW` statements and plain queries give them.
+/// A text protocol row, accessed by column name.
 #[derive(Debug)]
 pub struct Row(mysql_async::Row);
 
 impl Row {
-    /// The column as text; none for NULL or no such column.
+    /// Returns the column as text, or `None` if it is NULL or missing.
     #[must_use]
     pub fn text(&self, column: &str) -> Option<String> {
         self.value(column)
@@ -257,13 +253,13 @@ impl Row {
         self.text(column).unwrap_or_default()
     }
 
-    /// The column as a number; none for NULL, no such column, or no number.
+    /// Returns the column as a number, or `None` if it is NULL, missing or not numeric.
     #[must_use]
     pub fn number(&self, column: &str) -> Option<u64> {
         self.value(column)
     }
 
-    /// The column as a switch: `1`, `ON` or `Yes`.
+    /// Returns whether the column is `1`, `ON` or `Yes`.
     #[must_use]
     pub fn is_on(&self, column: &str) -> bool {
         self.text(column).is_some_and(|text| matches!(text.to_ascii_uppercase().as_str(), "1" | "ON" | "YES"))
@@ -305,7 +301,7 @@ impl Drop for InFlight {
 
 /// An open connection.
 pub struct Connection {
-    /// None once a statement broke it.
+    /// `None` once the connection is broken.
     conn: Option<Conn>,
     at: String,
     id: u32,
@@ -318,7 +314,7 @@ impl fmt::Debug for Connection {
 }
 
 impl Connection {
-    /// Connects, logs in and sets the session up, within `limit` all together.
+    /// Connects, logs in and initializes the session, all within `limit`.
     ///
     /// # Errors
     /// See [`Fault`].
@@ -345,19 +341,19 @@ impl Connection {
         }
     }
 
-    /// The server's number for it, for `KILL`.
+    /// Returns the connection id, for `KILL`.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.id
     }
 
-    /// Where it leads.
+    /// Returns the server's address.
     #[must_use]
     pub fn at(&self) -> &str {
         &self.at
     }
 
-    /// Whether statements can be sent. Says nothing of the server.
+    /// Returns whether the connection is open locally. Does not contact the server.
     #[must_use]
     pub fn usable(&self) -> bool {
         self.conn.is_some()
@@ -384,8 +380,8 @@ impl Connection {
         let Some(conn) = self.conn.take() else {
             return Err(Fault::Lost { at: self.at.clone(), why: "closed after an earlier failure".into() });
         };
-        // The connection is put back only after an answer. Whoever drops this future half way (a limit, a select)
-        // leaves a closed connection behind and not one with an answer still to come.
+        // Put the connection back only after a response. Cancelling this future then closes it instead of leaving a
+        // response pending.
         let mut conn = InFlight(Some(conn));
         match timeout(limit, conn.query(sql)).await {
             Ok(Ok(rows)) => {
@@ -403,19 +399,18 @@ impl Connection {
         }
     }
 
-    /// The first row; an error where there is none.
+    /// Executes a query and returns its first row.
     ///
     /// # Errors
-    /// See [`Fault`]; after [`Fault::breaks`] the connection is closed.
+    /// The result is empty or the query fails. After [`Fault::breaks`] the connection is closed.
     pub async fn row(&mut self, sql: &str, limit: Duration) -> Result<Row, Fault> {
         first(self.rows(sql, limit).await?, &self.at)
     }
 
-    /// Executes a statement; when it takes longer than `limit`, ends it on the server through `killer` and waits for
-    /// what became of it. So `Ok` and [`Fault::Timeout`] are certain: it took effect, or it did not.
+    /// Executes a statement. After `limit`, kills it through `killer` and waits for its outcome.
     ///
     /// # Errors
-    /// [`Fault::Timeout`]: ended without effect. [`Fault::Lost`]: not known.
+    /// [`Fault::Timeout`]: the statement was aborted. [`Fault::Lost`]: the outcome is unknown.
     pub async fn run_or_kill(&mut self, sql: &str, limit: Duration, killer: &mut Line) -> Result<(), Fault> {
         let (at, id) = (self.at.clone(), self.id);
         let interrupted = |fault: Fault| match fault {
@@ -429,17 +424,17 @@ impl Connection {
         if let Ok(early) = timeout(limit, &mut statement).await {
             return early.map_err(interrupted);
         }
-        // An error here is no news: the statement's own end tells.
+        // Only the statement's own result shows whether the KILL worked.
         let _ = killer.run(&format!("KILL QUERY {id}"), KILL_GRACE).await;
         match timeout(KILL_GRACE, statement).await {
             Ok(end) => end.map_err(interrupted),
-            // Given up half way, which closes the connection.
+            // Dropping the unfinished statement closes the connection.
             Err(_) => Err(Fault::Lost { at, why: "statement still running after KILL QUERY".into() }),
         }
     }
 }
 
-/// A connection of its own to one server, opened when first used and again when it was lost.
+/// A dedicated connection that opens on first use and reconnects when lost.
 #[derive(Debug)]
 pub struct Line {
     target: Target,
@@ -449,39 +444,39 @@ pub struct Line {
 }
 
 impl Line {
-    /// Opens nothing yet.
+    /// Creates the handle without connecting.
     #[must_use]
     pub fn new(target: Target) -> Self {
         Self { target, lock_wait: 1, connection: None }
     }
 
-    /// For a statement that is to wait for metadata locks as long as it takes: it then shows what it waits for, where
-    /// others would have got an error that does not say.
+    /// Like `new`, but statements wait indefinitely for metadata locks. The process list then shows what they wait for,
+    /// which a timeout error would not.
     #[must_use]
     pub fn patient(target: Target) -> Self {
-        // The longest that the server takes: a year.
+        // MySQL's maximum: one year.
         Self { target, lock_wait: 31_536_000, connection: None }
     }
 
-    /// Where it leads.
+    /// Returns the target.
     #[must_use]
     pub fn target(&self) -> &Target {
         &self.target
     }
 
-    /// Another target from now on (a reload).
+    /// Changes the target after a reload, closing the connection if it differs.
     pub fn retarget(&mut self, target: Target) {
         if self.target != target {
             *self = Self { target, lock_wait: self.lock_wait, connection: None };
         }
     }
 
-    /// Another target from the next connection on; one that is open goes on being used.
+    /// Changes the target for future connections. An open connection stays in use.
     pub fn retarget_next(&mut self, target: Target) {
         self.target = target;
     }
 
-    /// The open connection, opened within `limit` where there is none.
+    /// Returns the connection, opening it within `limit` if necessary.
     ///
     /// # Errors
     /// See [`Fault`].
@@ -495,7 +490,7 @@ impl Line {
         }
     }
 
-    /// The number of the open connection; none where there is none.
+    /// Returns the connection id, if connected.
     #[must_use]
     pub fn id(&self) -> Option<u32> {
         self.connection.as_ref().filter(|connection| connection.usable()).map(Connection::id)
@@ -511,8 +506,8 @@ impl Line {
         self.connection = Some(connection).filter(Connection::usable);
     }
 
-    /// Executes a statement that may be repeated: a connection that turns out to have been lost earlier is opened
-    /// anew once, since a killed idle connection says nothing of the server.
+    /// Executes an idempotent statement. Retries once if an existing connection was lost, because it may just have been
+    /// killed while idle.
     ///
     /// # Errors
     /// See [`Fault`].
@@ -520,7 +515,7 @@ impl Line {
         self.rows(sql, limit).await.map(drop)
     }
 
-    /// Rows of a query that may be repeated; a lost connection is opened anew once.
+    /// Returns the rows of an idempotent query. Retries once if an existing connection was lost.
     ///
     /// # Errors
     /// See [`Fault`].
@@ -532,10 +527,10 @@ impl Line {
         }
     }
 
-    /// The first row of a query that may be repeated; an error where there is none.
+    /// Returns the first row of an idempotent query.
     ///
     /// # Errors
-    /// See [`Fault`].
+    /// The result is empty or the query fails. See [`Fault`].
     pub async fn row(&mut self, sql: &str, limit: Duration) -> Result<Row, Fault> {
         first(self.rows(sql, limit).await?, &self.target.place.to_string())
     }
@@ -545,7 +540,7 @@ fn first(rows: Vec<Row>, at: &str) -> Result<Row, Fault> {
     rows.into_iter().next().ok_or_else(|| Fault::Lost { at: at.to_owned(), why: "empty result set".into() })
 }
 
-/// Waits for `work` at the most until `limit`; for statements of several round trips that share one limit.
+/// Applies one timeout to work that takes several round trips.
 pub(crate) async fn within<T>(
     limit: Duration,
     at: &str,
@@ -554,8 +549,8 @@ pub(crate) async fn within<T>(
     timeout(limit, work).await.unwrap_or_else(|_| Err(Fault::Timeout { at: at.to_owned(), after: limit }))
 }
 
-/// A text as an SQL string literal. The sessions' `sql_mode` is empty, so that backslashes escape.
-/// Quotes are doubled, so the text cannot end the literal under `NO_BACKSLASH_ESCAPES` either.
+/// Quotes an SQL string literal. Backslash escapes apply, because our sessions have an empty `sql_mode`. Quotes are
+/// doubled, so the text cannot end the literal under `NO_BACKSLASH_ESCAPES` either.
 pub(crate) fn literal(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('\'');
@@ -570,7 +565,7 @@ pub(crate) fn literal(text: &str) -> String {
     quoted
 }
 
-/// A name as a quoted identifier.
+/// Quotes an identifier.
 pub(crate) fn identifier(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
@@ -585,7 +580,7 @@ mod tests {
         assert!(!format!("{target:?} {:?}", Line::new(target.clone())).contains("cret"));
     }
 
-    /// As the tools of 9.7 read it.
+    /// Matches how the 9.7 client tools parse option files.
     #[test]
     fn the_client_tools_read_any_password() {
         let target = Target::new(Place::Socket("/run/s".into()), "agent", r#"a"b\#c 'd"#);

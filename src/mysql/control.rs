@@ -1,8 +1,7 @@
-//! Executes the actions that decisions ask for, one at a time, on connections of its own.
+//! Executes the controller's MySQL actions, one at a time, on dedicated connections.
 //!
-//! Every action can be repeated after dying at any point: it looks at what is there, changes what differs, and reads
-//! back what it changed. An error therefore never needs undoing; the next step sees the server as it is and asks
-//! again, or for something else.
+//! Every action is safe to repeat after a crash: it reads the state, changes what differs and verifies the result.
+//! Errors need no rollback, because the next cycle observes the server and decides again.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -24,20 +23,20 @@ use super::fault::{Fault, code};
 use super::semisync::restarts_closed;
 use super::{accounts, binlog, blockers, close, copy, delay, events, facts, follow, heartbeats, open};
 
-/// The limit of a statement that has no limit of its own. None of them waits for clients; the slowest (starting and
-/// stopping replication) take some 10 ms on a server at ease.
+/// Default statement timeout. The slowest statements, which start and stop replication, take about 10 ms on an idle
+/// server.
 pub(crate) const STEP: Duration = Duration::from_secs(5);
 
-/// How long a look may take that a planned switch waits for.
+/// Timeout for each statement that records disabled events during a switchover.
 const BEFORE_CLOSING: Duration = Duration::from_millis(500);
 
-/// How long the applier's own progress is waited for before its state is looked at.
+/// Interval between checks that the applier is still running.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// The largest GTID set to put into a statement. MySQL needs quadratic time for it: 4 s for 50,000 intervals on 9.7.
 pub(crate) const MAX_INTERVALS_IN_SQL: usize = 1000;
 
-/// What an action needs to know besides its own fields.
+/// The configuration that actions need.
 #[derive(Clone)]
 pub struct Settings {
     /// `heartbeat.schema`.
@@ -59,34 +58,34 @@ impl std::fmt::Debug for Settings {
     }
 }
 
-/// What an action came to.
+/// The result of an action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Done {
-    /// As asked, and read back.
+    /// The action succeeded.
     Done,
-    /// Read-only, as asked.
+    /// The server is read-only.
     Closed {
-        /// All that this server will ever have executed as the primary.
+        /// Its final GTID set as the primary.
         executed: GtidSet,
     },
-    /// Within its limit, only so far; ask again.
+    /// The action is incomplete and should be repeated.
     NotYet {
-        /// What is still missing.
+        /// The transactions that are still missing.
         missing: GtidSet,
     },
-    /// `Clone` has begun, or is over; what comes of it is asked of the server.
+    /// The clone has started or ended. The server reports its outcome.
     Copies {
-        /// What was here is gone, or going.
+        /// Whether it has begun to drop the local data.
         dropped: bool,
     },
-    /// `FindLocked` has looked.
+    /// The result of `FindLocked`.
     Locked {
         /// The members for which accounts are locked here.
         members: BTreeSet<String>,
     },
-    /// `Follow` or `Compare` changed nothing: this server holds what the primary does not.
+    /// `Follow` or `Compare` found errant transactions and left replication unchanged.
     Diverged {
-        /// These transactions.
+        /// The transactions that the primary lacks.
         extra: GtidSet,
     },
 }
@@ -103,61 +102,61 @@ pub enum ControlError {
         #[source]
         fault: Fault,
     },
-    /// The address is no address.
+    /// An address is invalid.
     #[error(transparent)]
     Address(#[from] BadAddress),
-    /// Another server answers at that address.
+    /// The server at the address has an unexpected `server_uuid`.
     #[error("{address} has server_uuid {found}, expected {expected}; hint: check mysql.advertise on every host")]
     WrongServer {
         /// The address.
         address: String,
-        /// Who was meant.
+        /// The expected UUID.
         expected: String,
-        /// Who answered.
+        /// The actual UUID.
         found: String,
     },
-    /// The lease was over when the server got the statement: it is still read-only.
+    /// The lease expired before writes were enabled. The server is still read-only.
     #[error("the lease expired before writes were enabled; the server stays read-only")]
     TooLate,
-    /// `prestop` has closed it.
+    /// `prestop` has disabled writes.
     #[error("cannot enable writes: mysqld is being stopped (mysql-ha-agent prestop)")]
     BeingStopped,
-    /// Something received is not executed, and the action would throw it away.
+    /// The action is unsafe while the relay log has unapplied transactions.
     #[error(
         "cannot {what}: unapplied transactions in the relay log ({missing}); \
          hint: wait for the applier, or fix the error in SHOW REPLICA STATUS"
     )]
     Unapplied {
-        /// What was refused.
+        /// The refused operation.
         what: &'static str,
-        /// What would have been lost.
+        /// The unapplied transactions.
         missing: GtidSet,
     },
     /// The server did not become read-only in time; it is as writable as before.
     #[error(
         "the server did not become read-only within {} ms and stays writable; blockers: {blockers}", limit.as_millis())]
     NotClosed {
-        /// The limit.
+        /// The timeout.
         limit: Duration,
-        /// Who is in the way.
+        /// A description of the blockers.
         blockers: String,
     },
-    /// Somebody would keep the server from becoming read-only, and all writes from finishing meanwhile: not even tried.
+    /// Read-only was not attempted, because it would block and stall all writes.
     #[error("super_read_only would be blocked by {blockers}")]
     HeldUp {
-        /// Who is in the way.
+        /// A description of the blockers.
         blockers: String,
     },
     /// A replication thread stopped with an error.
     #[error("replication: {0}; hint: run SHOW REPLICA STATUS")]
     Replication(String),
-    /// A change was made without an error and did not come about.
+    /// A precondition failed, or a change did not take effect.
     #[error("{0}")]
     NotInForce(String),
 }
 
 impl ControlError {
-    /// Whether anything may have been changed, or held up, before it failed.
+    /// Returns whether the action may have changed or blocked anything before it failed.
     #[must_use]
     pub fn touched(&self) -> bool {
         !matches!(self, Self::HeldUp { .. } | Self::BeingStopped)
@@ -170,7 +169,7 @@ impl ControlError {
     }
 }
 
-/// Says what was being done when a statement failed.
+/// Adds the current operation to an error.
 pub(crate) trait Doing<T> {
     fn doing(self, doing: &'static str) -> Result<T, ControlError>;
 }
@@ -181,26 +180,26 @@ impl<T> Doing<T> for Result<T, Fault> {
     }
 }
 
-/// Executes actions on our own server (and, where an action says so, on another one).
+/// Executes actions on the local server and, for some actions, on other members.
 #[derive(Debug)]
 pub struct Control {
     pub(crate) line: Line,
-    /// Ends statements of `line` that take too long.
+    /// Kills statements on `line` that time out.
     pub(crate) killer: Line,
     pub(crate) settings: Settings,
     reader: facts::Reader,
     pub(super) option_store: OptionStore,
     /// Errant transactions that change no data. Comparisons with the primary ignore them.
     pub(crate) no_ops: GtidSet,
-    /// Counts copies after which nobody restarts mysqld ([`Control::copied`]).
+    /// Counts clones after which mysqld could not restart itself ([`Control::copied`]).
     pub(crate) copied: watch::Sender<u32>,
-    /// Markers committed so far: each has a row of its own, as one before may still hold its lock.
+    /// Number of markers sent. Markers rotate through rows, because an earlier one may still hold its row lock.
     markers: u32,
-    /// The newest session, by its number, when our server was last closed for a planned switch.
+    /// The highest session id when writes were last disabled for a switchover.
     pub(crate) newest_at_close: Option<u64>,
 }
 
-/// Executed and received, read in the order that misses nothing (see [`facts`]).
+/// Retrieved and executed GTIDs, read in that order so that none is missed (see [`facts`]).
 #[derive(Debug, Clone)]
 pub(crate) struct Position {
     pub(crate) channel: Option<Channel>,
@@ -219,7 +218,7 @@ impl Position {
 }
 
 impl Control {
-    /// Opens nothing yet.
+    /// Creates an executor. It connects on first use.
     #[must_use]
     pub fn new(target: Target, settings: Settings) -> Self {
         let reader = facts::Reader::new(&settings.schema);
@@ -243,13 +242,13 @@ impl Control {
         self.option_store = OptionStore::new(state_dir, cluster);
     }
 
-    /// Changes when a copy is complete and mysqld ends by itself, since nothing restarts it (error 3707).
+    /// Returns a receiver that is notified when a clone completes and mysqld exits without restarting (error 3707).
     #[must_use]
     pub fn copied(&self) -> watch::Receiver<u32> {
         self.copied.subscribe()
     }
 
-    /// Other settings from now on (a reload).
+    /// Applies reloaded settings.
     pub fn configure(&mut self, target: Target, settings: Settings) {
         self.line.retarget(target.clone());
         self.killer.retarget(target);
@@ -257,7 +256,7 @@ impl Control {
         self.settings = settings;
     }
 
-    /// When the last copy of another server's data had begun, in the server's words.
+    /// Returns the `BEGIN_TIME` of the last clone, if any.
     ///
     /// # Errors
     /// See [`ControlError`].
@@ -265,12 +264,12 @@ impl Control {
         copy::last_begun(self).await
     }
 
-    /// Opens its connections, so that the first action does not wait for them; tells whether they are open.
+    /// Connects in advance of the first action. Returns whether both connections work.
     pub async fn warm(&mut self, limit: Duration) -> bool {
         self.line.rows("SELECT 1", limit).await.is_ok() && self.killer.rows("SELECT 1", limit).await.is_ok()
     }
 
-    /// One complete reading on this connection: what an action changed is read back where it was changed.
+    /// Reads the server's state on the connection that executes actions, so that it reflects their changes.
     ///
     /// # Errors
     /// See [`Fault`].
@@ -318,7 +317,7 @@ impl Control {
             MysqlAction::Open { not_after, acknowledgements } => open::open(self, *not_after, *acknowledgements).await,
             MysqlAction::LookBeforeClose => close::look_before_switch(self).await,
             MysqlAction::Close { limit } => {
-                // What was disabled a moment ago is not to run on the new primary.
+                // An event that was just disabled must not run on the new primary.
                 if let Err(fault) = events::note_disabled(&mut self.line, &self.settings.schema, BEFORE_CLOSING).await {
                     tracing::warn!(event = "scheduled_events", %fault, "events disabled within the last second may run on the new primary");
                 }
@@ -346,7 +345,7 @@ impl Control {
         }
     }
 
-    /// Whether a host accepts connections there. A login is not tried: one that hangs would say nothing.
+    /// Checks that `address` accepts TCP connections. Does not log in, because a hung login would be inconclusive.
     async fn reach(&mut self, address: &str, limit: Duration) -> Result<Done, ControlError> {
         let at = self.line.target().at(address)?.place().to_string();
         let fault = match tokio::time::timeout(limit, tokio::net::TcpStream::connect(address)).await {
@@ -383,7 +382,7 @@ impl Control {
     }
 
     pub(crate) async fn position(&mut self) -> Result<Position, ControlError> {
-        // The channel first: see the module `facts`.
+        // Read the channel first. See `facts` for the reason.
         let channel = self.channel().await?;
         let row =
             self.line.row("SELECT @@global.gtid_executed AS executed", STEP).await.doing("reading gtid_executed")?;
@@ -407,11 +406,11 @@ impl Control {
         result
     }
 
-    /// Stops the IO thread and reads back that it has stopped. No channel: nothing to stop.
+    /// Stops the IO thread and verifies that it stopped. Does nothing without a channel.
     pub(crate) async fn stop_io(&mut self) -> Result<Done, ControlError> {
         match self.channel().await? {
             None => return Ok(Done::Done),
-            // Already stopped, yet a START that somebody sent just before would still be under way: STOP waits for it.
+            // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
             Some(_) => self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?,
         }
         match self.channel().await?.map(|channel| channel.io) {
@@ -420,9 +419,9 @@ impl Control {
         }
     }
 
-    /// Stops the IO thread of a channel that is there, and reads the position that nothing can add to any more.
+    /// Stops the IO thread and returns the position, whose received set is then final.
     pub(crate) async fn stop_receiving(&mut self) -> Result<Position, ControlError> {
-        // Also where it is stopped: a START that somebody sent just before would still be under way, and STOP waits for it.
+        // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
         self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
         let position = self.position().await?;
         if position.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No) {
@@ -436,7 +435,7 @@ impl Control {
             None => return Ok(Done::Done),
             Some(channel) if channel.sql_running => return Ok(Done::Done),
             Some(_) => {
-                // An old primary's applier would wait for ever for an acknowledgement of what it applies.
+                // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
                 super::semisync::stop_waiting(&mut self.line).await?;
                 self.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
             }
@@ -472,7 +471,7 @@ impl Control {
         Ok(Done::Done)
     }
 
-    /// Waits in slices: the server's own wait would go on to its end over an applier that has stopped.
+    /// Waits for `set` in short intervals, because `WAIT_FOR_EXECUTED_GTID_SET` does not notice a stopped applier.
     pub(crate) async fn wait_applied(&mut self, set: &GtidSet, limit: Duration) -> Result<Done, ControlError> {
         let deadline = Instant::now() + limit;
         let mut wanted = set.clone();
@@ -526,11 +525,11 @@ impl Control {
         Ok(self.line.row(SQL, STEP).await.doing("reading persisted variables")?.is_on("persisted"))
     }
 
-    /// The two tables of the probes: `heartbeat`, one replicated row per server, and `local`, whose single row each
-    /// server writes unlogged to tell a hung engine from a missing acknowledgement.
+    /// Creates the probe tables. `heartbeat` has one replicated row per server. `local` has one row that is written
+    /// without logging, to distinguish a hung storage engine from a missing acknowledgement.
     async fn create_heartbeat_table(&mut self) -> Result<Done, ControlError> {
         let schema = identifier(&self.settings.schema);
-        // `IF NOT EXISTS` is logged even where nothing is created: look first, or each restart costs a transaction.
+        // Check first. `IF NOT EXISTS` is logged even if it creates nothing, which would add GTIDs on every restart.
         let missing = |error: &Fault| matches!(error.code(), Some(code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE));
         let look = format!("SELECT 1 FROM {schema}.heartbeat, {schema}.local LIMIT 0");
         match self.line.rows(&look, STEP).await {
@@ -556,7 +555,7 @@ impl Control {
         Ok(Done::Done)
     }
 
-    /// Sends a commit and waits for nothing: it may wait for its acknowledgement as long as the others do.
+    /// Commits a marker in the background, because it may block on semi-sync like any other commit.
     async fn commit_marker(&mut self) -> Result<Done, ControlError> {
         const ROWS: u32 = 64;
         self.markers = self.markers.wrapping_add(1);
@@ -573,14 +572,14 @@ impl Control {
         Ok(Done::Done)
     }
 
-    /// Ends sessions that could not write any more and would keep applications from finding the new primary. Those that wait for an answer get it first,
-    /// where it comes soon: beside, as the lane is not to wait for that.
+    /// Kills client sessions so that applications reconnect to the new primary. Busy sessions get a grace period, which
+    /// runs in the background so that it does not block the executor.
     async fn end_client_connections(&mut self) -> Result<Done, ControlError> {
         let own = self.line.target().user().to_owned();
         let mut sessions = blockers::sessions(&mut self.line, STEP).await.doing("reading the process list")?;
         let spared = |session: &Session| session.user == own || self.settings.spare_users.contains(&session.user);
-        // A server that is closed for a switch counts as a replica at once: whoever has come since then came to read. All go where that moment is not
-        // known (the agent was restarted since).
+        // The server counts as a replica as soon as it is read-only, so newer sessions are readers and may stay. After
+        // an agent restart the cutoff is unknown, and they are killed too.
         let came_since = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
         sessions.retain(|session| !spared(session) && !came_since(session) && !session.is_systems());
         let (idle, busy): (Vec<Session>, Vec<Session>) =
@@ -604,7 +603,7 @@ impl Control {
 /// for this server to start replicating.
 const MAX_INLINE_KILLS: usize = 50;
 
-/// For so long a statement under way may go on after the role has passed on; as long as the router drains by default (`route.drain`).
+/// Grace period for running statements after a demotion. Equals the default of `route.drain`.
 const ANSWERS: Duration = Duration::from_secs(5);
 
 pub(crate) async fn end_sessions(line: &mut Line, ids: Vec<u64>) -> Result<(), Fault> {

@@ -1,5 +1,4 @@
-//! Replacing this server's data by another's with the CLONE plugin. What was seen on 9.7 and what follows from it stands in
-//! [`crate::core::rejoin`].
+//! Replaces the local data with the CLONE plugin. [`crate::core::rejoin`] describes the plugin's behaviour on 9.7.
 
 use std::time::Duration;
 
@@ -14,18 +13,17 @@ use super::control::{Control, ControlError, Doing, Done, STEP};
 use super::fault::{Fault, code};
 use super::{channel_options, follow, semisync};
 
-/// How long CLONE may take to say that it has begun: it connects to the donor and looks at it first.
+/// Timeout for CLONE to report its start. It first connects to the donor and validates it.
 const BEGINNING: Duration = Duration::from_secs(20);
-/// How long it may take to drop what is here: tables, so it needs `super_read_only` off as long (seen on 9.7).
+/// Timeout for dropping the local data. `super_read_only` must stay off until then (observed on 9.7).
 const DROPPING: Duration = Duration::from_secs(600);
-/// Between two looks at that.
+/// Interval between status polls.
 const POLL: Duration = Duration::from_millis(5);
-/// The longest copy: a limit that nothing reaches.
+/// Timeout for the whole clone, unlimited in practice.
 const COPY: Duration = Duration::from_secs(30 * 24 * 3600);
-/// The error of a copy that is complete where nobody restarts mysqld: it ends then (`ER_RESTART_SERVER_FAILED`).
+/// `ER_RESTART_SERVER_FAILED`: the clone is complete, but mysqld exits because no supervisor restarts it.
 const TO_BE_STARTED: u16 = 3707;
 
-/// What the server says of its last copy.
 const STATUS: &str = "SELECT s.STATE AS state, CAST(s.BEGIN_TIME AS CHAR) AS began, \
      CONCAT(IF(s.ERROR_NO = 0, '', CONCAT('error ', s.ERROR_NO, ': ')), IFNULL(s.ERROR_MESSAGE, '')) AS error, \
      EXISTS (SELECT 1 FROM performance_schema.processlist p WHERE p.ID = s.PID AND p.COMMAND = 'Query' \
@@ -38,7 +36,7 @@ const STATUS: &str = "SELECT s.STATE AS state, CAST(s.BEGIN_TIME AS CHAR) AS beg
      (SELECT CAST(SUM(ESTIMATE) AS UNSIGNED) FROM performance_schema.clone_progress) AS estimate \
      FROM performance_schema.clone_status s";
 
-/// What the server says of its last copy.
+/// Reads the status of the server's last clone.
 ///
 /// # Errors
 /// See [`Fault`].
@@ -71,7 +69,7 @@ pub async fn said(line: &mut Line, limit: Duration) -> Result<CopyStatus, Fault>
     })
 }
 
-/// When the last copy had begun: what [`said`] must differ from once the next has.
+/// Returns the start time of the last clone. [`said`] reports a different time once a new clone starts.
 ///
 /// # Errors
 /// See [`ControlError`].
@@ -82,15 +80,15 @@ pub(crate) async fn last_begun(control: &mut Control) -> Result<Option<String>, 
 
 /// See [`crate::core::action::MysqlAction::Clone`].
 pub(crate) async fn begin(control: &mut Control, address: &str, server_uuid: &str) -> Result<Done, ControlError> {
-    // Again, right before: whoever has started it since had no right to.
+    // Stop again, in case another client has restarted replication.
     semisync::set_replica(&mut control.line, false).await?;
     control.stop_io().await?;
-    // Refused while a commit waits: nobody is to be answered by what comes.
+    // Fails if a commit is waiting, so that the clone cannot cause a false OK.
     semisync::stop_waiting(&mut control.line).await?;
     if !is_closed(control).await? {
         return Err(ControlError::NotInForce("clone not started: this server is not read-only".into()));
     }
-    // The copy leaves it as it is, and the restart comes up read-only by it.
+    // Persisted variables survive the clone, so the server restarts read-only.
     control.persist_read_only().await?;
     let mut donor = follow::connect_to(control, address, server_uuid, STEP).await?;
     load_at(&mut donor).await?;
@@ -100,7 +98,7 @@ pub(crate) async fn begin(control: &mut Control, address: &str, server_uuid: &st
     }
     channel_options::save(control).await?;
     let begun = lifted(control, address).await;
-    // Whatever came of it; CLONE goes on under it.
+    // Restore it even after a failure. It does not affect a clone that has dropped the local data.
     let closed =
         control.line.run("SET GLOBAL super_read_only=ON", STEP).await.doing("making the server read-only again");
     begun.and_then(|dropped| closed.map(|()| Done::Copies { dropped }))
@@ -114,7 +112,7 @@ async fn is_closed(control: &mut Control) -> Result<bool, ControlError> {
 const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
 const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
 
-/// Loads the plugin on the donor where it is missing: refused by a read-only one, which `packaging/mysql-ha.cnf` loads it on.
+/// Installs the plugin on the donor if necessary. A read-only donor refuses, and needs `packaging/mysql-ha.cnf`.
 async fn load_at(donor: &mut Connection) -> Result<(), ControlError> {
     let looked = donor.row(LOADED, STEP).await.doing("checking for the clone plugin on the donor")?;
     if looked.number("loaded") == Some(1) {
@@ -123,14 +121,13 @@ async fn load_at(donor: &mut Connection) -> Result<(), ControlError> {
     donor.run(INSTALL, STEP).await.doing("loading the clone plugin on the donor (see packaging/mysql-ha.cnf)")
 }
 
-/// With `super_read_only` lifted and `read_only` left: begins, and waits until that is certain.
-/// Whether anything was dropped.
+/// Disables `super_read_only`, but not `read_only`, and starts the clone. Returns whether local data was dropped.
 async fn lifted(control: &mut Control, address: &str) -> Result<bool, ControlError> {
     let Place::Tcp { host, port } = Place::tcp(address)? else { return Ok(false) };
     let before = last_begun(control).await?;
     let looked = control.line.row(LOADED, STEP).await.doing("checking for the clone plugin")?;
-    // Loaded now by INSTALL PLUGIN it would be gone after the restart that ends the copy, with the table in which that is noted: nobody could
-    // say any more what has become of it, and the next try would destroy it.
+    // INSTALL PLUGIN would not survive the clone's restart. Without the plugin's status table the outcome would be
+    // unknown, and the next attempt would destroy the cloned data.
     if looked.number("loaded") != Some(1) {
         return Err(ControlError::NotInForce(
             "clone not started: the clone plugin is not loaded; \
@@ -146,8 +143,8 @@ async fn lifted(control: &mut Control, address: &str) -> Result<bool, ControlErr
     has_begun(control, before, ended).await
 }
 
-/// What CLONE is to be told of TLS: all of the data goes over that connection, accounts and all. Left to itself it does without where the donor
-/// offers none, and checks nobody. The files are those that mysqld uses for its own clients ([`follow::authorities`]).
+/// Configures TLS for CLONE with mysqld's own files ([`follow::authorities`]) and returns the `REQUIRE SSL` clause, if
+/// any. CLONE transfers all data, including accounts. By default it allows plaintext and verifies no certificate.
 async fn demand_tls(control: &mut Control) -> Result<&'static str, ControlError> {
     let has_identity = control.line.target().tls().map(Files::has_identity);
     let channel_tls = control.replica_status().await?.is_some_and(|row| row.is_on("Source_SSL_Allowed"));
@@ -165,7 +162,7 @@ async fn demand_tls(control: &mut Control) -> Result<&'static str, ControlError>
     Ok(" REQUIRE SSL")
 }
 
-/// Sends the statement. It goes on whatever becomes of us; how far it is, and how it ends, is asked of the server.
+/// Runs CLONE in the background. It continues even if the agent exits, so its progress is read from the server.
 async fn start_clone(
     target: Target,
     host: &str,
@@ -204,8 +201,8 @@ async fn start_clone(
     Ok(ended)
 }
 
-/// Waits until the server says that a copy has begun which is not the one of `before`, and has dropped what was here; or that none
-/// does. Whether it has: a donor that refuses ends it before.
+/// Waits until a clone newer than `before` has dropped the local data or ended. Returns whether data was dropped, which
+/// is not the case if the donor refused.
 async fn has_begun(
     control: &mut Control,
     before: Option<String>,
@@ -223,10 +220,10 @@ async fn has_begun(
             end = Instant::now() + DROPPING;
         }
         match ended.try_recv() {
-            // So small that it is over already.
+            // A small clone may have finished already.
             Ok(Ok(())) => return Ok(true),
             Ok(Err(fault)) if fault.code() == Some(TO_BE_STARTED) => return Ok(true),
-            // Or somebody has ended mysqld.
+            // mysqld restarted or was killed.
             Ok(Err(Fault::Lost { .. })) => return Ok(dropped),
             Ok(Err(fault)) => return Err(fault).doing("starting the clone"),
             Err(_) if Instant::now() >= end => {
@@ -252,8 +249,8 @@ pub(crate) async fn end(control: &mut Control) -> Result<Done, ControlError> {
     Ok(Done::Done)
 }
 
-/// See [`crate::core::action::MysqlAction::ForgetCopied`]: what is configured here is the donor's, and nothing was received by it. Looked at all the
-/// same: where the note of the copy cannot be read, an old copy passes for a new one.
+/// See [`crate::core::action::MysqlAction::ForgetCopied`]. Cloned channels have received nothing, but this is verified:
+/// if the clone's state file is unreadable, an old clone can be mistaken for a new one.
 pub(crate) async fn forget_channels(control: &mut Control) -> Result<Done, ControlError> {
     if !is_closed(control).await? {
         return Err(ControlError::NotInForce("the server is not read-only after the clone".into()));
@@ -261,7 +258,7 @@ pub(crate) async fn forget_channels(control: &mut Control) -> Result<Done, Contr
     control.stop_io().await?;
     let missing = control.position().await?.unapplied();
     if !missing.is_empty() {
-        // Once it is applied the next try goes on.
+        // The next attempt proceeds once the relay log is applied.
         control.start_applier().await?;
         return Err(ControlError::Unapplied { what: "reset the cloned replication channels", missing });
     }

@@ -1,4 +1,4 @@
-//! Takes the `SOURCE_DELAY` from a replica that has received what others need now.
+//! Removes `SOURCE_DELAY` from a replica that has transactions which the next primary needs.
 //!
 //! Changing the delay requires a stopped applier. The IO thread must stay stopped too, or it could acknowledge
 //! (`docs/hazards.md#4-ack-after-vote`). With both stopped, `CHANGE REPLICATION SOURCE` purges the relay logs,
@@ -16,7 +16,7 @@ pub(crate) async fn lift(control: &mut Control) -> Result<Done, ControlError> {
     };
     control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
     let lifted = without_delay(control).await;
-    // Also where that was refused.
+    // Restart the applier even if the change failed.
     control.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
     lifted?;
     tracing::warn!(

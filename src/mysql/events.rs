@@ -1,20 +1,17 @@
-//! Scheduled events: which of them run on a promoted server. Replication had disabled them all there, and now those are to run that ran on the
-//! old primary.
+//! After a promotion, enables the scheduled events that ran on the old primary.
 //!
-//! `ALTER EVENT` overwrites the event's definer and character sets with those of the session. Both are set to what the
-//! event had, or enabling it would change what it does and with whose rights. Its `sql_mode` and time zone are kept.
-//! Naming another definer needs `SET_ANY_DEFINER` (before 8.2: `SET_USER_ID`).
+//! `ALTER EVENT` overwrites the event's definer and character sets with the session's. Both are preserved explicitly,
+//! or the event's behaviour and privileges would change. MySQL keeps its `sql_mode` and time zone. Naming another
+//! definer needs `SET_ANY_DEFINER` (before 8.2: `SET_USER_ID`).
 //!
-//! **What somebody has disabled stays so.** A replica shows each event as disabled by replication, whatever it is on the primary (seen on 9.7; the
-//! manual says so of 8.0 and 8.4). So the primary's agent notes which are off there, in rows of the heartbeat's table: they arrive with all else, and one
-//! in flight when its server dies is a heartbeat like the others ([`crate::core::rows::heartbeats`]). Rows are never deleted, and one that is not in use any
-//! more says that nothing is off by it.
+//! **Manually disabled events stay disabled.** A replica shows every event as replica-side disabled, whatever its
+//! status on the primary (observed on 9.7, documented for 8.0 and 8.4). The primary's agent therefore records disabled
+//! events in the replicated heartbeat table. If such a write is in flight during a crash, it is handled like any
+//! heartbeat ([`crate::core::rows::heartbeats`]). Rows are cleared and reused, never deleted.
 //!
-//! | hazard | rule |
-//! | --- | --- |
-//! | the new primary notes before it has enabled anything: nothing is disabled by hand there, it seems | what replication has disabled stays noted as it is, until it is enabled or gone |
-//! | the new primary is lost before it has come to an event | the same: the next one finds it noted or not as this one did |
-//! | an event is disabled, and a planned switch follows at once | noted once more before the server is closed |
+//! - The record of a replica-side disabled event is left unchanged. It therefore survives if a new primary updates the
+//!   records, or fails, before it has processed that event.
+//! - A switchover updates the records before it disables writes, to include recent changes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,29 +20,29 @@ use super::connect::{Connection, Line, Row, Target, UTF8, identifier, literal};
 use super::control::STEP;
 use super::fault::{Fault, code};
 
-/// `SLAVESIDE_DISABLED` in older versions, `REPLICA_SIDE_DISABLED` in newer ones. One that this server made itself and
-/// somebody disabled in this way is not replication's doing.
+/// Lists the events from other servers that a new primary takes over. Older versions say `SLAVESIDE_DISABLED`, and
+/// newer ones `REPLICA_SIDE_DISABLED`. A local event with that status was disabled manually and is excluded.
 ///
-/// One that is enabled here and was made elsewhere came with a copy of the then primary's data (CLONE, a backup): replication disables only
-/// what it applies. Enabling it once more makes it ours, and by replication disables it on all others, the old primary too, where it would
-/// go on running otherwise. It is then no other's any more, so that the next opening leaves it alone.
+/// An enabled event from another server came from a clone or backup of a primary. Enabling it again disables it on all
+/// replicas, including the old primary, where it would otherwise keep running. It also makes this server the
+/// originator, so the event is not processed twice.
 const OF_OTHERS: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, \
      EVENT_DEFINITION AS body, CHARACTER_SET_CLIENT AS client, COLLATION_CONNECTION AS collation \
      FROM information_schema.EVENTS WHERE STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED', 'ENABLED') \
      AND ORIGINATOR <> @@server_id";
 
-/// Those that do not run here, and whether that is somebody's wish, not replication's doing.
+/// Lists disabled events. `wished` means disabled manually, not by replication.
 const NOT_ENABLED: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, \
      STATUS = 'DISABLED' OR ORIGINATOR = @@server_id AS wished FROM information_schema.EVENTS WHERE STATUS <> 'ENABLED'";
 
-/// A row that tells of an event.
+/// A heartbeat table row that records an event's status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Note {
-    /// The rows' names are `event-1` and so on.
+    /// The number in the row's key, as in `event-1`.
     number: u64,
-    /// The event, with its schema.
+    /// The event's qualified name.
     event: String,
-    /// It is off on the primary.
+    /// Whether it is disabled on the primary.
     off: bool,
 }
 
@@ -68,11 +65,11 @@ fn named(row: &Row) -> String {
     format!("{}.{}", identifier(&row.text_or_empty("db")), identifier(&row.text_or_empty("name")))
 }
 
-/// Notes on the primary which events are off there; writes only what has changed since. `schema`: `heartbeat.schema`. Whether some are off by replication
-/// alone, which [`enable`] has not come to, or could not.
+/// Updates the primary's records of disabled events. `schema` is `heartbeat.schema`. Returns whether replica-side
+/// disabled events remain for [`enable`].
 ///
 /// # Errors
-/// See [`Fault`]. A server that has become read-only meanwhile refuses it, which does no harm.
+/// See [`Fault`]. The write fails harmlessly if the server has become read-only.
 pub async fn note_disabled(line: &mut Line, schema: &str, limit: Duration) -> Result<bool, Fault> {
     let connection = line.open(limit).await?;
     let (mut wished, mut others) = (BTreeSet::new(), BTreeSet::new());
@@ -87,7 +84,7 @@ pub async fn note_disabled(line: &mut Line, schema: &str, limit: Duration) -> Re
     let row = |note: &Note| {
         format!("('event-{}', {}, {}, 0, UTC_TIMESTAMP(6))", note.number, literal(&note.event), u8::from(note.off))
     };
-    // Without INTO: by that the probes know the heartbeat itself.
+    // Omit INTO, because probes identify the heartbeat by `REPLACE INTO`.
     let sql = format!(
         "REPLACE {}.heartbeat (server_uuid, name, epoch, sequence, written_at) VALUES {}",
         identifier(schema),
@@ -101,7 +98,7 @@ pub async fn note_disabled(line: &mut Line, schema: &str, limit: Duration) -> Re
     Ok(!others.is_empty())
 }
 
-/// The notes to be written. `wished`: off by somebody's wish; `others`: disabled by replication, and not enabled here yet.
+/// Returns the rows to write. `wished` are the manually disabled events, and `others` the replica-side disabled ones.
 fn changes(wished: &BTreeSet<String>, others: &BTreeSet<String>, notes: &[Note]) -> Vec<Note> {
     let off = |event: &String| notes.iter().any(|note| note.off && note.event == *event);
     let ended = notes.iter().filter(|note| note.off && !wished.contains(&note.event) && !others.contains(&note.event));
@@ -112,11 +109,10 @@ fn changes(wished: &BTreeSet<String>, others: &BTreeSet<String>, notes: &[Note])
     ended.chain(begun.map(|(event, number)| Note { number, event: event.clone(), off: true })).collect()
 }
 
-/// Enables them at best effort, but for those that were off on the old primary, and says in the log which ones are left to do by hand. A
-/// server that has become read-only meanwhile refuses it. On a connection of its own, which ends with it: its session is spoiled.
+/// Enables all events except those disabled on the old primary, and logs any that need manual action. Uses a separate
+/// connection because it changes session settings. A server that has become read-only rejects the changes.
 ///
-/// Each is a commit, which waits for its acknowledgement: where no replica is left to give one, the rest comes later (`agent::events`). Whether trying again
-/// could help.
+/// Returns whether `agent::events` should retry, for example because a commit timed out waiting for semi-sync.
 pub async fn enable(target: Target, schema: String) -> bool {
     let found = async {
         let mut connection = Connection::open(&target, STEP).await?;
@@ -231,7 +227,7 @@ mod tests {
         );
     }
 
-    /// The new primary has not come to them yet: off on the old one, and on there.
+    /// The new primary has processed neither event yet. On the old one, `a` was disabled and `b` enabled.
     #[test]
     fn what_replication_has_disabled_stays_as_it_was_noted() {
         assert_eq!(changes(&events([]), &events(["a", "b"]), &[note(1, "a", true)]), []);

@@ -1,4 +1,4 @@
-//! What another server has executed, asked once.
+//! One-off query of a server's executed GTIDs.
 
 use std::time::Duration;
 
@@ -7,18 +7,18 @@ use super::facts::set;
 use super::fault::Fault;
 use crate::core::gtid::GtidSet;
 
-/// A server's answer.
+/// The query's result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Executed {
     /// `@@server_uuid`.
     pub server_uuid: String,
-    /// `@@super_read_only`, and in force ([`super::close`]).
+    /// Whether `super_read_only` is in effect (see [`super::close`]).
     pub read_only: bool,
     /// `@@gtid_executed`.
     pub executed: GtidSet,
 }
 
-/// Asks, all together within `limit`.
+/// Connects and runs the query, all within `limit`.
 ///
 /// # Errors
 /// See [`Fault`].

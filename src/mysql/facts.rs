@@ -1,11 +1,10 @@
-//! One complete reading of a server. Changes nothing.
+//! Reads a server's state without changing it.
 //!
-//! **Order.** The channel (with what was retrieved) is read before `gtid_executed`. A transaction is in `retrieved`
-//! from its complete arrival on; it leaves again only after having been executed (a purge of the relay logs, seen by a
-//! restarted server). So whatever had arrived before the first read is in the first read, or in the second. The other
-//! way round, one that was applied and purged between the two reads would be in neither, and *received* would miss an
-//! acknowledged write. A transaction that arrives between the reads may be missed, which is no harm: it arrived after
-//! the reading began, and who needs a final set stops the IO thread first.
+//! **The retrieved set is read before `gtid_executed`.** A transaction enters the retrieved set when it has fully
+//! arrived, and leaves it only in a relay log purge after its execution. Everything that arrived before the first read
+//! is therefore in one of the two. In the opposite order, an acknowledged write that is applied and purged between the
+//! reads would be in neither. Transactions that arrive between the reads may be missed, so callers that need a final
+//! set stop the IO thread first.
 
 use std::time::{Duration, Instant};
 
@@ -20,28 +19,28 @@ use super::fault::{Fault, code};
 use super::semisync::restarts_closed;
 use super::wording::{Flavor, SemiSync as Generation, Version};
 
-/// A reading: the facts, or why the server cannot be managed.
+/// The result of reading a server.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reading {
-    /// A server for us.
+    /// The state of a supported server.
     Facts(Box<ServerFacts>),
-    /// Not for us; the text says why and what to do.
+    /// Why the server is unsupported, with a hint.
     Unsupported(String),
 }
 
-/// What can be read at once, in one row.
+/// Global variables that are cheap to read.
 const GLOBALS: &str = "SELECT @@global.gtid_owned AS owned, @@global.gtid_executed AS executed, @@server_uuid AS server_uuid, @@server_id AS server_id, \
      @@version AS version, @@version_comment AS comment, @@global.read_only AS read_only, \
      @@global.super_read_only AND @@global.read_only AS super_read_only, @@global.offline_mode AS offline_mode, @@global.gtid_mode AS gtid_mode, \
      @@global.log_bin AS log_bin, @@global.log_replica_updates AS log_replica_updates, \
      @@global.performance_schema AS performance_schema";
 
-/// How the life of a mysqld ends whose process the host does not know (reached over TCP).
+/// Suffix of the incarnation when mysqld's process is unknown, as over TCP.
 pub(crate) const UNKNOWN: &str = "/unknown";
 const UPTIME: &str =
     "SELECT VARIABLE_VALUE AS uptime FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Uptime'";
 
-/// What the server has to gather first: together some 5 ms of processor time (9.7, `SHOW PROFILES`), all the rest 0.3 ms.
+/// Settings that are cached because they cost about 5 ms of CPU, against 0.3 ms for the rest (9.7, `SHOW PROFILES`).
 const SETTINGS: &str = concat!(
     "SELECT @@global.relay_log_recovery AS relay_log_recovery, \
      @@global.sync_binlog = 1 AND @@global.innodb_flush_log_at_trx_commit = 1 AS synced, \
@@ -57,11 +56,11 @@ const SETTINGS: &str = concat!(
       AND PLUGIN_NAME LIKE 'rpl_semi_sync_%') AS semi_sync"
 );
 
-/// How long the settings of one life of a server may be believed. They change by hand alone; what we change ourselves is
-/// followed by [`Reader::forget`].
+/// Lifetime of cached settings. It delays only manual changes, because the agent calls [`Reader::forget`] after its
+/// own.
 const SETTINGS_AGE: Duration = Duration::from_secs(10);
 
-/// Reads one server again and again.
+/// Reads one server repeatedly and caches its settings.
 #[derive(Debug)]
 pub struct Reader {
     schema: String,
@@ -84,7 +83,7 @@ struct Settings {
     replica_side: Option<Generation>,
 }
 
-/// One complete reading for a verb, which knows nothing of the life of mysqld.
+/// Reads the server once, for subcommands. The incarnation is left empty.
 ///
 /// # Errors
 /// See [`Fault`].
@@ -93,23 +92,23 @@ pub async fn once(line: &mut Line, schema: &str, limit: Duration) -> Result<Read
 }
 
 impl Reader {
-    /// `schema`: `heartbeat.schema`.
+    /// Creates a reader. `schema` is `heartbeat.schema`.
     #[must_use]
     pub fn new(schema: &str) -> Self {
         Self { schema: schema.to_owned(), settings: None }
     }
 
-    /// The settings have been changed: the next reading reads them too.
+    /// Invalidates the cached settings.
     pub fn forget(&mut self) {
         self.settings = None;
     }
 
-    /// Semi-sync alone, as it is now; none where it could not be read, or its plugins' names are not known yet.
+    /// Reads only the semi-sync state. Returns `None` on failure, or if the plugin names are not cached.
     pub(crate) async fn semi_sync(&self, connection: &mut Connection, limit: Duration) -> Option<SemiSync> {
         semi_sync(connection, self.settings.as_ref()?, limit).await.ok()
     }
 
-    /// Reads the server, all statements together within `limit`. `incarnation`: the life of mysqld as the host knows it.
+    /// Reads the server within a total of `limit`. `incarnation` identifies the mysqld process.
     ///
     /// # Errors
     /// See [`Fault`].
@@ -142,13 +141,13 @@ impl Reader {
         lock_wait: Duration,
     ) -> Result<Reading, Fault> {
         let status = match connection.rows("SHOW REPLICA STATUS", limit).await {
-            // The server copies what was received before it looks at the threads: one that has stopped in between had received, and
-            // acknowledged, more than stands there, and a vote would lack it. Seen to receive nothing, it is asked again.
+            // MySQL copies the retrieved set before it checks the threads. An IO thread that stopped in between may
+            // have acknowledged more than the row shows, and a vote would omit that. So read again.
             Ok(status) if status.iter().any(|row| row.text_or_empty("Replica_IO_Running") != "Yes") => {
                 connection.rows("SHOW REPLICA STATUS", limit).await?
             }
             Ok(status) => status,
-            // Servers before 8.0.22 do not know the statement; the globals tell what they are.
+            // Servers before 8.0.22 lack this statement. They are identified below.
             Err(Fault::Server { .. }) => Vec::new(),
             Err(fault) => return Err(fault),
         };
@@ -171,7 +170,7 @@ impl Reader {
         }
         let replicas = connection.rows("SHOW REPLICAS", limit).await?;
         let semi_sync = match semi_sync(connection, &settings, limit).await {
-            // A plugin that was there is not any more.
+            // A plugin was uninstalled.
             Err(Fault::Server { code: code::UNKNOWN_VARIABLE, .. }) => {
                 settings = read_settings(connection, incarnation, self.settings.as_ref(), limit).await?;
                 semi_sync(connection, &settings, limit).await?
@@ -230,21 +229,21 @@ impl Reader {
 
 impl Settings {
     fn holds(&self, incarnation: &str) -> bool {
-        // Not persisted, or a plugin is missing: somebody is about to change that, perhaps on another connection.
+        // Do not cache an incomplete setup. Another connection may be about to fix it.
         let settled = self.persisted_read_only && self.source_side.is_some() && self.replica_side.is_some();
         settled && self.incarnation == incarnation && self.read.elapsed() < SETTINGS_AGE
     }
 }
 
-/// Semi-sync by the names that its plugins go by: 0.5 ms in all (9.7, `SHOW PROFILES`), where looking the variables up in
-/// performance_schema takes 1.2 ms at every reading.
+/// Reads the semi-sync variables by name. That takes 0.5 ms, against 1.2 ms for a lookup in performance_schema (9.7,
+/// `SHOW PROFILES`).
 async fn semi_sync(connection: &mut Connection, settings: &Settings, limit: Duration) -> Result<SemiSync, Fault> {
     let (source, replica) = (settings.source_side, settings.replica_side);
     let columns: Vec<String> = source.map(source_columns).into_iter().chain(replica.map(replica_columns)).collect();
     if columns.is_empty() {
         return Ok(SemiSync::default());
     }
-    // Both states in one look at the status: the server gathers all of it each time.
+    // Read both in one query, because each gathers all status variables.
     let state = |prefix: Option<&str>| {
         let name = prefix.map_or_else(|| "NULL".to_owned(), |prefix| format!("'{prefix}_status'"));
         format!("MAX(IF(VARIABLE_NAME = {name}, VARIABLE_VALUE, NULL))")
@@ -327,10 +326,10 @@ fn files(row: &Row) -> Option<ServerFiles> {
         .map(|files| ServerFiles { basename: text("log_basename"), ..files })
 }
 
-/// A server that does not know the globals: old or MariaDB where it says so, else the error stands.
+/// Handles a failed query of the globals. Reports old MySQL and MariaDB as unsupported, and otherwise returns `fault`.
 async fn foreign(connection: &mut Connection, fault: Fault, limit: Duration) -> Result<Reading, Fault> {
     let row = connection.row("SELECT @@version AS version, @@version_comment AS comment", limit).await?;
-    // All else good, so that only version and brand are judged.
+    // Assume valid settings, so that only the version and vendor are checked.
     let flavor = Flavor {
         version: row.text_or_empty("version"),
         comment: row.text_or_empty("comment"),
@@ -360,7 +359,7 @@ const FILTERS: [&str; 7] = [
     "Replicate_Rewrite_DB",
 ];
 
-/// Those columns that are not empty, with what they say.
+/// Formats the non-empty filter columns.
 fn set_ones(row: &Row, columns: &[&str]) -> Vec<String> {
     columns.iter().filter_map(|column| filter(column, &row.text_or_empty(column))).collect()
 }
@@ -383,16 +382,16 @@ async fn global_filters(connection: &mut Connection, limit: Duration) -> Result<
     Ok(FILTERS.iter().filter_map(|name| filter(name, &find(name)?.text_or_empty("FILTER_RULE"))).collect())
 }
 
-/// What keeps some of the server's writes out of its binary log; no variable tells that.
+/// Reads the binlog filters, which no system variable exposes.
 async fn log_filters(connection: &mut Connection, limit: Duration) -> Result<Vec<String>, Fault> {
     let version = connection.row("SELECT @@version AS version", limit).await?.text_or_empty("version");
     let statement = Version::parse(&version).unwrap_or(Version::OLDEST).binary_log_status();
-    // No row where the binary log is off.
+    // There is no row if the binlog is disabled.
     let rows = connection.rows(statement, limit).await?;
     Ok(rows.first().map(|row| set_ones(row, &["Binlog_Do_DB", "Binlog_Ignore_DB"])).unwrap_or_default())
 }
 
-/// With several appliers the status says no more than that a worker has failed, and where it is told how: table and cause.
+/// Replaces the coordinator's generic error with the failed worker's, which names the table and cause.
 async fn workers_word(
     connection: &mut Connection,
     channel: &mut Channel,
@@ -414,16 +413,16 @@ async fn workers_word(
             }
             Ok(())
         }
-        // Without the privilege the coordinator's word is all there is.
+        // Without the privilege, keep the coordinator's error.
         Err(Fault::Server { .. }) => Ok(()),
         Err(fault) => Err(fault),
     }
 }
 
-/// A row of `SHOW REPLICA STATUS`.
+/// Parses a row of `SHOW REPLICA STATUS`.
 pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, Fault> {
     Ok(Channel {
-        // As `mysql.advertise` has it, an address of IPv6 in brackets: it is compared.
+        // Formatted for comparison with `mysql.advertise`, with IPv6 addresses in brackets.
         source: Place::Tcp {
             host: row.text_or_empty("Source_Host"),
             port: row.number("Source_Port").and_then(|port| u16::try_from(port).ok()).unwrap_or(0),
@@ -462,15 +461,16 @@ async fn applier_row_operations(connection: &mut Connection, limit: Duration) ->
     }
 }
 
-/// A GTID set as the server printed it.
+/// Parses a GTID set from the server.
 pub(crate) fn set(text: &str, at: &str) -> Result<GtidSet, Fault> {
     text.parse()
         .map_err(|error| Fault::Lost { at: at.to_owned(), why: format!("invalid GTID set in the response: {error}") })
 }
 
-/// `@@gtid_owned`: `UUID:5#12:6#13`, behind each number the session that has it in hand, and the next UUID right behind that.
+/// Parses `@@gtid_owned`, such as `UUID:5#12:6#13`. Each `#` precedes a thread id, which the next UUID may follow
+/// without a separator.
 ///
-/// To be read before `gtid_executed`: a transaction that is committed between the two stands in both then, and not in neither.
+/// Read it before `gtid_executed`, or a transaction that commits in between is in neither set.
 pub(crate) fn owned(text: &str, at: &str) -> Result<GtidSet, Fault> {
     const UUID: usize = 36;
     let (mut origin, mut all) = (String::new(), Vec::new());
@@ -487,23 +487,24 @@ pub(crate) fn owned(text: &str, at: &str) -> Result<GtidSet, Fault> {
     set(&all.join(","), at)
 }
 
-/// The heartbeat table is there.
+/// The state of an existing heartbeat table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Beat {
-    /// Age of its newest row; none where it is empty, or somebody's lock keeps it from being read.
+    /// Age of the newest row. `None` if the table is empty or locked.
     age: Option<Duration>,
 }
 
-/// The newest heartbeat of any server. None: no table. `written_at` is UTC by the clock of whoever wrote it. `writer`: who writes now, the
-/// source or this server itself.
+/// Reads the age of the newest heartbeat, or `None` without a table. `writer` is the UUID of the source, or else of
+/// this server.
 ///
-/// | a row lies in the future | rule |
-/// | --- | --- |
-/// | the writer's clock runs ahead | it was written just now: younger than it is, never negative |
-/// | a former primary's clock ran ahead, or clocks were set back since | passed over: it would hide every lag until that moment |
-/// | the same by less than a second, and the new primary has not written yet, or is the source's own source | counts: the next one may be years old, and it hides no more lag than that |
-/// | the last primary is lost, its clock ran ahead, and nobody has written in a newer epoch | counts: the next one may be years old, and would keep everybody from being promoted in `async` |
-/// | there is no other | counts: what was known does not become unknown |
+/// `written_at` is UTC by its author's clock, so it can be in the future. Such a row is skipped, because it would hide
+/// all lag until then. It counts, with age zero, only in these cases:
+///
+/// - `writer` wrote it.
+/// - It is less than a second ahead, so it hides little. The next row may be years old if the new primary has not
+///   written yet or is not the direct source.
+/// - It has the highest epoch. After the primary is lost, a years-old row would prevent every promotion in `async`.
+/// - There is no other row.
 async fn heartbeat(
     connection: &mut Connection,
     schema: &str,
@@ -511,9 +512,8 @@ async fn heartbeat(
     limit: Duration,
     lock_wait: Duration,
 ) -> Result<Option<Beat>, Fault> {
-    // Whoever locks the table keeps its readers waiting, too, and so does DDL that waits behind an open transaction. That is no fault of
-    // the server's: the rest of the reading has to get its turn, and the write after it, which tells what is waited for. The server ends
-    // the wait itself, so that the connection stays usable (0 would be without end).
+    // A table lock or pending DDL can block this read on a healthy server. The probe must go on, so that its write can
+    // identify the blocker. A server-side timeout keeps the connection usable. 0 would disable it.
     let wait = lock_wait.as_millis().max(1);
     let sql = format!(
         "SELECT /*+ MAX_EXECUTION_TIME({wait}) */ \

@@ -1,4 +1,4 @@
-//! What can go wrong with a statement, sorted by what it says of the server.
+//! MySQL errors, classified by what they imply about the server.
 
 use std::io;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use mysql_async::{DriverError, Error, IoError};
 use crate::tls::files::Files;
 use crate::tls::words;
 
-/// Why a connection or a statement failed. Each text says what happened, to which server, and what to do.
+/// Why a connection or statement failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The server lives and does not accept our account.
+    /// The server is alive but rejects the login.
     #[error(
         "{at}: access denied ({message}); \
          hint: check mysql.user and mysql.password, and that the account is not locked or expired"
@@ -19,18 +19,18 @@ pub enum Fault {
     RefusedPassword {
         /// The server.
         at: String,
-        /// Its words.
+        /// The error message.
         message: String,
     },
-    /// The server lives, and TLS stands between it and us: a certificate, or one of the two wants it and the other does not.
+    /// A certificate is invalid, or the two sides disagree on using TLS.
     #[error("{at}: {why}")]
     Tls {
         /// The server.
         at: String,
-        /// What is wrong, and what to do.
+        /// The problem, with a hint.
         why: String,
     },
-    /// The server lives and has no connection left for us.
+    /// The server is alive but has reached a connection limit.
     #[error(
         "{at}: connection limit reached ({message}); \
          hint: raise max_connections, or set mysql.admin to the server's admin_address"
@@ -38,18 +38,18 @@ pub enum Fault {
     TooManyConnections {
         /// The server.
         at: String,
-        /// Its words.
+        /// The server's message.
         message: String,
     },
-    /// A write met `read_only`, `super_read_only` or a read-only transaction.
+    /// A write was rejected by `read_only`, `super_read_only` or a read-only transaction.
     #[error("{at}: the server is read-only ({message})")]
     ReadOnly {
         /// The server.
         at: String,
-        /// Its words.
+        /// The server's message.
         message: String,
     },
-    /// The server lives, and shows nobody's sessions: who is not among them may wait all the same.
+    /// The server is alive but cannot list sessions, so waiting commits cannot be ruled out.
     #[error(
         "{at}: cannot list sessions: performance_schema is OFF; \
          hint: set performance_schema=ON in my.cnf and restart mysqld"
@@ -65,36 +65,36 @@ pub enum Fault {
         at: String,
         /// MySQL's error number.
         code: u16,
-        /// Its words.
+        /// The server's message.
         message: String,
     },
-    /// The connection broke: killed, or the server is gone. What became of the statement is not known.
+    /// The connection was killed or the server is gone. The statement's outcome is unknown.
     #[error("{at}: connection lost ({why}); statement outcome unknown")]
     Lost {
         /// The server.
         at: String,
-        /// What was seen.
+        /// The cause.
         why: String,
     },
-    /// No answer in time. What became of the statement is not known.
+    /// The server did not respond in time. The statement's outcome is unknown.
     #[error("{at}: no response within {} ms", after.as_millis())]
     Timeout {
         /// The server.
         at: String,
-        /// The limit.
+        /// The timeout.
         after: Duration,
     },
-    /// Nobody listens there.
+    /// Nothing is listening at the address.
     #[error("{at}: cannot connect ({why}); hint: check that mysqld is running and the address is correct")]
     Refused {
         /// The server.
         at: String,
-        /// What the system said.
+        /// The operating system's error.
         why: String,
     },
 }
 
-/// Error numbers of MySQL that mean something to us (mysqld_error.h).
+/// MySQL error numbers (mysqld_error.h).
 pub(crate) mod code {
     pub(crate) const NO_SUCH_DATABASE: u16 = 1049;
     pub(crate) const NO_SUCH_THREAD: u16 = 1094;
@@ -108,8 +108,7 @@ pub(crate) mod code {
 }
 
 impl Fault {
-    /// What a connection that failed says of TLS, where it says anything: `host` is what the server was called, `files` what was
-    /// used.
+    /// Diagnoses a failed connection to `host` that used `files`. Returns `None` if the error is unrelated to TLS.
     pub(crate) fn of_tls(error: &Error, at: &str, host: &str, files: Option<&Files>) -> Option<Self> {
         // ER_SECURE_TRANSPORT_REQUIRED.
         const PLAIN_REFUSED: u16 = 3159;
@@ -128,7 +127,7 @@ impl Fault {
         Some(Self::Tls { at: at.to_owned(), why })
     }
 
-    /// Sorts an error of the client crate. `connecting`: while the connection was being made.
+    /// Classifies a driver error. `connecting` means that it occurred during connection setup.
     pub(crate) fn of(error: Error, at: &str, connecting: bool) -> Self {
         let at = at.to_owned();
         match error {
@@ -136,8 +135,8 @@ impl Fault {
             Error::Server(error) => Self::of_server(at, error.code, format!("{:.512}", error.message)),
             Error::Io(IoError::Io(error)) => Self::of_io(at, &error, connecting),
             Error::Driver(DriverError::ConnectionClosed) => Self::Lost { at, why: "closed by the server".into() },
-            // MySQL hides which accounts there are: for one that is missing it asks for the password by a plugin that the name decides,
-            // `sha256_password` for some (seen on 9.7).
+            // MySQL hides missing accounts by requesting an auth plugin chosen from the user name, sometimes
+            // `sha256_password` (observed on 9.7).
             Error::Driver(DriverError::UnknownAuthPlugin { name }) => {
                 let message = format!("the account does not exist, or uses {name} instead of caching_sha2_password");
                 Self::RefusedPassword { at, message }
@@ -153,11 +152,11 @@ impl Fault {
                 let message = "the password has expired: ALTER USER … IDENTIFIED BY … PASSWORD EXPIRE NEVER".into();
                 Self::RefusedPassword { at, message }
             }
-            // Denied, denied without password, host not allowed, blocked for connections that were broken off, locked.
+            // Denied, denied without password, host not allowed, host blocked, account locked.
             1045 | 1698 | 1130 | 1129 | 3118 => Self::RefusedPassword { at, message },
             // The server's limit, the account's two limits, the operating system's limit on threads.
             1040 | 1203 | 1226 | 1135 => Self::TooManyConnections { at, message },
-            // 1290 is said for every option that forbids a statement; only read-only is meant here.
+            // 1290 covers every option that forbids a statement, not only read-only.
             1290 if message.contains("read-only") || message.contains("read_only") => Self::ReadOnly { at, message },
             1792 | 1836 => Self::ReadOnly { at, message },
             // Shutdown in progress, connection killed, disconnected for inactivity.
@@ -174,7 +173,7 @@ impl Fault {
         }
     }
 
-    /// The server's error number, where it reported one that is not sorted further.
+    /// Returns the error number of an otherwise unclassified server error.
     #[must_use]
     pub fn code(&self) -> Option<u16> {
         match self {

@@ -1,5 +1,4 @@
-//! The fence: makes our server read-only within a budget, whatever it takes. Which rung comes when, and why, stands in
-//! [`crate::core::fencing`]; here the rungs are climbed.
+//! Fences the local server within a time budget. [`crate::core::fencing`] defines the escalation steps.
 //!
 //! The fence keeps two dedicated connections open ([`Fence::keep_open`]), because connecting takes 25 ms and logins can
 //! hang behind blocked commits (`docs/hazards.md#16-stuck-commits`). One runs the read-only statement, which may block.
@@ -27,53 +26,53 @@ use super::fault::{Fault, code};
 use super::spared::{Goes, is_spared};
 use super::xa;
 
-/// How often the connections are used while there is nothing to fence, and how long one use may take.
+/// Interval and timeout of keepalives on the idle connections.
 pub const KEEP_OPEN: Duration = Duration::from_millis(500);
-/// A shorter limit than this would close connections of a server that is merely busy.
+/// Minimum keepalive timeout. A shorter one would drop connections to a server that is merely busy.
 const SHORTEST_USE: Duration = Duration::from_millis(50);
-/// Between two rounds of killing: others keep coming, above all accounts that `offline_mode` does not stop.
+/// Interval between rounds of KILL. Accounts that are exempt from `offline_mode` can keep reconnecting.
 const ROUND: Duration = Duration::from_millis(20);
-/// One statement's limit when a fence is given up, or has ended.
+/// Statement timeout after a fence has finished or been cancelled.
 const AFTERWARDS: Duration = Duration::from_millis(200);
-/// Before a failed statement is said again (nobody listens, or its lock wait ended).
+/// Delay before retrying after a refused connection or a lock wait timeout.
 const AGAIN: Duration = Duration::from_millis(5);
 const READ_ONLY: &str = "SET GLOBAL super_read_only = ON";
 const OFFLINE: &str = "SET GLOBAL offline_mode = ON";
 const CLOSED: &str = "SELECT @@server_uuid AS uuid, @@global.super_read_only AND @@global.read_only AS closed";
 
-/// What became of the server.
+/// The server's state after a fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fenced {
-    /// Alive, and `super_read_only` was read back.
+    /// The server is alive and read-only.
     ReadOnly,
-    /// The process was seen to have exited, or was sent SIGKILL: it executes nothing of its own any more, though one that waits for a disk is gone
-    /// only when that answers. Also a process that is shutting down and has closed all its sockets.
+    /// The process has exited, has closed all sockets during a shutdown, or was sent SIGKILL. A killed process runs no
+    /// more code, even if disk I/O delays its exit.
     Dead,
-    /// Neither is certain. **The server may take writes.**
+    /// The fence is unconfirmed. **The server may be writable.**
     Failed(String),
-    /// Given up half way, because a lease holds again. The server is as it was, or read-only.
+    /// The fence was cancelled because the lease is valid again. The server may or may not be read-only.
     Withdrawn,
 }
 
 /// How a fence ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// What became of the server.
+    /// The server's resulting state.
     pub fenced: Fenced,
-    /// The last rung that was needed; none where the server was read-only or dead before.
+    /// The last escalation step used. `None` if the server was already read-only or dead.
     pub rung: Option<Rung>,
-    /// How long after the start nothing could be acknowledged any more: read-only in force, or SIGKILL sent. None where that is not certain.
+    /// Time until the server could no longer acknowledge writes (read-only or killed). `None` if unconfirmed.
     pub harmless: Option<Duration>,
-    /// What held it up, for the log; empty where nothing did.
+    /// Blockers and errors, for the log.
     pub trouble: Vec<String>,
-    /// The mysqld that `fencing.command` or SIGKILL has ended, or is ending; none where it lives or has exited by itself.
+    /// The process that `fencing.command` or SIGKILL killed, if any.
     pub killed: Option<Life>,
-    /// Read-only without `offline_mode`: nothing on the server tells that from an operator's read-only ([`Fence::mark`]).
+    /// The server is read-only without `offline_mode`, which looks like an operator's change ([`Fence::mark`]).
     pub unmarked: bool,
 }
 
 impl Report {
-    /// Of a fence that has done nothing yet.
+    /// Returns the report of a fence that has just started.
     pub(super) fn begun() -> Self {
         Self {
             fenced: Fenced::Failed(String::new()),
@@ -86,14 +85,14 @@ impl Report {
     }
 }
 
-/// The limit of one of so many uses of the connections while there is nothing to fence, `left` being the time before there may
-/// be: all together leave some of it, since a server that hangs must not hold the fence up. None: too little is left.
+/// Returns the timeout for each of `uses` idle queries, when fencing may be due in `left`. It leaves a margin so that a
+/// hung server cannot delay the fence. `None` if too little time is left.
 #[must_use]
 pub fn limit_of_use(left: Duration, uses: u32) -> Option<Duration> {
     Some(KEEP_OPEN.min(left / (uses + 1))).filter(|limit| *limit >= SHORTEST_USE)
 }
 
-/// The ladder, with its connections.
+/// Executes the fencing escalation on dedicated connections.
 #[derive(Debug)]
 pub struct Fence {
     user: String,
@@ -101,17 +100,17 @@ pub struct Fence {
     goes: Goes,
     /// `fencing.command`.
     command: Option<Vec<String>>,
-    /// Carries the read-only statement.
+    /// Runs the read-only statement.
     closer: Line,
-    /// Looks, kills, reads back.
+    /// Inspects, kills and verifies.
     pub(super) hand: Line,
-    /// The process as the watch on it knows it.
+    /// The current mysqld process, if known.
     pub(super) mysqld: watch::Receiver<Option<Arc<Mysqld>>>,
 }
 
 impl Fence {
-    /// Opens nothing yet. `spare_users`: accounts whose sessions are ended only where they hold read-only up. `mysqld`:
-    /// the process to kill if nothing else helps; none while it is not known.
+    /// Creates a fence without connecting. The KILL step ends sessions of `spare_users` only if they block read-only.
+    /// `mysqld` is the process to kill as a last resort.
     #[must_use]
     pub fn new(target: &Target, spare_users: Vec<String>, mysqld: watch::Receiver<Option<Arc<Mysqld>>>) -> Self {
         let line = || Line::new(target.clone());
@@ -119,14 +118,14 @@ impl Fence {
         Self { user, spare_users, goes: Goes::All, command: None, closer: line(), hand: line(), mysqld }
     }
 
-    /// With `fencing.command`, which is tried before the process is killed.
+    /// Sets `fencing.command`, which is tried before SIGKILL.
     #[must_use]
     pub fn with_command(self, command: Option<Vec<String>>) -> Self {
         Self { command, ..self }
     }
 
-    /// From the next fence on heeds `fencing.kill_connections` and `fencing.spare_users` (see `spared`). For whoever notes in a file that it
-    /// fences, and calls [`Fence::mark`] where that does not stand.
+    /// Makes later fences honour `fencing.kill_connections` and `fencing.spare_users` (see `spared`). The caller must
+    /// record each fence in a file, and call [`Fence::mark`] if that fails.
     pub fn heed(&mut self, kill_connections: bool) {
         self.goes = Goes::by(kill_connections, &self.spare_users);
     }
@@ -136,20 +135,20 @@ impl Fence {
         self.command.is_some()
     }
 
-    /// Opens what is not open and sees that both answer. To be called regularly while there is nothing to fence.
+    /// Pings both connections, opening them if necessary. Call it regularly while idle.
     ///
     /// # Errors
-    /// See [`Fault`]: the fence would have to connect first.
+    /// See [`Fault`]. A fence would then have to connect first.
     pub async fn keep_open(&mut self, limit: Duration) -> Result<(), Fault> {
         self.closer.run("DO 1", limit).await?;
         self.hand.run("DO 1", limit).await
     }
 
-    /// Walks the way of a fence without touching anything: the questions, the sessions, a `KILL` of one that cannot be. So that all
-    /// it needs is in memory before a fence needs it ([`crate::host::memory`]).
+    /// Runs the fencing code without side effects, so that it is paged in before it is needed
+    /// ([`crate::host::memory`]).
     ///
     /// # Errors
-    /// See [`Fault`]: to be tried again.
+    /// See [`Fault`]. The caller should retry.
     pub async fn rehearse(&mut self, limit: Duration) -> Result<(), Fault> {
         self.look(limit).await?;
         self.closer.run("DO 0", limit).await?;
@@ -166,8 +165,8 @@ impl Fence {
         Ok(())
     }
 
-    /// Logs in as `target` does from the next connection on (a reload). Those that are open are proven to work and stay. So does the place: the
-    /// watch on the process goes on looking there, and a server that has moved away from it would count as dead.
+    /// Uses the credentials and TLS files of `target` for future connections, and keeps the working ones. The address
+    /// does not change: the process watcher still uses the old one, and would consider a moved server dead.
     pub fn retarget(&mut self, target: &Target) {
         let here = Target::new(self.hand.target().place().clone(), target.user(), target.password());
         let here = match target.tls() {
@@ -194,12 +193,12 @@ impl Fence {
         self.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited())
     }
 
-    /// Makes the server read-only, or dead. Takes `budget` at the most; `needed` is asked
-    /// again before sessions or the process are killed: a lease may have been renewed meanwhile, and its holder may have
-    /// opened the server again, so that what is killed would be rightful commits.
+    /// Makes the server read-only or kills it, within `budget`.
+    ///
+    /// Checks `needed` before killing sessions or the process. If the lease was renewed and writes were re-enabled
+    /// meanwhile, a kill would hit legitimate commits.
     pub async fn climb(&mut self, budget: Duration, needed: impl Fn() -> bool) -> Report {
-        // Held for the whole climb: a new process that the watch finds meanwhile is another life, with
-        // super_read_only persisted, and not the one this fence is for.
+        // Pin the process. A restarted mysqld has super_read_only persisted and must not be killed by this fence.
         let mysqld = self.mysqld.borrow().clone();
         let exited = mysqld.as_deref().is_some_and(Mysqld::has_exited);
         let mysqld = mysqld.as_deref().filter(|_| !exited);
@@ -210,12 +209,12 @@ impl Fence {
         let briefly = ends(&steps, Rung::ReadOnly) / 2;
         let mut seen = self.look(briefly).await;
         if exited && matches!(seen, Err(Fault::Lost { .. })) {
-            // That was the connection to the one that has exited.
+            // That connection belonged to the exited process.
             seen = self.look(briefly).await;
         }
         match seen {
             Ok((true, _)) => return Report { fenced: Fenced::ReadOnly, harmless: Some(start.elapsed()), ..report },
-            // Another that the watch does not see may take writes there: it is closed as one whose process is not known.
+            // An exit alone is not enough. An unwatched mysqld may be listening, and must be fenced without a pid.
             Err(Fault::Refused { .. }) if exited || mysqld.is_some_and(is_disconnected) => {
                 return Report { fenced: Fenced::Dead, harmless: Some(Duration::ZERO), ..report };
             }
@@ -223,7 +222,7 @@ impl Fence {
         }
         let ends = [end(Rung::ReadOnly), end(Rung::Offline), end(Rung::KillSessions)];
         if self.close(ends, mysqld, &needed, &mut report).await {
-            // Someone may have undone it since; only that it answers "OFF" counts as such.
+            // Another client may have undone it. Only an explicit OFF counts, not a failed query.
             let left = end(Rung::KillSessions).saturating_duration_since(Instant::now());
             if self.look(left).await.map_or(true, |(closed, _)| closed) {
                 report.fenced = Fenced::ReadOnly;
@@ -240,7 +239,7 @@ impl Fence {
         report.fenced = match mysqld {
             Some(mysqld) => self.end_process(mysqld, start, &steps, &mut report).await,
             None => {
-                // Its word is all there is then, and a word is not enough: that mysqld is dead was not seen.
+                // Even if the command succeeds, mysqld's exit cannot be verified, so report a failure.
                 self.by_command(budget.saturating_sub(start.elapsed()), &mut report).await;
                 Fenced::Failed(format!(
                     "mysqld is not read-only after {} ms and its pid is unknown (fencing.mysqld_pid_file): {}",
@@ -252,7 +251,7 @@ impl Fence {
         report
     }
 
-    /// After a fence that is [`Report::unmarked`], and noted nowhere else: `offline_mode` after all.
+    /// Sets `offline_mode` after a fence that is [`Report::unmarked`] and could not be recorded.
     pub async fn mark(&mut self) {
         if let Err(fault) = self.hand.run(OFFLINE, AFTERWARDS).await {
             tracing::warn!(event = "fence_unmarked", %fault,
@@ -260,8 +259,8 @@ impl Fence {
         }
     }
 
-    /// Last rungs. That the command says it is done is not that the process is dead: this has to be seen. After SIGKILL it is only waited for, since
-    /// nobody could take over for as long as a disk hangs.
+    /// Runs `fencing.command`, then sends SIGKILL unless mysqld was seen to exit. After SIGKILL the exit is awaited but
+    /// not required, because a hung disk would otherwise block the failover.
     pub(super) async fn end_process(
         &self,
         mysqld: &Mysqld,
@@ -271,7 +270,7 @@ impl Fence {
     ) -> Fenced {
         let until = start + ends(steps, Rung::Command);
         let left = until.saturating_duration_since(Instant::now());
-        // From here on it does not end by itself: not where it has by now.
+        // Only an exit after this point is attributed to the fence.
         let lives = !mysqld.has_exited();
         if lives && self.by_command(left, report).await {
             let _ = timeout_at(until, mysqld.exited()).await;
@@ -299,7 +298,7 @@ impl Fence {
         Fenced::Dead
     }
 
-    /// Whether a later mysqld listens where this one did: its data may have been restored to another disk while the old one hangs.
+    /// Returns whether another mysqld now owns the socket, as after a restore to a new disk while the old one hangs.
     fn another_serves(&self, mysqld: &Mysqld) -> bool {
         match self.hand.target().place() {
             Place::Socket(socket) => Mysqld::behind(socket).is_ok_and(|found| found.life() != mysqld.life()),
@@ -307,7 +306,7 @@ impl Fence {
         }
     }
 
-    /// Runs `fencing.command`, if there is one; whether it says that it has done its work.
+    /// Runs `fencing.command`, if configured. Returns whether it reported success.
     async fn by_command(&self, limit: Duration, report: &mut Report) -> bool {
         let Some(words) = &self.command else { return false };
         report.rung = Some(Rung::Command);
@@ -318,7 +317,7 @@ impl Fence {
         ended.is_success()
     }
 
-    /// Ends the read-only statement that may still wait: it would close the server behind the back of whoever opened it.
+    /// Cancels a pending read-only statement, which could otherwise take effect after writes were re-enabled.
     async fn take_back(&mut self, report: &mut Report) {
         report.fenced = Fenced::Withdrawn;
         let sql = format!(
@@ -337,8 +336,8 @@ impl Fence {
         }
     }
 
-    /// The first three rungs. The read-only statement goes on waiting while clients are cut and sessions killed: it stops
-    /// new writes meanwhile. `ends`: of each.
+    /// Runs the first three steps with the deadlines in `ends`, and returns whether read-only succeeded. The read-only
+    /// statement stays pending throughout, which blocks new writes.
     pub(super) async fn close(
         &mut self,
         ends: [Instant; 3],
@@ -353,7 +352,7 @@ impl Fence {
         let closed = wait(&mut closing, settled, mysqld).await;
         let (now, limit) = (Instant::now(), cut - settled);
         report.unmarked = closed == Some(true) && goes.without_offline(hand, user, spare_users, now + limit / 2).await;
-        // As a rule also where it is read-only already: clients have to go, and to look for the new primary.
+        // Normally also after read-only succeeded, so that clients reconnect to the new primary.
         if closed != Some(false) && !report.unmarked {
             go_offline(hand, now + limit, report).await;
         }
@@ -386,7 +385,7 @@ fn is_disconnected(mysqld: &Mysqld) -> bool {
     shutdown::phase(mysqld.pid()) == Some(Shutdown::Disconnected)
 }
 
-/// Waiting clients lose their connection before anything can make their commits return.
+/// Disconnects waiting clients before anything can release their commits.
 async fn go_offline(hand: &mut Line, end: Instant, report: &mut Report) {
     let left = end.saturating_duration_since(Instant::now());
     if let Err(fault) = hand.run(OFFLINE, left).await {
@@ -394,12 +393,12 @@ async fn go_offline(hand: &mut Line, end: Instant, report: &mut Report) {
     }
 }
 
-/// When a rung ends. Only the last rung can be missing, and is not asked for.
+/// Returns a step's deadline relative to the start, or zero if the step is not scheduled.
 pub(super) fn ends(steps: &[Step], rung: Rung) -> Duration {
     steps.iter().find(|step| step.rung == rung).map_or(Duration::ZERO, |step| step.ends)
 }
 
-/// What the statement came to, by `until`. A process that exits meanwhile ends the waiting: nothing will come.
+/// Returns the statement's result, or `None` if it is still pending at `until`. An exit of mysqld counts as failure.
 async fn wait(
     closing: &mut Pin<&mut impl Future<Output = bool>>,
     until: Instant,
@@ -419,7 +418,7 @@ async fn wait(
     }
 }
 
-/// Says a statement, again and again, until it has succeeded (true) or `end` has come.
+/// Retries a statement until `end`. Returns whether it succeeded.
 async fn say_until(line: &mut Line, sql: &str, end: Instant) -> bool {
     loop {
         let left = end.saturating_duration_since(Instant::now());
@@ -433,7 +432,7 @@ async fn say_until(line: &mut Line, sql: &str, end: Instant) -> bool {
     }
 }
 
-/// Third rung, one round.
+/// Runs one round of the KILL step.
 async fn kill_blockers(hand: &mut Line, user: &str, spare: &[String], end: Instant, report: &mut Report) {
     let left = end.saturating_duration_since(Instant::now());
     let mut all = match blockers::sessions(hand, left).await {
@@ -454,8 +453,8 @@ async fn kill_blockers(hand: &mut Line, user: &str, spare: &[String], end: Insta
     }
 }
 
-/// Everybody who is not the server itself, and those who are spared only where they hold read-only up. Our own heartbeat
-/// may be among those: its commit waits for an acknowledgement like any other.
+/// Returns whether to kill a session. Spared users and the agent are killed only if they block read-only, as a
+/// heartbeat does while it waits for an acknowledgement.
 fn is_to_go(session: &Session, user: &str, spare: &[String]) -> bool {
     let closes = session.user == user && session.statement.starts_with(READ_ONLY);
     !session.is_systems() && !closes && (session.holds || !is_spared(session, user, spare))

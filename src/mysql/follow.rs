@@ -1,4 +1,4 @@
-//! Pointing replication somewhere: `Follow` the primary, `Fetch` from another candidate.
+//! Changes the replication source: to the primary (`Follow`) or to another voter (`Fetch`).
 //!
 //! With both threads stopped, any `CHANGE REPLICATION SOURCE` purges the relay log, which may hold the last copy of an
 //! acknowledged write. The log is kept if the applier is running (`docs/hazards.md#15-relay-log-purge`). So never run
@@ -17,28 +17,29 @@ use super::control::{Control, ControlError, Doing, Done, MAX_INTERVALS_IN_SQL, S
 use super::facts;
 use super::fault::{Fault, code};
 
-/// Attempts of the IO thread, one a second: 100 days. Its default gives up after 10 in 9.x.
-/// The value also identifies a channel that the agent has configured.
+/// `SOURCE_RETRY_COUNT`: 100 days at one attempt per second. The default in 9.x is only 10. The value also identifies a
+/// channel that the agent has configured.
 pub(super) const RETRY_COUNT: u32 = 8_640_000;
 
-/// Between two looks at what the IO thread has received; the server offers no way to wait for it.
+/// Poll interval. MySQL offers no way to wait for the IO thread's progress.
 const POLL: Duration = Duration::from_millis(5);
 
-/// How long an applier that was just started may take for its first transaction; a longer one is met running at the next try.
+/// How long to wait for a newly started applier's first transaction. If it is slower, the next attempt finds it
+/// running.
 const BEGINS: Duration = Duration::from_secs(1);
 
-/// How long what was received may take to be applied before the channel is changed. A replica that keeps up needs less, and commits on the
-/// new primary may already wait for its acknowledgement.
+/// How long to wait for the applier before changing the source. It suffices for a replica without lag, and is short
+/// because commits on the new primary may be waiting for this replica.
 const KEEPS_UP: Duration = Duration::from_millis(100);
 
-/// How long the IO thread has to connect to where something is to be fetched, however much of the try's limit is over by then.
+/// Minimum time that a fetch gives the IO thread to connect, even beyond its timeout.
 const CONNECTS: Duration = Duration::from_secs(1);
 
-/// How long a transaction may be on its way through the primary's commit while we have received it already.
+/// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
 const IN_COMMIT: f64 = 1.0;
 
-/// See [`crate::core::action::MysqlAction::Follow`] and `FollowTarget`: nothing is followed where something is held here that
-/// the other lacks; `promised` counts as being there.
+/// See [`crate::core::action::MysqlAction::Follow`] and `FollowTarget`. Keeps the current source if this server has
+/// errant transactions. The new source is assumed to have `promised`.
 pub(crate) async fn follow(
     control: &mut Control,
     address: &str,
@@ -46,13 +47,13 @@ pub(crate) async fn follow(
     promised: &GtidSet,
     acknowledge: bool,
 ) -> Result<Done, ControlError> {
-    // Read-only before anything else, also where it turns out to have diverged; and its set cannot grow any more.
+    // Disable writes first, even on a diverged server, so that clients cannot add transactions.
     close_for_following(control).await?;
-    // Own set first: what the primary executes between the two reads must not look like missing there.
+    // Read the local set first, or transactions committed between the reads would look errant.
     let own = to_compare(control, server_uuid, promised).await?;
     let settled = own.is_empty() && !promised.is_empty();
-    // In a planned switch nothing needs comparing: a login, on the server that is to become the primary at this moment, is
-    // spared. That the right server answers is seen once the IO thread is connected (`Channel::source_uuid`).
+    // A switchover needs no comparison, which saves a login on the server being promoted. Its identity is checked once
+    // the IO thread connects (`Channel::source_uuid`).
     if !settled {
         let primary = connect_to_compare(control, address, server_uuid).await?;
         let extra = extra_here(primary, address, &own).await?;
@@ -70,10 +71,10 @@ pub(crate) async fn follow(
     repoint(control, address, &own_account(control)).await?;
     super::semisync::set_replica(&mut control.line, acknowledge).await?;
     if was_source {
-        // It runs still where the role goes back within a second: it would wait for an acknowledgement with the first that it applies.
+        // The applier is still running if the role moves back within a second. It would block on semi-sync.
         control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
-        // That can take a second, since the thread that listens for acknowledgements looks up once a second, and in a set of two the new
-        // primary's first commit waits for ours (seen on 9.7). The applier waits for it: what it applies would wait for an acknowledgement.
+        // Disabling source-side semi-sync can take a second, the ack receiver's poll interval (observed on 9.7). Start
+        // the IO thread first, because with two members the new primary's commits wait for this server.
         control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
         super::semisync::stop_waiting(&mut control.line).await?;
     }
@@ -93,25 +94,25 @@ pub(crate) async fn compare(control: &mut Control, address: &str, server_uuid: &
     Ok(if extra.is_empty() { Done::Done } else { Done::Diverged { extra } })
 }
 
-/// What is held here, but for what the primary certainly has or is about to have.
+/// Returns the local received set, minus what the primary is known to have or is about to have.
 async fn to_compare(control: &mut Control, server_uuid: &str, promised: &GtidSet) -> Result<GtidSet, ControlError> {
     let position = control.position().await?;
     let own = position.received().subtract(promised).subtract(&control.no_ops.of_others(server_uuid));
     if position.channel.as_ref().is_none_or(|channel| channel.source_uuid != server_uuid) {
         return Ok(own);
     }
-    // Received from this very primary and in its commit still: a transaction is sent before it is in
-    // gtid_executed, and while an acknowledgement is missing it is not for long. It is no divergence.
+    // The source sends a transaction before adding it to gtid_executed, and a missing acknowledgement prolongs that
+    // gap. Its own GTIDs are therefore not errant.
     Ok(own.subtract(&all_of(server_uuid)?))
 }
 
-/// Every untagged transaction that `server_uuid` can have numbered.
+/// Returns all possible untagged GTIDs of `server_uuid`.
 fn all_of(server_uuid: &str) -> Result<GtidSet, ControlError> {
     // The largest number of a GTID is 2^63 - 2.
     facts::set(&format!("{server_uuid}:1-{}", i64::MAX - 1), server_uuid).doing("reading the primary's UUID")
 }
 
-/// What of `own` the primary has not executed.
+/// Returns the GTIDs in `own` that the primary has not executed and is not committing.
 async fn extra_here(mut primary: Connection, address: &str, own: &GtidSet) -> Result<GtidSet, ControlError> {
     if own.is_empty() {
         return Ok(GtidSet::new());
@@ -121,16 +122,16 @@ async fn extra_here(mut primary: Connection, address: &str, own: &GtidSet) -> Re
     if extra.is_empty() {
         return Ok(extra);
     }
-    // Others may have passed a transaction on to us that is in the primary's commit at this moment.
+    // Another replica may have relayed a transaction that the primary is still committing.
     let part = extra.first_intervals(MAX_INTERVALS_IN_SQL);
     let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {IN_COMMIT})", literal(&part.to_string()));
     primary.rows(&wait, STEP).await.doing("waiting for the primary's commits")?;
-    // What still is waits for an acknowledgement, perhaps for ours.
+    // A commit that is still pending waits for an acknowledgement, possibly from this server.
     let (executed, committing) = executed_there(&mut primary, address).await?;
     Ok(own.subtract(&executed).subtract(&committing))
 }
 
-/// What another server has executed, and what its sessions are about to commit.
+/// Returns another server's `gtid_executed` and `gtid_owned`.
 pub(crate) async fn executed_there(server: &mut Connection, address: &str) -> Result<(GtidSet, GtidSet), ControlError> {
     const WHAT: &str = "reading the primary's gtid_executed";
     let sql = "SELECT @@global.gtid_owned AS owned, @@global.gtid_executed AS executed";
@@ -139,7 +140,7 @@ pub(crate) async fn executed_there(server: &mut Connection, address: &str) -> Re
     Ok((facts::set(&row.text_or_empty("executed"), address).doing(WHAT)?, committing))
 }
 
-/// A connection to another server of the cluster, proven to be the one that is meant.
+/// Connects to another member and verifies its `server_uuid`.
 pub(crate) async fn connect_to(
     control: &Control,
     address: &str,
@@ -179,7 +180,7 @@ async fn connect_as(
     Err(ControlError::WrongServer { address: address.to_owned(), expected: server_uuid.to_owned(), found })
 }
 
-/// A returning server becomes read-only before clients are let in again.
+/// Makes a rejoining server read-only, then clears `offline_mode`.
 async fn close_for_following(control: &mut Control) -> Result<(), ControlError> {
     let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.offline_mode AS offline";
     let row = control.line.row(sql, STEP).await.doing("reading super_read_only")?;
@@ -192,25 +193,27 @@ async fn close_for_following(control: &mut Control) -> Result<(), ControlError> 
     Ok(())
 }
 
-/// By whom a channel connects.
+/// The credentials of a replication channel.
 struct Account {
     user: String,
     password: String,
 }
 
-/// The account that our file names.
+/// Returns the configured replication account.
 fn own_account(control: &Control) -> Account {
     let settings = &control.settings;
     Account { user: settings.replication_user.clone(), password: settings.replication_password.clone() }
 }
 
-/// On the server to fetch from our account may be locked: it was the primary and has shut us out, and being read-only it can let
-/// nobody in. Or a fence has left it in `offline_mode`, which keeps every account without CONNECTION_ADMIN out. The agents' own account, which is the same everywhere, may read there too. Nothing is acknowledged by it: semi-sync
-/// is off in a race, and whoever follows a primary does so by the account of its file.
+/// Chooses the account for a fetch, falling back to the agent's cluster-wide account.
+///
+/// A former primary may have evicted this server, and cannot unlock the account while read-only. A fence may also have
+/// left it in `offline_mode`, which requires CONNECTION_ADMIN. The agent's account never acknowledges: semi-sync is off
+/// during an election, and `Follow` always uses the replication account.
 async fn account_for_fetching(control: &Control, from: &str, limit: Duration) -> Result<Account, ControlError> {
     let own = own_account(control);
     let agents = control.line.target();
-    // MySQL takes no longer one for replication.
+    // MySQL limits replication passwords to 32 characters.
     if !can_be_tried(control) || agents.password().len() > 32 {
         return Ok(own);
     }
@@ -218,12 +221,12 @@ async fn account_for_fetching(control: &Control, from: &str, limit: Duration) ->
         Err(Fault::RefusedPassword { .. } | Fault::Server { code: code::OFFLINE_MODE, .. }) => {
             Ok(Account { user: agents.user().to_owned(), password: agents.password().to_owned() })
         }
-        // Whatever else is wrong, replication will say.
+        // The IO thread reports any other problem.
         _ => Ok(own),
     }
 }
 
-/// Whether the replication account can be tried by a login of ours: it may demand TLS, and `mysql.tls` is what we have of it.
+/// Returns whether the agent can log in with the replication account. If that requires TLS, it needs `mysql.tls`.
 fn can_be_tried(control: &Control) -> bool {
     control.settings.replication_tls != Some(true) || control.line.target().tls().is_some()
 }
@@ -234,9 +237,9 @@ enum Transport {
     Unchanged,
     /// With the source's public key (caching_sha2_password).
     Plain,
-    /// With TLS, whatever certificate the source shows, or as somebody set the channel up by hand.
+    /// With TLS, keeping the channel's certificate verification settings.
     Tls,
-    /// With TLS, and the source's certificate has to be signed by an authority in this file and to name the source.
+    /// With TLS, verifying the source's host name and its certificate against this CA file.
     Verified(String),
 }
 
@@ -248,11 +251,10 @@ async fn transport(control: &mut Control) -> Result<Transport, ControlError> {
     })
 }
 
-/// By which authorities this mysqld is to check another's certificate; none where `mysql.tls` is not set, or it knows none.
+/// Returns the CA file with which mysqld should verify other servers. `None` without `mysql.tls` or `ssl_ca`.
 ///
-/// The file is mysqld's own (`ssl_ca`), not `mysql.tls.ca_file`: mysqld has to read it, at each connection, as
-/// another user than the agent's and often under a profile (AppArmor, SELinux) that lets it read little else. What it uses for
-/// its own clients it can read.
+/// This is mysqld's own `ssl_ca`. mysqld reads the file on every connection, and permissions, AppArmor or SELinux may
+/// deny it access to `mysql.tls.ca_file`.
 pub(crate) async fn authorities(control: &mut Control) -> Result<Option<String>, ControlError> {
     if control.line.target().tls().is_none() {
         return Ok(None);
@@ -268,7 +270,7 @@ pub(crate) async fn authorities(control: &mut Control) -> Result<Option<String>,
     Ok(Some(ca).filter(|ca| !ca.is_empty()))
 }
 
-/// Points the channel at `address` with the IO thread stopped; changes nothing where it points there already.
+/// Stops the IO thread and changes the source to `address`. Does nothing if the channel already matches.
 async fn repoint(control: &mut Control, address: &str, account: &Account) -> Result<(), ControlError> {
     let Place::Tcp { host, port } = Place::tcp(address)? else { return Ok(()) };
     let transport = transport(control).await?;
@@ -286,7 +288,7 @@ async fn repoint(control: &mut Control, address: &str, account: &Account) -> Res
         keep_relay_logs(control, by_position, missing).await?;
     }
     if matches!(transport, Transport::Plain) && present.is_some_and(|row| row.is_on("Source_SSL_Allowed")) {
-        // By somebody's will or by the default of 9.x, which the server does not tell apart.
+        // MySQL does not show whether TLS was set explicitly or is the 9.x default.
         tracing::info!(
             event = "replication_tls",
             source = address,
@@ -309,8 +311,8 @@ async fn repoint(control: &mut Control, address: &str, account: &Account) -> Res
     Ok(())
 }
 
-/// Whether nothing would change. A refused password counts as a change: the one in the file may be new, and the
-/// server does not show the one it has.
+/// Returns whether the channel already has these settings. A rejected password counts as a mismatch, because the
+/// configured one may be new and MySQL does not show the stored one.
 fn points_there(row: &Row, host: &str, port: u16, transport: &Transport, account: &Account) -> bool {
     let reached = match transport {
         Transport::Unchanged | Transport::Plain => row.is_on("Get_Source_public_key"),
@@ -331,14 +333,14 @@ fn points_there(row: &Row, host: &str, port: u16, transport: &Transport, account
         && row.number("Last_IO_Errno") != Some(1045)
 }
 
-/// Sees to it that `CHANGE REPLICATION SOURCE` throws nothing away; the IO thread has stopped, `missing` is what was
-/// received and not executed then.
+/// Ensures that `CHANGE REPLICATION SOURCE` does not purge the unapplied transactions in `missing`. The IO thread must
+/// be stopped.
 async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: GtidSet) -> Result<(), ControlError> {
     const WHAT: &str = "change the replication source";
     if by_position {
-        // Switching to auto-position needs both threads stopped, and so everything executed.
+        // Enabling auto-positioning requires stopping both threads, so everything must be applied first.
         if !missing.is_empty() {
-            // Nobody else starts it beside a primary, after a restart of mysqld.
+            // After a mysqld restart, nothing else starts the applier while the cluster has a primary.
             control.start_applier().await?;
             return Err(ControlError::Unapplied { what: WHAT, missing });
         }
@@ -353,13 +355,13 @@ async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: Gtid
     if !applies {
         return Err(ControlError::Unapplied { what: WHAT, missing });
     }
-    // Should the applier stop after the last look at it (an error, an operator), the change finds both threads stopped. Where all is applied
-    // by then nothing is lost by that. A replica that lags further is not kept from its new source, perhaps for hours: for it the moment
-    // between that look and the change is left. It gets again what it lost, and its vote counts only after that (`core::holdings`).
+    // If the applier stops between the last check and the change, the relay log is purged. That is harmless once
+    // everything is applied. A lagging replica accepts the risk instead of waiting for hours: it receives the lost
+    // transactions again, and its vote does not count until then (`core::holdings`).
     control.wait_applied(&missing, KEEPS_UP).await.map(drop)
 }
 
-/// An applier that was just started runs for a moment also where it is about to fail, and the change would find both threads stopped.
+/// Returns whether a newly started applier makes progress. One that is about to fail also shows as running briefly.
 async fn begins_to_apply(control: &mut Control, missing: &GtidSet) -> Result<bool, ControlError> {
     let end = Instant::now() + BEGINS;
     while Instant::now() < end {
@@ -375,7 +377,7 @@ async fn begins_to_apply(control: &mut Control, missing: &GtidSet) -> Result<boo
     Ok(false)
 }
 
-/// Whether it replicates from there, by another account than the file names.
+/// Returns whether the channel is connected to this source with an account other than the configured one.
 fn another_account(row: &Row, host: &str, port: u16, control: &Control) -> bool {
     row.text_or_empty("Source_Host") == host
         && row.number("Source_Port") == Some(port.into())
@@ -383,7 +385,7 @@ fn another_account(row: &Row, host: &str, port: u16, control: &Control) -> bool 
         && row.text_or_empty("Source_User") != control.settings.replication_user
 }
 
-/// What replicates is not given up for an account that is not let in.
+/// Tests the new account, so that a bad one does not break working replication.
 async fn try_account(control: &Control, address: &str) -> Result<(), ControlError> {
     if !can_be_tried(control) {
         return Ok(());
@@ -402,7 +404,7 @@ fn change_source(
     port: u16,
     auto_position: bool,
 ) -> String {
-    // SOURCE_AUTO_POSITION is refused while the applier runs, even where it changes nothing.
+    // SOURCE_AUTO_POSITION is rejected while the applier runs, even if the value is unchanged.
     let auto_position = if auto_position { ", SOURCE_AUTO_POSITION=1" } else { "" };
     match transport {
         Transport::Unchanged => {}
@@ -444,9 +446,9 @@ pub(crate) async fn fetch(
 
 async fn start_fetch(control: &mut Control, from: &str, limit: Duration) -> Result<(), ControlError> {
     super::semisync::set_replica(&mut control.line, false).await?;
-    // Half of it at the most: what comes long after it was asked for may come after our claim (row R14).
+    // Use at most half of the timeout. A late fetch could start after this server's claim (rule R14).
     let account = account_for_fetching(control, from, limit / 2).await?;
-    // An old primary's applier would wait for ever for an acknowledgement of what it applies.
+    // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
     super::semisync::stop_waiting(&mut control.line).await?;
     repoint(control, from, &account).await?;
     control.run_on_channel("START REPLICA", "starting replication").await?;
@@ -469,8 +471,8 @@ async fn finish_fetch(
         if Instant::now() >= deadline {
             return match position.channel {
                 Some(channel) if !channel.io_error.is_empty() => Err(ControlError::Replication(channel.io_error)),
-                // Where packets are lost MySQL has no error before `replica_net_timeout`, a minute. By "not yet" we would lead the race
-                // and try for ever; after a failure another leads that has everything (row R11).
+                // If packets are dropped, MySQL reports no error until `replica_net_timeout` (a minute). `NotYet` would
+                // make this leader retry forever. An error makes it yield to a voter that has everything (rule R11).
                 Some(channel) if channel.io != IoThread::Yes => {
                     Err(ControlError::Replication(format!("not connected to {from}")))
                 }
@@ -481,7 +483,7 @@ async fn finish_fetch(
     }
 }
 
-/// A killer for statements on another server.
+/// Returns a connection for killing statements on another server.
 pub(crate) fn killer_for(control: &Control, address: &str) -> Result<Line, ControlError> {
     Ok(Line::new(control.line.target().at(address)?))
 }

@@ -1,8 +1,7 @@
-//! What the session's account may do: its own grants and those of its active roles alike.
+//! Reads the session's privileges, including those of its active roles.
 //!
-//! `information_schema.USER_PRIVILEGES` shows direct grants alone (seen on 9.7: an account that has everything by its default
-//! role reads as one that has nothing), so the `GRANT` statements of `SHOW GRANTS … USING` are read instead. They are
-//! the server's own text, one privilege list and one level each, since 8.0 without a change in form.
+//! `information_schema.USER_PRIVILEGES` omits privileges from roles (observed on 9.7), so this parses `SHOW GRANTS …
+//! USING`. Its format, one privilege list and level per row, is unchanged since 8.0.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,29 +9,28 @@ use std::time::Duration;
 use super::connect::{Line, Row};
 use super::fault::Fault;
 
-/// Where a privilege holds.
+/// The scope of a privilege.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Level {
     /// `*.*`.
     Global,
-    /// A schema, as a pattern of `LIKE`.
+    /// A schema, as a `LIKE` pattern.
     Schema(String),
     /// A table (or a routine) of a schema.
     Table(String, String),
 }
 
-/// Some privileges on one level.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Grant {
     privileges: BTreeSet<String>,
     level: Level,
 }
 
-/// All that a session may do.
+/// A session's effective privileges.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Grants(Vec<Grant>);
 
-/// Reads what the sessions of this account may do, with the roles that are active in them.
+/// Reads the privileges of the session's account and its active roles.
 ///
 /// # Errors
 /// See [`Fault`].
@@ -45,7 +43,7 @@ pub async fn of_session(line: &mut Line, limit: Duration) -> Result<Grants, Faul
     Ok(Grants::of(rows.iter().filter_map(Row::first_text)))
 }
 
-/// The roles that are active in the session, quoted by the server itself, as account names are written; none where none is.
+/// Returns the session's active roles as a list quoted by the server, if there are any.
 ///
 /// # Errors
 /// See [`Fault`].
@@ -55,7 +53,7 @@ pub async fn active_roles(line: &mut Line, limit: Duration) -> Result<Option<Str
 }
 
 impl Grants {
-    /// The statements of `SHOW GRANTS`. What is no grant of privileges (roles, `PROXY`, partial revokes) is passed over.
+    /// Parses the output of `SHOW GRANTS`. Ignores role grants, `PROXY` and partial revokes.
     #[must_use]
     pub fn of(statements: impl IntoIterator<Item = String>) -> Self {
         Self(statements.into_iter().filter_map(|statement| grant(&statement)).collect())
@@ -67,21 +65,21 @@ impl Grants {
         self.0.iter().any(|grant| grant.level == Level::Global && grant.gives(privilege))
     }
 
-    /// Whether `privilege` is granted on the whole schema: there, or on `*.*`.
+    /// Whether `privilege` is granted on the schema or on `*.*`.
     #[must_use]
     pub fn has_on(&self, schema: &str, privilege: &str) -> bool {
         let covers = |level: &Level| matches!(level, Level::Schema(pattern) if is_like(pattern, schema));
         self.has(privilege) || self.0.iter().any(|grant| covers(&grant.level) && grant.gives(privilege))
     }
 
-    /// Whether rows can be added to a table, by whatever grant.
+    /// Whether any grant allows INSERT on the table.
     #[must_use]
     pub fn adds_to(&self, schema: &str, table: &str) -> bool {
         let there = |level: &Level| matches!(level, Level::Table(s, t) if s == schema && t == table);
         self.has_on(schema, "INSERT") || self.0.iter().any(|grant| there(&grant.level) && grant.gives("INSERT"))
     }
 
-    /// Whether these columns of a table can be read, by whatever grant.
+    /// Whether the grants allow SELECT on all these columns.
     #[must_use]
     pub fn reads(&self, schema: &str, table: &str, columns: &[&str]) -> bool {
         let there = |level: &Level| matches!(level, Level::Table(s, t) if s == schema && t == table);
@@ -99,10 +97,10 @@ impl Grant {
     }
 }
 
-/// ``GRANT SELECT (`a`, `b`), INSERT ON `schema`.`table` TO `user`@`host` …``; none for every other statement.
+/// Parses a privilege grant. Returns `None` for any other statement.
 fn grant(statement: &str) -> Option<Grant> {
     let rest = statement.strip_prefix("GRANT ")?;
-    // A role's grant has no level: it names roles, which are quoted, so that no ` ON ` of theirs is taken for one.
+    // Skip role grants first, because a quoted role name may contain ` ON `.
     if rest.starts_with('`') || rest.starts_with("PROXY ") {
         return None;
     }
@@ -111,7 +109,7 @@ fn grant(statement: &str) -> Option<Grant> {
     Some(Grant { privileges: privileges(list), level: level(rest)? })
 }
 
-/// `A, B,C, SELECT (`x`, `y`)` one by one; a column's privilege as `SELECT (x)`.
+/// Splits a privilege list. Column privileges become one entry per column, such as `SELECT (x)`.
 fn privileges(list: &str) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     let mut rest = list;
@@ -142,7 +140,7 @@ fn level(text: &str) -> Option<Level> {
     }
 }
 
-/// A quoted name and what comes after it. A backquote in it is doubled.
+/// Parses a backtick-quoted identifier and returns it with the remaining text.
 fn identifier(text: &str) -> Option<(String, &str)> {
     let inside = text.strip_prefix('`')?;
     let mut name = String::new();
@@ -158,7 +156,7 @@ fn identifier(text: &str) -> Option<(String, &str)> {
     None
 }
 
-/// MySQL's `LIKE` for the names of schemas in grants: `_`, `%`, and a backslash before what is meant literally.
+/// Matches a schema name against a `LIKE` pattern with `_`, `%` and backslash escapes.
 fn is_like(pattern: &str, name: &str) -> bool {
     let mut chars = pattern.chars();
     let Some(first) = chars.next() else { return name.is_empty() };
@@ -179,7 +177,7 @@ fn is_like(pattern: &str, name: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// As 9.7 prints them for an account whose default role has the rest.
+    /// Output of 9.7 for an account with a default role.
     const SHOWN: [&str; 7] = [
         "GRANT RELOAD, PROCESS, REPLICATION SLAVE, REPLICATION CLIENT, CREATE USER, EVENT ON *.* TO `agent`@`%`",
         "GRANT BACKUP_ADMIN,CONNECTION_ADMIN,SYSTEM_USER ON *.* TO `agent`@`%` WITH GRANT OPTION",

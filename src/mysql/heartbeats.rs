@@ -10,18 +10,18 @@ use super::control::{Control, ControlError, Doing, Done, STEP};
 use super::fault::Fault;
 use super::follow::{connect_to, executed_there};
 
-/// How long all of them may take. One that waits for an acknowledgement goes on by itself, and counts as given at the next try.
+/// Timeout for all commits together. One that waits for semi-sync continues on the server, and a retry skips it.
 const LIMIT: Duration = Duration::from_secs(3);
 
-/// The connection for a heartbeat, which the binary log then holds uncompressed, whatever the server's default is: one that is in flight when
-/// mysqld dies has to be told from a client's transaction. Its format stays as it is: rows would stop each replica that logs statements (1666).
+/// Opens a heartbeat connection with binlog compression off, so that after a crash its transactions can be told from a
+/// client's. `binlog_format` is unchanged, because row events would stop replicas that log statements (error 1666).
 ///
 /// `limit` applies to the setup statement. Like the heartbeat, it can block on a healthy server
 /// (`docs/hazards.md#16-stuck-commits`).
 pub(super) async fn open(line: &mut Line, login: Duration, limit: Duration) -> Result<&mut Connection, Fault> {
     let is_new = line.id().is_none();
     let connection = line.open(login).await?;
-    // A server that does not know the variable, or does not let the account set it, is written to all the same.
+    // Continue if the variable is unknown or the account may not set it.
     if is_new
         && let Err(fault) = connection.run("SET SESSION binlog_transaction_compression=OFF", limit).await
         && fault.breaks()
@@ -31,8 +31,9 @@ pub(super) async fn open(line: &mut Line, login: Duration, limit: Duration) -> R
     Ok(connection)
 }
 
-/// See [`crate::core::action::MysqlAction::GiveHeartbeats`]. A server that has become read-only refuses it; whatever was committed
-/// until then stays, and is passed over next time. Only the first carries the rows: it may wait for its acknowledgement with a lock on them.
+/// See [`crate::core::action::MysqlAction::GiveHeartbeats`]. A read-only primary rejects the write, and a retry skips
+/// committed GTIDs. Only the first transaction writes the rows, because it may hold their locks while it waits for
+/// semi-sync.
 pub(crate) async fn give(
     control: &mut Control,
     address: &str,
@@ -40,7 +41,7 @@ pub(crate) async fn give(
     set: &GtidSet,
 ) -> Result<Done, ControlError> {
     let schema = identifier(&control.settings.schema);
-    // The primary writes its own row all the time.
+    // Skip the primary's row, which it updates continuously.
     let sql = format!(
         "SELECT server_uuid, name, epoch, sequence, written_at FROM {schema}.heartbeat WHERE server_uuid <> {}",
         literal(server_uuid)
@@ -64,7 +65,7 @@ pub(crate) async fn give(
     within(LIMIT, address, committed).await.doing("committing this server's heartbeats on the primary")
 }
 
-/// Writes these rows where they are missing or older.
+/// Returns an upsert that never overwrites a newer row.
 fn statement(schema: &str, rows: &[Row]) -> String {
     if rows.is_empty() {
         return "DO 0".to_owned();
@@ -81,7 +82,7 @@ fn statement(schema: &str, rows: &[Row]) -> String {
         "INSERT INTO {schema}.heartbeat (server_uuid, name, epoch, sequence, written_at) VALUES {} AS new \
          ON DUPLICATE KEY UPDATE {}",
         rows.iter().map(value).collect::<Vec<_>>().join(", "),
-        // The time last: the others are compared by it.
+        // Assign written_at last, because the other assignments compare against it.
         ["name", "epoch", "sequence", "written_at"].map(newer).join(", ")
     )
 }

@@ -12,10 +12,10 @@ use super::semisync;
 use super::wording::SemiSync;
 use crate::core::gtid::GtidSet;
 
-/// Between two looks at the primary's heartbeat.
+/// Interval between reads of the primary's heartbeat.
 const POLL: Duration = Duration::from_millis(100);
 
-/// What a replica was before it stopped acknowledging, to be put back.
+/// A replica's state before it stopped acknowledging, saved for restoring it.
 #[derive(Debug, Clone, Copy)]
 pub struct Before {
     receiving: bool,
@@ -32,17 +32,17 @@ pub async fn server_uuid(line: &mut Line) -> Result<String, ControlError> {
 }
 
 /// Disables replica-side semi-sync and stops the IO thread, which would otherwise keep acknowledging
-/// (`docs/hazards.md#4-ack-after-vote`). Reads both back.
+/// (`docs/hazards.md#4-ack-after-vote`). Verifies both.
 ///
 /// # Errors
-/// See [`ControlError`]; whatever had been done by then is harmless, and done again by the next try.
+/// See [`ControlError`]. It is safe to retry.
 pub async fn stop_acknowledging(line: &mut Line) -> Result<Before, ControlError> {
     let generation = semisync::replica_side(line).await?;
     let acknowledging = match generation {
         Some(generation) if is_on(line, &format!("{}_enabled", generation.replica())).await? => Some(generation),
         _ => None,
     };
-    // An applier without a receiver is what a `leave` that was interrupted has left: the next one must not take that for how it was.
+    // An interrupted `leave` leaves only the applier running. Count that as replicating, so the IO thread is restarted.
     let receiving = threads(line).await?.is_some_and(|[io, sql]| io != "No" || sql == "Yes");
     if let Some(generation) = generation {
         let variable = format!("{}_enabled", generation.replica());
@@ -62,7 +62,7 @@ pub async fn stop_acknowledging(line: &mut Line) -> Result<Before, ControlError>
     Ok(Before { receiving, acknowledging })
 }
 
-/// Lets it receive again, and acknowledge too where it did and `acknowledge` says so.
+/// Restores the IO thread's previous state. With `acknowledge`, also restores semi-sync.
 ///
 /// # Errors
 /// See [`ControlError`].
@@ -88,9 +88,8 @@ pub async fn mark(primary: &mut Line, schema: &str) -> Result<(), ControlError> 
     primary.run(&sql, STEP).await.doing("committing a marker on the primary")
 }
 
-/// All that the primary has executed, read after a commit that was begun after this was called and was acknowledged
-/// under the usual rule by others; none within `limit`. The agent's heartbeats are those commits; the one on its way when this is called
-/// does not count.
+/// Waits for a heartbeat that starts after this call to commit, then returns the primary's `gtid_executed`. Such a
+/// heartbeat was acknowledged by the other replicas. Returns `None` after `limit`.
 ///
 /// # Errors
 /// See [`ControlError`].
@@ -103,7 +102,7 @@ pub async fn settled_set(primary: &mut Line, schema: &str, limit: Duration) -> R
         let row = primary.row(&sql, STEP).await.doing("reading the primary's heartbeat")?;
         match (first, row.number("sequence")) {
             (None, now) => first = now,
-            // A restarted agent counts anew.
+            // An agent restart resets the sequence.
             (Some(then), Some(now)) if now < then => first = Some(now),
             (Some(then), Some(now)) if now >= then + 2 => break,
             _ => {}
@@ -118,12 +117,12 @@ pub async fn settled_set(primary: &mut Line, schema: &str, limit: Duration) -> R
     facts::set(&row.text_or_empty("executed"), "the primary").doing("reading the primary's gtid_executed").map(Some)
 }
 
-/// Takes back what the agent has persisted. What is in force now stays: a read-only server stays read-only until its restart.
+/// Resets the variables that the agent persisted. Their runtime values stay in effect until mysqld restarts.
 ///
 /// # Errors
 /// See [`ControlError`].
 pub async fn forget_persisted(line: &mut Line) -> Result<(), ControlError> {
-    // Of semi-sync's two names one is known here, or none.
+    // At most one of these names exists.
     let semi_sync = ["rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled"];
     for variable in ["super_read_only", "read_only", "skip_replica_start"].into_iter().chain(semi_sync) {
         reset_persisted(line, variable).await?;
@@ -131,7 +130,7 @@ pub async fn forget_persisted(line: &mut Line) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// The last server of a cluster: semi-sync off, and the heartbeat's tables gone, with their schema if nothing else is in it.
+/// Cleans up the last member: disables semi-sync, then drops the heartbeat tables and, if no table is left, the schema.
 ///
 /// # Errors
 /// See [`ControlError`].
@@ -165,7 +164,7 @@ async fn is_on(line: &mut Line, variable: &str) -> Result<bool, ControlError> {
     Ok(row.is_on("value"))
 }
 
-/// `Replica_IO_Running` and `Replica_SQL_Running`; none without a channel.
+/// Returns `Replica_IO_Running` and `Replica_SQL_Running`, or `None` without a channel.
 async fn threads(line: &mut Line) -> Result<Option<[String; 2]>, ControlError> {
     let rows = line.rows("SHOW REPLICA STATUS", STEP).await.doing("reading the replication status")?;
     // Semi-sync is a server-wide setting, so a running IO thread counts whatever its channel.

@@ -1,35 +1,32 @@
-//! MySQL: reading a server and changing it.
+//! Reads and controls MySQL servers.
 //!
-//! | module | does |
+//! | Module | Purpose |
 //! | --- | --- |
-//! | [`connect`], [`fault`] | connections with a limit on every statement, errors that say what to do |
-//! | [`wording`] | what differs between versions; servers that are not for us |
-//! | [`facts`] | one complete reading of a server; changes nothing |
-//! | [`probe`] | the heartbeat: single tries and what each showed |
+//! | [`connect`], [`fault`] | connections with timeouts; error classification |
+//! | [`wording`] | version differences and unsupported servers |
+//! | [`facts`], [`executed`] | read a server's state, or only its GTIDs |
+//! | [`probe`] | health probes and the heartbeat |
 //! | `job`, `activity` | statements that outlast a probe; what a slow server is doing |
-//! | [`blockers`] | who holds a statement up, in words |
-//! | [`control`] | executes the decisions' actions ([`follow`], [`open`], [`close`], [`events`], `heartbeats` hold the larger ones) |
-//! | [`accounts`] | shuts a member out by its replication account, and lets it in again |
-//! | [`copy`] | replaces our data by another server's (CLONE) |
-//! | `binlog` | where replicas begin to read |
+//! | [`blockers`] | finds blocking sessions |
+//! | [`control`] | executes actions, with [`follow`], [`open`], [`close`], [`events`] and `heartbeats` |
+//! | [`accounts`] | evicts and readmits members |
+//! | [`copy`] | CLONE |
+//! | `binlog` | binlog rotation |
 //! | `channel`, [`channel_options`] | finds the managed channel; carries its options over |
 //! | `relay_log` | recovers from damaged relay logs |
-//! | [`setup`] | reads what does not move with the primary role |
-//! | `delay` | takes the delay from a replica that alone has what others need |
+//! | [`setup`] | reads settings that do not move with the primary role |
+//! | `delay` | removes `SOURCE_DELAY` for an election |
 //! | `dump_threads` | lists connected replicas and whether they use semi-sync |
-//! | [`executed`] | what another server has, asked once |
 //! | [`no_ops`] | reads and reconciles errant transactions that change no data |
-//! | [`grants`] | what our account may do, by itself and by its roles |
-//! | [`leave`] | a server leaves the product's care |
-//! | `xa` | keeps two-phase commits from slipping through a planned switch |
+//! | [`grants`] | the agent's privileges |
+//! | [`leave`] | reverts the agent's settings |
+//! | `xa` | drains XA transactions in a switchover |
 //! | `semisync` | both sides of semi-synchronous replication |
-//! | [`fence`] | makes our server read-only whatever it takes, on connections of its own |
-//! | `spared` | whom that leaves connected |
-//! | [`stop`] | the same before mysqld is stopped, with another end |
+//! | [`fence`], `spared` | fencing, and the clients that it leaves connected |
+//! | [`stop`] | fencing before a shutdown |
 //!
-//! What may not live here: decisions (they are in [`crate::core`]) and ZooKeeper. This is the only user of the MySQL
-//! client crate, and no type of that crate leaves it. From [`crate::host`] the clock and the mysqld process are used, for the last
-//! rung of the ladder.
+//! This module makes no decisions (see [`crate::core`]) and does not access ZooKeeper. It does not expose the MySQL
+//! client crate's types. It uses [`crate::host`] for the clock, state files and killing mysqld.
 
 pub mod accounts;
 mod activity;

@@ -1,10 +1,9 @@
-//! Taking writes.
+//! Enables writes on a new primary.
 //!
-//! What clients wait for is only this: nothing more can be received, everything received is executed, and the variables
-//! are set. Ending the applier and forgetting the source (`STOP REPLICA; RESET REPLICA ALL`) take longer than all the
-//! rest together, since they write and sync InnoDB tables and delete relay logs; with the IO thread stopped the applier
-//! has nothing to apply, so both come afterwards (`forget_source`). The exception is a partly received transaction,
-//! whose locks would block clients (`partial_transaction`).
+//! The critical path stops the IO thread, checks that the relay log is applied and clears read-only. `STOP REPLICA` and
+//! `RESET REPLICA ALL` take longer than all of that, because they sync InnoDB tables and delete relay logs. The applier
+//! is idle by then, so they run later (`forget_source`). The exception is a partly received transaction, whose locks
+//! would block clients (`partial_transaction`).
 //!
 //! The last statement includes the lease deadline, so it leaves the server read-only if a stalled agent or a full
 //! socket delays it (`docs/hazards.md#14-late-write-enable`). The deadline uses the *server's* clock: a prior reading
@@ -35,24 +34,23 @@ pub(crate) async fn open(
     if let Err(error) = binlog::begin_new_file(&mut control.line, binlog::WHILE_CLIENTS_WAIT).await {
         tracing::debug!(%error, "cannot rotate the binlog; replicas must scan the current file from its start");
     }
-    // Clients that come in now meet a read-only server for a moment.
+    // Clients that connect now briefly see a read-only server.
     let sql = "SELECT @@global.offline_mode AS offline";
     if control.line.row(sql, STEP).await.doing("reading offline_mode")?.is_on("offline") {
         control.line.run("SET GLOBAL offline_mode=OFF", STEP).await.doing("disabling offline_mode")?;
     }
     clear_read_only(&mut control.line, not_after).await?;
-    // In the background: applications wait for the primary, not for its events.
+    // Enabling events must not delay the promotion.
     drop(tokio::spawn(events::enable(control.line.target().clone(), control.settings.schema.clone())));
     Ok(Done::Done)
 }
 
-/// Ends receiving, proven by reading back. Refused while something received is not executed: the server would take
-/// writes, and the applier would add the old primary's behind them.
+/// Stops the IO thread. Fails if transactions are unapplied, because they would be applied on top of new writes.
 async fn end_receiving(control: &mut Control) -> Result<(), ControlError> {
     if control.channel().await?.is_none() {
         return Ok(());
     }
-    // After it nothing new can arrive between this reading and the opening.
+    // Nothing can arrive between this read and enabling writes.
     let position = control.stop_receiving().await?;
     match position.unapplied() {
         missing if missing.is_empty() => Ok(()),
@@ -62,7 +60,7 @@ async fn end_receiving(control: &mut Control) -> Result<(), ControlError> {
 
 /// See [`crate::core::action::MysqlAction::ForgetSource`].
 pub(crate) async fn forget_source(control: &mut Control) -> Result<Done, ControlError> {
-    // Looked at once more: `RESET REPLICA ALL` throws away what is not executed.
+    // Check again, because `RESET REPLICA ALL` discards unapplied transactions.
     end_receiving(control).await?;
     partial_transaction::ensure_rolled_back(control).await?;
     if control.channel().await?.is_some() {
@@ -89,11 +87,11 @@ async fn clear_read_only(line: &mut Line, not_after: Moment) -> Result<(), Contr
     }
 }
 
-/// The statement that opens, if it reaches the server within `left` of the instant when the server's clock
-/// (`UTC_TIMESTAMP(6)`) showed `now`; later it leaves a read-only server as it is.
+/// Returns a statement that enables writes if it runs within `left` of `now`, a value of the server's
+/// `UTC_TIMESTAMP(6)`. If it runs later, it sets read-only instead.
 ///
-/// One statement, evaluated at one instant, sets both variables or none. It may be repeated, also by itself on a lost
-/// connection: whenever it arrives, it asks the clock.
+/// Both variables are set from the same timestamp. Retries are safe, including automatic ones after a lost connection,
+/// because each execution checks the clock.
 #[must_use]
 pub fn statement(now: &str, left: Duration) -> String {
     let too_late = format!("(SELECT UTC_TIMESTAMP(6) > {} + INTERVAL {} MICROSECOND)", literal(now), left.as_micros());

@@ -29,7 +29,7 @@ use crate::core::view::{Heartbeat, ServerFacts};
 use crate::core::write_progress::WriteProgress;
 use crate::host::clock;
 
-/// How long a write may wait for whatever it waits for: until it comes or its connection is killed.
+/// Timeout for probe writes. In practice they wait until they finish or are killed.
 const WITHOUT_END: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long a read may stay in flight before its connection is replaced.
 const READ_LIMIT: Duration = Duration::from_secs(60);
@@ -37,30 +37,30 @@ const READ_LIMIT: Duration = Duration::from_secs(60);
 const LOGIN_PROBES: u32 = 3;
 /// The liveness query. It opens no table and takes no lock.
 const PING: &str = "DO 1";
-/// What holds a write up that came back for want of a lock.
+/// The explanation for a lock wait timeout or deadlock.
 const ROW_LOCK: &str = "a lock on the heartbeat row or table";
 
 /// A row of the heartbeat table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Beat {
-    /// Whose server.
+    /// The member's name.
     pub name: String,
-    /// The epoch it holds.
+    /// The primary's epoch.
     pub epoch: u64,
 }
 
-/// What a try showed.
+/// The result of one probe.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Try {
-    /// For the judge.
+    /// Input for the failure detector.
     pub outcome: Outcome,
-    /// The server as it was read, and when that was asked for.
+    /// The server's state and when it was requested.
     pub facts: Option<(ServerFacts, Moment)>,
-    /// Not for us, in words.
+    /// Why the server is unsupported, if it is.
     pub unsupported: Option<String>,
-    /// When the heartbeat was sent that waits for its acknowledgement; none where none does.
+    /// The send time of the heartbeat that is waiting for an acknowledgement, if any.
     pub unacknowledged: Option<Moment>,
-    /// A heartbeat that has come back.
+    /// The heartbeat that completed, if any.
     pub heartbeat: Option<Heartbeat>,
 }
 
@@ -70,7 +70,7 @@ impl From<Outcome> for Try {
     }
 }
 
-/// Probes our own server on connections of its own.
+/// Probes the local server on dedicated connections.
 #[derive(Debug)]
 pub struct Prober {
     target: Target,
@@ -106,7 +106,7 @@ impl FactReader {
         let asked = clock::now();
         let was_open = self.line.id().is_some();
         let mut reading = self.read_once(incarnation, limit).await;
-        // A killed idle connection says nothing about the server (seed condition a2).
+        // A killed idle connection says nothing about the server's health.
         if was_open && matches!(reading, Err(Fault::Lost { .. })) {
             reading = self.read_once(incarnation, limit).await;
         }
@@ -133,7 +133,7 @@ impl FactReader {
 async fn write_logged(line: &mut Line, sql: &str, login: Duration) -> Result<(), Fault> {
     let was_open = line.id().is_some();
     match heartbeats::open(line, login, WITHOUT_END).await?.run(sql, WITHOUT_END).await {
-        // Killed while idle, or while it waited: opened again at once (seed condition a2).
+        // The connection was killed, which is not a server failure. Reconnect at once.
         Err(Fault::Lost { .. }) if was_open => {
             heartbeats::open(line, login, WITHOUT_END).await?.run(sql, WITHOUT_END).await
         }
@@ -141,7 +141,7 @@ async fn write_logged(line: &mut Line, sql: &str, login: Duration) -> Result<(),
     }
 }
 
-/// On one connection, never on two: on a second one the write would be logged.
+/// Never reconnects between the two statements, because the new session would log the write.
 async fn write_unlogged(line: &mut Line, sql: &str, login: Duration) -> Result<(), Fault> {
     let connection = line.open(login).await?;
     connection.run("SET SESSION sql_log_bin=0", login).await?;
@@ -149,7 +149,7 @@ async fn write_unlogged(line: &mut Line, sql: &str, login: Duration) -> Result<(
 }
 
 impl Prober {
-    /// Opens nothing yet. `admin`: the server's `admin_address`, tried when it has no connection left.
+    /// Creates a prober without connecting. `admin` is the `admin_address`, used when connections are exhausted.
     #[must_use]
     pub fn new(target: Target, admin: Option<Target>, schema: String) -> Self {
         let line = || Line::new(target.clone());
@@ -209,7 +209,7 @@ impl Prober {
             (outcome, _) => outcome,
         };
         let outcome = self.apply_progress(outcome);
-        // A lock of somebody's is no missing acknowledgement.
+        // A lock wait is not a missing acknowledgement.
         let waits = matches!(&outcome, Outcome::Blocked { by } if by.starts_with(blockers::NO_ACKNOWLEDGEMENT));
         Try { unacknowledged: waits.then_some(self.before.sent), outcome, facts, unsupported: None, heartbeat }
     }
@@ -334,7 +334,7 @@ impl Prober {
         Some(heartbeat)
     }
 
-    /// The beginning of a write, which also finds it in the process list.
+    /// Returns the prefix of a probe write, which also identifies it in the process list.
     fn replace_into(&self, table: &str) -> String {
         format!("REPLACE INTO {}.{table}", identifier(&self.schema))
     }
@@ -355,7 +355,7 @@ impl Prober {
     async fn why_it_waits(&mut self, limit: Duration) -> Outcome {
         let sessions = match self.sessions(limit).await {
             Ok(sessions) => sessions,
-            // Nobody can be seen to wait: what needs no replica tells whether the engine lives.
+            // Without a process list, test the storage engine with a write that needs no replica.
             Err(fault @ Fault::Blind { .. }) => {
                 return self.engine_lives(format!("{}; {fault}", blockers::NO_ACKNOWLEDGEMENT), limit).await;
             }
@@ -371,19 +371,19 @@ impl Prober {
         }
     }
 
-    /// An acknowledgement is missing. A write that is not logged needs none, only the engine: where it does not finish
-    /// either, the replicas are not to blame.
+    /// Tests the storage engine with an unlogged write, which bypasses semi-sync. If that stalls too, the replicas are
+    /// not the cause.
     async fn engine_lives(&mut self, no_acknowledgement: String, limit: Duration) -> Outcome {
         let replace = self.replace_into("local");
         let sql = format!("{replace} (id, written_at) VALUES (1, UTC_TIMESTAMP(6))");
         self.local.start(move |mut line| async move { write_unlogged(&mut line, &sql, limit).await });
         match self.local.result(limit).await {
             Some(Err(fault)) if is_storage_error(&fault) => Outcome::Failure { why: format!("writes fail: {fault}") },
-            // Done; or refused, killed, not let in: no word about the engine, and the cause stands.
+            // Neither success nor any other error implicates the storage engine.
             Some(_) => Outcome::Blocked { by: no_acknowledgement },
             None => {
                 let sessions = match self.sessions(limit).await {
-                    // It may be a backup's lock: no reason to change roles.
+                    // A backup may hold a lock, which must not cause a failover.
                     Err(fault @ Fault::Blind { .. }) => return Outcome::Blocked { by: fault.to_string() },
                     sessions => sessions.unwrap_or_default(),
                 };
@@ -396,14 +396,14 @@ impl Prober {
     }
 }
 
-/// Why a write of ours hangs, by the process list.
+/// Why a probe write is blocked, according to the process list.
 #[derive(Debug, PartialEq, Eq)]
 enum Cause {
-    /// Somebody holds a lock.
+    /// Another session holds a lock.
     Lock(&'static str),
     /// An acknowledgement is missing, for this write or for one before it.
     Acknowledgement,
-    /// Nothing that excuses the server; the state it shows.
+    /// No benign cause was found. Contains the session's state.
     Server(String),
 }
 
@@ -420,7 +420,7 @@ fn cause(sessions: &[Session], beginning: &str) -> Cause {
     }
 }
 
-/// What a write waits for, with whoever holds it.
+/// Appends the lock holders to the description of a lock.
 fn with_holders(by: &str, sessions: &[Session]) -> String {
     match blockers::holders_in_words(sessions).as_str() {
         "" => by.to_owned(),
@@ -440,7 +440,7 @@ fn is_answer<T>(result: Option<&Result<T, Fault>>) -> bool {
     !matches!(result, None | Some(Err(Fault::Lost { .. } | Fault::Timeout { .. } | Fault::Refused { .. })))
 }
 
-/// Returns the outcome for a server that denies the agent access. That never causes a failover (seed condition a2).
+/// Returns the outcome for a server that denies the agent access. That never causes a failover.
 fn refusal(fault: &Fault) -> Option<Outcome> {
     let why = match fault {
         Fault::RefusedPassword { .. } | Fault::TooManyConnections { .. } | Fault::Tls { .. } => fault.to_string(),
@@ -450,15 +450,15 @@ fn refusal(fault: &Fault) -> Option<Outcome> {
     Some(Outcome::Refused { why })
 }
 
-/// A heartbeat write that came back with an error.
+/// Classifies a failed heartbeat write.
 fn after_write(fault: &Fault) -> Outcome {
     let why = format!("cannot write the heartbeat: {fault}");
     match fault {
-        // Became read-only meanwhile: the facts say so, and decisions are made by them.
+        // The server became read-only. The controller learns that from the facts.
         Fault::ReadOnly { .. } => Outcome::Success,
-        // Its connection was killed twice, and the server answers: the next probe opens another one.
+        // The connection was killed, but the server responds. The next probe reconnects.
         Fault::Lost { .. } => Outcome::Success,
-        // Killed as a query; or the table was dropped since the facts were read, which they will say.
+        // The query was killed, or the table was dropped, which the next facts will show.
         Fault::Server { code: code::INTERRUPTED | code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. } => {
             Outcome::Success
         }

@@ -1,5 +1,5 @@
-//! Semi-synchronous replication. The source side: on before a server is opened in `lossless`, off on a replica. The replica
-//! side: on only at members that are recorded as such, and only while they follow.
+//! Controls semi-sync. The source side is enabled before a `lossless` primary becomes writable, and disabled on
+//! replicas. The replica side is enabled only on sync set members, while they replicate from the primary.
 //!
 //! With source-side semi-sync enabled, a replica's applier waits for acknowledgements that never come (seen on 9.7).
 //! Disabling it while commits wait makes them return OK unacknowledged (`docs/hazards.md#10-released-commits`). The
@@ -21,13 +21,13 @@ use super::{blockers, close, grants};
 /// after 10 s (`docs/hazards.md#9-semi-sync-fallback`).
 pub(crate) const FOR_EVER: u32 = u32::MAX;
 
-/// How long an IO thread may take to connect before it is left to itself.
+/// How long to wait for the IO thread to connect.
 const CONNECTING: Duration = Duration::from_secs(1);
-/// Between two looks at it; the server offers no way to wait for it.
+/// Poll interval. MySQL offers no way to wait for the IO thread.
 const POLL: Duration = Duration::from_millis(5);
 
-/// Says a statement by the new names of the plugin's variables, then by the old ones; the generation that knew them and its
-/// answer, none where no plugin is loaded. Asking which plugin it is first would take longer than most of these statements.
+/// Tries a statement with the new variable names, then the old ones, which is faster than looking up the plugin.
+/// Returns the generation that worked and its rows, or `None` if no plugin is loaded.
 async fn by_name(
     line: &mut Line,
     doing: &'static str,
@@ -42,7 +42,7 @@ async fn by_name(
     Ok(None)
 }
 
-/// The generation of the plugin that makes this server acknowledge; none where none is.
+/// Returns the generation of the replica-side plugin, if one is loaded.
 pub(crate) async fn replica_side(line: &mut Line) -> Result<Option<SemiSync>, ControlError> {
     let found = by_name(line, "checking for the semi-sync plugin", |generation| {
         format!("SELECT @@global.{}_enabled", generation.replica())
@@ -52,10 +52,10 @@ pub(crate) async fn replica_side(line: &mut Line) -> Result<Option<SemiSync>, Co
 
 /// A plugin that is not loaded, and its library.
 type Missing = (&'static str, &'static str);
-/// What a generation calls one of its two plugins.
+/// Maps a generation to the name of one of its plugins.
 type Name = fn(SemiSync) -> &'static str;
 
-/// The sides of which neither generation is loaded, with the new one's names: every version that is managed has it.
+/// Lists the sides that have no plugin loaded. Uses the new names, which all supported versions have.
 async fn missing(line: &mut Line) -> Result<Vec<Missing>, ControlError> {
     let sides: [(Name, &'static str); 2] =
         [(SemiSync::source, "semisync_source.so"), (SemiSync::replica, "semisync_replica.so")];
@@ -71,7 +71,7 @@ async fn missing(line: &mut Line) -> Result<Vec<Missing>, ControlError> {
     Ok(missing)
 }
 
-/// See [`crate::core::action::MysqlAction::LoadSemiSync`], and [`crate::core::rows::plugins`] for what could come of it.
+/// See [`crate::core::action::MysqlAction::LoadSemiSync`], and [`crate::core::rows::plugins`] for the hazards.
 pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<Done, ControlError> {
     let missing = missing(&mut control.line).await?;
     if missing.is_empty() {
@@ -97,15 +97,15 @@ async fn install(line: &mut Line, missing: &[Missing]) -> Result<(), ControlErro
     for (plugin, library) in missing {
         let sql = format!("INSTALL PLUGIN {plugin} SONAME '{library}'");
         line.run(&sql, STEP).await.doing("loading the semi-sync plugins (see packaging/mysql-ha.cnf)")?;
-        // The server's file may have it on: nothing is to wait or to acknowledge before that is decided.
+        // my.cnf may enable the plugin, but only the controller may decide that.
         let sql = format!("SET GLOBAL {plugin}_enabled=OFF");
         line.run(&sql, STEP).await.doing("disabling semi-sync")?;
     }
     Ok(())
 }
 
-/// With `super_read_only` lifted and `read_only` left. The applier stands still meanwhile, or its next transaction might keep
-/// `super_read_only` from coming back.
+/// Installs the plugins with `super_read_only` off and `read_only` on. Pauses the applier, whose transactions could
+/// block restoring `super_read_only`.
 async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
     close::look(control).await?;
     let applies = control.channel().await?.is_some_and(|channel| channel.sql_running);
@@ -117,10 +117,10 @@ async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Resul
         Ok(()) => lifted(control, missing).await,
         failed => failed,
     };
-    // Whatever came of it.
+    // Restore it even after a failure.
     let closed =
         control.line.run("SET GLOBAL super_read_only=ON", STEP).await.doing("making the server read-only again");
-    // Where stopping it took too long it stops later: row F12 sees to that.
+    // If STOP timed out, the applier stops later and rule F12 restarts it.
     let started = if applies { control.start_applier().await.map(drop) } else { Ok(()) };
     installed.and(closed).and(started)
 }
@@ -135,8 +135,9 @@ async fn lifted(control: &mut Control, missing: &[Missing]) -> Result<(), Contro
     install(&mut control.line, missing).await
 }
 
-/// Whether the server would come up closed: read-only, without replicating, and with each loaded plugin of the replica's side off. What is persisted is
-/// heeded only with `persisted_globals_load`, and the command line beats it. A variable of a plugin that is gone may stand there for ever.
+/// SQL that tests whether mysqld would restart read-only, with replication stopped and replica-side semi-sync off.
+/// Persisted values need `persisted_globals_load`, and the command line overrides them. Leftover values of uninstalled
+/// plugins are ignored.
 macro_rules! restarts_closed {
     () => {
         "@@global.persisted_globals_load AND (SELECT COUNT(*) = 3 FROM performance_schema.persisted_variables \
@@ -153,10 +154,10 @@ macro_rules! restarts_closed {
 }
 pub(crate) use restarts_closed;
 
-/// Lets every commit wait for `count` acknowledgements, without end, before the engine commits it; 0: no commit waits.
+/// Makes every commit wait indefinitely for `count` acknowledgements (`AFTER_SYNC`). 0 disables semi-sync.
 pub(crate) async fn await_acknowledgements(line: &mut Line, count: u32) -> Result<Done, ControlError> {
     if count == 0 {
-        // Recorded as degraded before: what waits may be answered.
+        // The cluster is already recorded as degraded, so waiting commits may return.
         return switch_source_off(line, "disabling semi-sync").await.map(|()| Done::Done);
     }
     match by_name(line, "enabling semi-sync", |generation| source_on(generation, count)).await? {
@@ -177,12 +178,12 @@ fn source_on(generation: SemiSync, count: u32) -> String {
     )
 }
 
-/// No plugin: off already.
+/// Does nothing if the plugin is not loaded.
 async fn switch_source_off(line: &mut Line, doing: &'static str) -> Result<(), ControlError> {
     by_name(line, doing, |generation| format!("SET GLOBAL {}_enabled=OFF", generation.source())).await.map(drop)
 }
 
-/// Switches the source side off on a server that becomes a replica; refused while a commit waits.
+/// Disables source-side semi-sync on a server that becomes a replica. Fails if a commit is waiting.
 pub(crate) async fn stop_waiting(line: &mut Line) -> Result<(), ControlError> {
     if !nobody_waits(line).await? {
         return Ok(());
@@ -190,7 +191,7 @@ pub(crate) async fn stop_waiting(line: &mut Line) -> Result<(), ControlError> {
     switch_source_off(line, "disabling source-side semi-sync on a replica").await
 }
 
-/// Whether the source side is on, and no commit waits; an error where one does.
+/// Returns whether source-side semi-sync is enabled. Fails if a commit is waiting for an acknowledgement.
 pub(crate) async fn nobody_waits(line: &mut Line) -> Result<bool, ControlError> {
     let asked = by_name(line, "reading the semi-sync settings", |generation| {
         format!("SELECT @@global.{}_enabled AS enabled", generation.source())
@@ -209,8 +210,8 @@ pub(crate) async fn nobody_waits(line: &mut Line) -> Result<bool, ControlError> 
     Ok(true)
 }
 
-/// Sets the replica side for the next start of the IO thread. Without the plugin this server acknowledges nothing and follows all the
-/// same: only then is it loaded ([`load`]).
+/// Sets replica-side semi-sync for the next start of the IO thread. Does nothing without the plugin, which is only
+/// loaded once the server replicates ([`load`]).
 pub(crate) async fn set_replica(line: &mut Line, on: bool) -> Result<(), ControlError> {
     let value = if on { "ON" } else { "OFF" };
     let set = by_name(line, "configuring replica-side semi-sync", |generation| {
@@ -219,7 +220,7 @@ pub(crate) async fn set_replica(line: &mut Line, on: bool) -> Result<(), Control
     set.await.map(drop)
 }
 
-/// Off after each restart, whatever the server's own file says: a returning replica must not acknowledge before it is recorded.
+/// Overrides my.cnf, so that a restarted replica cannot acknowledge before it is in the sync set.
 pub(crate) async fn persist_replica_off(line: &mut Line) -> Result<(), ControlError> {
     let doing = "persisting replica-side semi-sync as OFF";
     by_name(line, doing, |generation| format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica())).await.map(drop)
@@ -236,8 +237,8 @@ pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<Done,
     Ok(Done::Done)
 }
 
-/// Until the source has let it in, or it is clear that it does not soon: else the next reading shows a replica that does not
-/// replicate, and a switch to it would be refused.
+/// Waits briefly for the IO thread to reconnect. Otherwise the next probe would show a disconnected replica, and a
+/// switchover to it would be refused.
 async fn connected_again(control: &mut Control) -> Result<(), ControlError> {
     let end = Instant::now() + CONNECTING;
     while Instant::now() < end && control.channel().await?.is_some_and(|channel| channel.io == IoThread::Connecting) {
@@ -250,7 +251,8 @@ async fn connected_again(control: &mut Control) -> Result<(), ControlError> {
 mod tests {
     use super::*;
 
-    /// The names of MySQL 8.0's manual ("Semisynchronous Replication Installation and Configuration"). The server that tests run has the new plugins alone.
+    /// Names from "Semisynchronous Replication Installation and Configuration" in the 8.0 manual. 9.x lacks the old
+    /// plugins.
     #[test]
     fn the_old_plugins_have_variables_of_their_own() {
         assert_eq!(

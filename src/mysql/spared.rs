@@ -1,13 +1,13 @@
-//! Whom a fence leaves connected (`fencing.kill_connections`, `fencing.spare_users`).
+//! Decides which clients a fence leaves connected (`fencing.kill_connections`, `fencing.spare_users`).
 //!
-//! As a rule `offline_mode` ends the clients. It is left out where the operator spares some or all of them and read-only has come by itself, unless one of
-//! these needs it:
+//! Normally `offline_mode` disconnects the clients. It is skipped if some are spared and read-only succeeded without
+//! escalation, except in these cases:
 //!
-//! | hazard | rule |
-//! | --- | --- |
-//! | read-only lets the `XA COMMIT` of a branch through that was begun before | nobody stays where XA is in use but administrators (CONNECTION_ADMIN). That is asked once read-only is in force: no later branch can write |
-//! | an agent that comes later finds the server read-only, takes that for an operator's, and nobody ever opens it (row P6) | whoever fences notes it in a file; where that does not stand `offline_mode` comes after all ([`super::fence::Fence::mark`]) |
-//! | there are more clients than can be ended one by one in time | `offline_mode` after all |
+//! - XA is in use. Read-only allows `XA COMMIT` of an earlier transaction, so only CONNECTION_ADMIN sessions stay. The
+//!   check runs after read-only takes effect, when new XA transactions cannot write.
+//! - The fence cannot be recorded in a file ([`super::fence::Fence::mark`]). A restarted agent would mistake read-only
+//!   for an operator's change and never enable writes (rule P6).
+//! - There are too many clients to kill individually in time.
 
 use tokio::time::{Instant, timeout_at};
 
@@ -17,19 +17,18 @@ use super::control::end_sessions;
 use super::fault::Fault;
 use super::xa;
 
-/// Who loses the connection in a fence that nothing holds up.
+/// The clients that an unblocked fence disconnects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Goes {
-    /// Whomever `offline_mode` ends.
+    /// All that `offline_mode` disconnects.
     All,
     /// All but `fencing.spare_users`.
     NotSpared,
-    /// Nobody.
+    /// No clients.
     Nobody,
 }
 
 impl Goes {
-    /// As the file says.
     pub(super) fn by(kill_connections: bool, spare_users: &[String]) -> Self {
         match kill_connections {
             false => Self::Nobody,
@@ -38,7 +37,7 @@ impl Goes {
         }
     }
 
-    /// On a server that is read-only: ends by `end` who is to go, one by one. Whether `offline_mode` can be left out.
+    /// Kills the selected clients of a read-only server by `end`. Returns whether `offline_mode` can be skipped.
     pub(super) async fn without_offline(self, hand: &mut Line, user: &str, spare: &[String], end: Instant) -> bool {
         let work = async {
             if self == Self::All || xa::is_used(hand).await? {
@@ -56,7 +55,7 @@ impl Goes {
     }
 }
 
-/// Our own sessions and those of `spare`.
+/// Returns whether the session belongs to the agent or a user in `spare`.
 pub(super) fn is_spared(session: &Session, user: &str, spare: &[String]) -> bool {
     session.user == user || spare.contains(&session.user)
 }

@@ -1,4 +1,4 @@
-//! Before mysqld is stopped in an orderly way: sees that its end answers no commit that nobody has acknowledged.
+//! Prepares mysqld for a clean shutdown.
 //!
 //! On SIGTERM or `SHUTDOWN`, mysqld returns OK for commits that no replica has acknowledged
 //! (`docs/hazards.md#8-clean-shutdown`). So the server is fenced first. Read-only blocks new commits and lets those in
@@ -9,12 +9,13 @@
 //! something else, such as a rollback, blocks read-only. Otherwise only SIGKILL avoids the OK
 //! (`docs/hazards.md#10-released-commits`).
 //!
-//! | hazard | rule |
-//! | --- | --- |
-//! | a running agent takes offline for a fence's left-over and opens its server again under its lease | `prestop` notes the life that it closes before it does so, and the agent does not open it ([`crate::host::presence::BeingStopped`]); what waits is looked at last, after the ladder |
-//! | the waiting commit is the agent's heartbeat | it counts like any other: a false OK would produce a watermark that no candidate has (`docs/hazards.md#17-inflated-watermark`) |
-//! | a waiting account statement blocks our login (`docs/hazards.md#16-stuck-commits`) | in `lossless`, a server that does not answer in time is assumed to have waiting commits |
-//! | it answers, and does not let us in (password, connections) | nothing is known and nothing is killed: the message says so |
+//! - A running agent could re-enable writes under its lease. `prestop` prevents that by recording the incarnation first
+//!   ([`crate::host::presence::BeingStopped`]), and checks for waiting commits last.
+//! - A waiting heartbeat counts like any commit. A false OK would produce a watermark that no candidate has
+//!   (`docs/hazards.md#17-inflated-watermark`).
+//! - A waiting account statement blocks logins (`docs/hazards.md#16-stuck-commits`). In `lossless`, an unresponsive
+//!   server is therefore assumed to have waiting commits.
+//! - If the server rejects the login, its state is reported as unknown and it is not killed.
 
 use std::time::Duration;
 
@@ -25,25 +26,25 @@ use super::fault::Fault;
 use super::fence::{Fence, Fenced, Report, ends};
 use crate::core::fencing::{Rung, ladder};
 
-/// The longest look at who waits.
+/// Timeout for listing the sessions.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// What may follow.
+/// The result of preparing for a shutdown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stop {
-    /// No commit waits for an acknowledgement: mysqld can be told to end.
+    /// No commit is waiting for an acknowledgement, so a clean shutdown is safe.
     Ready,
-    /// Commits waited, or might have: it was ended by SIGKILL, and nobody got an OK. Why, in words.
+    /// mysqld was killed so that waiting commits could not return OK. Contains the reason.
     Killed(String),
-    /// It does not run any more.
+    /// mysqld has already exited.
     Gone,
-    /// What waits is not known, or the process is not: mysqld was left as it is.
+    /// mysqld could not be checked for waiting commits, or could not be killed.
     NotSafe(String),
 }
 
 impl Fence {
-    /// Makes the server ready to be told to end, within `budget`. `may_wait`: commits may wait for acknowledgements, as far as is
-    /// known without asking the server. The report has what held it up.
+    /// Fences the server within `budget` and checks whether it can shut down safely. `may_wait` says whether to assume
+    /// waiting commits if the server cannot tell.
     pub async fn before_stop(&mut self, budget: Duration, may_wait: bool) -> (Stop, Report) {
         let mysqld = self.mysqld.borrow().clone();
         let mysqld = mysqld.as_deref();
@@ -51,7 +52,7 @@ impl Fence {
         let steps = ladder(budget, mysqld.is_some(), self.has_command());
         let end = |rung| start + ends(&steps, rung);
         let mut report = Report::begun();
-        // A replica, or whoever is read-only already: nobody is to be disconnected for that.
+        // Do not disconnect the clients of a server that is already read-only.
         if !self.look(ends(&steps, Rung::ReadOnly)).await.is_ok_and(|(closed, _)| closed) {
             let ends = [end(Rung::ReadOnly), end(Rung::Offline), end(Rung::KillSessions)];
             self.close(ends, mysqld, &|| true, &mut report).await;
@@ -83,7 +84,7 @@ impl Fence {
         }
     }
 
-    /// How many commits wait for an acknowledgement. Once more where the answer does not come: the connection may have been cut.
+    /// Counts the commits that wait for an acknowledgement. Retries once, in case the connection was killed.
     async fn commits_wait(&mut self) -> Result<usize, Fault> {
         let sessions = match blockers::sessions(&mut self.hand, LOOK).await {
             Ok(sessions) => sessions,

@@ -1,8 +1,7 @@
-//! What differs between versions of MySQL, and which servers are not for us.
+//! Differences between MySQL versions, and detection of unsupported servers.
 //!
-//! Managed are MySQL 8.0 from .26 on, 8.4 and 9.x: the first release that speaks of sources and replicas throughout.
-//! Percona Server is one of them. MariaDB shares the protocol and has other GTIDs; a member of a replication group is
-//! governed by that group, and two masters over one server would fight.
+//! MySQL and Percona Server are supported from 8.0.26, the first release with source/replica terminology throughout,
+//! including 8.4 and 9.x. MariaDB has incompatible GTIDs. Group Replication manages roles itself and would conflict.
 
 use std::fmt;
 
@@ -11,7 +10,7 @@ use std::fmt;
 pub struct Version(pub u16, pub u16, pub u16);
 
 impl Version {
-    /// The oldest version that is managed.
+    /// The oldest supported version.
     pub const OLDEST: Version = Version(8, 0, 26);
 
     /// Reads `8.0.36-28.1`, `9.7.4`, `8.4.0-commercial`.
@@ -22,7 +21,7 @@ impl Version {
         Some(Self(next()?, next()?, next()?))
     }
 
-    /// The statement that names the newest binary log file. 8.2 brought the new one, 8.4 removed the old one.
+    /// Returns the statement that shows the binlog position. 8.2 added the new form, and 8.4 removed the old one.
     #[must_use]
     pub fn binary_log_status(self) -> &'static str {
         if self >= Version(8, 2, 0) { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }
@@ -73,7 +72,7 @@ impl SemiSync {
     }
 }
 
-/// What decides whether a server is for us.
+/// The properties that determine whether a server is supported.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Flavor {
     /// `@@version`.
@@ -87,13 +86,13 @@ pub struct Flavor {
 }
 
 impl Flavor {
-    /// Whether version and comment are those of MariaDB, which does not know most of what else we ask for.
+    /// Returns whether the server is MariaDB.
     #[must_use]
     pub fn is_mariadb(&self) -> bool {
         [&self.version, &self.comment].iter().any(|text| text.to_ascii_lowercase().contains("mariadb"))
     }
 
-    /// Why this server cannot be managed and what to do; none where it can.
+    /// Returns why the server is unsupported, with a hint, or `None` if it is supported.
     #[must_use]
     pub fn unsupported(&self) -> Option<String> {
         let old = Version::parse(&self.version).is_none_or(|version| version < Version::OLDEST);

@@ -1,16 +1,15 @@
-//! Two-phase commits (XA), which read-only does not stop.
+//! Drains XA transactions during a switchover.
 //!
-//! `super_read_only` refuses neither `XA PREPARE` nor `XA COMMIT` of a branch that was begun before (seen on 9.7). In a planned switch whatever is
-//! answered with OK after the final set was read would be on the old primary alone: a commit lost, and a server that has diverged. New branches
-//! cannot write any more, so those that are open are few and end soon: their ends are waited for before the set is read.
+//! `super_read_only` allows `XA PREPARE` and `XA COMMIT` of a transaction that started earlier (observed on 9.7). A
+//! commit after the final GTID set is read would be lost, and the old primary would diverge. New transactions cannot
+//! write, so the switchover waits for the open ones before it reads the set:
 //!
-//! | a branch | rule |
-//! | --- | --- |
-//! | prepared just now | its transaction manager ends it in a moment: waited for |
-//! | prepared for seconds | nobody may ever end it: the switch is not begun ([`left_behind`]) |
-//! | open and not prepared when half of the time is over | its session is ended, and the branch with it; so are other open transactions, which could not be committed any more |
+//! - A recently prepared transaction is awaited, because its transaction manager should finish it soon.
+//! - One prepared for seconds may be abandoned, and prevents the switchover ([`left_behind`]).
+//! - An unprepared one is killed after half of the timeout. So are other write transactions, which cannot commit
+//!   anyway.
 //!
-//! A fence sets `offline_mode` for the same reason: it has no time to wait.
+//! A fence has no time to wait, so it sets `offline_mode` instead.
 
 use std::time::Duration;
 
@@ -20,23 +19,23 @@ use super::connect::Line;
 use super::control::{STEP, end_sessions};
 use super::fault::Fault;
 
-/// Between two looks at what is open: longer than InnoDB keeps its list, which each look prolongs.
+/// Poll interval. InnoDB refreshes `INNODB_TRX` only after 100 ms without a read.
 const POLL: Duration = Duration::from_millis(110);
-/// Without a session: prepared, or left from before a crash.
+/// Matches transactions without a session: prepared, or recovered after a crash.
 const LEFT: &str = "trx_mysql_thread_id = 0 AND trx_state <> 'ROLLING BACK'";
 
-/// Whether any branch was begun since mysqld was started.
+/// Returns whether `XA START` has run since mysqld started.
 async fn was_begun(line: &mut Line) -> Result<bool, Fault> {
     let begun = line.row("SHOW GLOBAL STATUS LIKE 'Com_xa_start'", STEP).await?;
     Ok(begun.number("Value").is_none_or(|count| count > 0))
 }
 
-/// The same, or whether one stands prepared since before.
+/// Returns whether XA was used since startup, or an earlier transaction is still prepared.
 pub(crate) async fn is_used(line: &mut Line) -> Result<bool, Fault> {
     Ok(was_begun(line).await? || count(line, LEFT).await? > 0)
 }
 
-/// How many branches have been prepared for so long that nobody seems to end them.
+/// Counts prepared transactions that are old enough to look abandoned.
 pub(crate) async fn left_behind(line: &mut Line) -> Result<u64, Fault> {
     count(
         line,
@@ -50,16 +49,15 @@ async fn count(line: &mut Line, condition: &str) -> Result<u64, Fault> {
     Ok(line.row(&sql, STEP).await?.number("open").unwrap_or(0))
 }
 
-/// Waits on a read-only server until nothing is open that could be committed there; false where something still is after `limit`, or where that
-/// cannot be seen.
+/// Waits until no transaction can commit on a read-only server. Returns `false` unless confirmed within `limit`.
 pub(crate) async fn settle(line: &mut Line, limit: Duration) -> Result<bool, Fault> {
     let settled = settles(line, limit).await;
     line.run("COMMIT", STEP).await?;
     settled
 }
 
-/// InnoDB answers from a list that it does not renew within 100 ms of anybody's last question. So an answer counts only if it has a transaction
-/// of our own, begun after read-only.
+/// `INNODB_TRX` stays cached while any client reads it at least every 100 ms. A result therefore counts only if it
+/// includes our own transaction, which starts after read-only.
 async fn settles(line: &mut Line, limit: Duration) -> Result<bool, Fault> {
     let begun = Instant::now();
     line.run("START TRANSACTION WITH CONSISTENT SNAPSHOT", STEP).await?;

@@ -1,4 +1,4 @@
-//! Which replica gets the next reading connection.
+//! Least-connections load balancing for reads.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::datasource::{DsSelector, ReadingDsSelector, StateDataSource};
 
-/// How many connections of one port lead to each server.
+/// The number of open connections from one port to each server.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Open(Arc<Mutex<BTreeMap<String, usize>>>);
 
-/// Counts one connection for as long as it lives.
+/// Counts one connection until dropped.
 pub(super) struct Counted {
     open: Open,
     server: String,
@@ -26,7 +26,7 @@ impl Open {
         self.all().get(server).copied().unwrap_or_default()
     }
 
-    /// How many lead where now; one that has had some stays, with 0.
+    /// Returns the current counts, including servers that have dropped to 0.
     pub(super) fn read(&self) -> BTreeMap<String, usize> {
         self.all().clone()
     }
@@ -44,7 +44,7 @@ impl Drop for Counted {
     }
 }
 
-/// Among those that `reading` accepts, the one with the fewest of our connections.
+/// Selects the server with the fewest connections among those that `reading` accepts.
 pub(super) struct Fewest {
     reading: ReadingDsSelector,
     open: Open,
@@ -60,7 +60,7 @@ impl Fewest {
 impl DsSelector for Fewest {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
         let mut fit: Vec<_> = among.iter().copied().filter(|server| self.reading.keeps(*server, among)).collect();
-        // Among equals another one comes first each time: many that come at once are counted only when all of them are made.
+        // Break ties round-robin. Connections count only once established, so a burst would all go to one server.
         let first = self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(fit.len())?;
         fit.rotate_left(first);
         fit.into_iter().min_by_key(|server| self.open.to(server.name()))

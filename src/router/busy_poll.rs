@@ -1,37 +1,35 @@
-//! Busy polling for answers: a thread that sleeps is woken some microseconds after its answer has come, and a short statement waits for
-//! little else on its way through the router.
+//! Busy-polls for responses. Waking a thread takes microseconds, which is most of the router's latency on short
+//! queries.
 //!
-//! The thread is held meanwhile: yielding to the runtime again and again would wake another thread each time, which takes the processors from
-//! client and server. So it is done only where nobody else needs the thread and answers come quickly: when another connection has asked in
-//! between, or it was in vain, a connection gives it up, each time for twice as many questions.
+//! Polling blocks the thread. Yielding would wake another thread each time and take CPU from the client and server. A
+//! connection therefore backs off exponentially when a poll times out or another connection is active.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::socket::Socket;
 
-/// For how long at the most.
+/// Maximum duration of one poll.
 const LONGEST: Duration = Duration::from_micros(100);
-/// After that it is given up for no longer than before: one question in 1024 costs next to nothing.
+/// Maximum backoff exponent. Polling for one request in 1024 costs almost nothing.
 const MOST_IN_VAIN: u32 = 10;
 
-/// Questions of all connections of this process.
+/// Counts the requests of all connections.
 static ASKED: AtomicU64 = AtomicU64::new(0);
 
-/// One connection's.
+/// The polling state of one connection.
 #[derive(Debug, Default)]
 pub(super) struct BusyPoll {
-    /// The number of its next question, if no other connection asks before.
+    /// The number that its next request gets if no other connection is active.
     next: u64,
-    /// How often in a row.
+    /// Consecutive failures.
     in_vain: u32,
-    /// For so many questions.
+    /// Requests to skip before polling again.
     given_up: u32,
 }
 
 impl BusyPoll {
-    /// To be called when a question of `client` has gone on to `server`. Returns when there is something to forward, or when it is better to
-    /// sleep until then.
+    /// Call after forwarding a request. Returns when either socket has data, or when the caller should sleep instead.
     pub(super) fn wait(&mut self, client: &Socket, server: &Socket) {
         if !self.is_worth_it(ASKED.fetch_add(1, Ordering::Relaxed)) {
             return;
@@ -39,7 +37,7 @@ impl BusyPoll {
         let since = Instant::now();
         let mut spoken = false;
         while !spoken && since.elapsed() < LONGEST {
-            // The client too: there are questions without an answer, and parts of one.
+            // Poll the client too. The request may be incomplete or have no response.
             spoken = Socket::any_speaks([client, server]);
         }
         self.ended(spoken);
@@ -65,7 +63,7 @@ impl BusyPoll {
 mod tests {
     use super::*;
 
-    /// For each of these questions of one connection, whether it polls.
+    /// Returns `x` for each request that polls and `.` for each that does not.
     fn polls(poll: &mut BusyPoll, questions: impl Iterator<Item = u64>, in_time: bool) -> String {
         let one = |question| match poll.is_worth_it(question) {
             true => {

@@ -1,4 +1,4 @@
-//! The last `topology` on disk: a router that starts while ZooKeeper is away leads by it.
+//! Caches `topology` on disk, so that a router can start during a ZooKeeper outage.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,10 +14,10 @@ use crate::datasource::{DataSource, DsChangeEvent, GroupDataSource, LastTopology
 use crate::host::private;
 use crate::host::state_dir::{StateDir, replace};
 
-/// How old what is kept may seem to be while it is still true.
+/// How often an unchanged cache's modification time is refreshed.
 const CONFIRMED_EVERY: Duration = Duration::from_secs(60);
 
-/// The file; its time says when it was last known to be true.
+/// The cache file. Its modification time is when it was last known to be current.
 pub(super) struct Kept {
     path: PathBuf,
     holds: Option<LastTopology>,
@@ -25,9 +25,9 @@ pub(super) struct Kept {
 }
 
 impl Kept {
-    /// None where nothing can be kept, which is no reason not to lead anybody.
+    /// Locks `folder`. Returns `None` if it is unusable, and the router then runs without a cache.
     pub(super) fn within(folder: &Path) -> Option<Self> {
-        // Other routers of this host have folders in it, under users of their own.
+        // Check only our files. Other routers may have subdirectories here, owned by other users.
         let taken = private::look(folder, "topology").map_err(|exposed| exposed.to_string());
         match taken.and_then(|()| StateDir::take(folder).map_err(|error| error.to_string())) {
             Ok(folder) => Some(Self { path: folder.path().join("topology.json"), holds: None, _folder: folder }),
@@ -38,7 +38,7 @@ impl Kept {
         }
     }
 
-    /// What a router before this one has left, and for how long that has not been known to be true.
+    /// Returns the cached topology and the time since it was last confirmed.
     pub(super) fn read(&mut self) -> Option<(LastTopology, Duration)> {
         let read = || {
             let age = fs::metadata(&self.path)?.modified()?.elapsed().unwrap_or_default();
@@ -57,14 +57,14 @@ impl Kept {
         }
     }
 
-    /// Writes what `watcher` follows, after each change that `group` tells of, until the router ends.
+    /// Saves the topology from `watcher` whenever `group` reports a change. Never returns.
     pub(super) async fn follow(mut self, watcher: ZkWatcher, group: GroupDataSource) {
         let changed = Arc::<Notify>::default();
         let tell = Arc::clone(&changed);
         group.add_listener(Arc::new(move |_: DsChangeEvent| tell.notify_one()));
         let mut complained = false;
         loop {
-            // What is in use without ZooKeeper gets no younger.
+            // Do not refresh the timestamp while ZooKeeper is unavailable.
             if let Some(last) = watcher.last_topology().filter(|_| watcher.age().is_zero()) {
                 let written = tokio::task::block_in_place(|| self.confirm(last));
                 if let (Err(error), false) = (&written, complained) {
@@ -79,7 +79,7 @@ impl Kept {
     fn confirm(&mut self, last: LastTopology) -> io::Result<()> {
         if self.holds.as_ref() == Some(&last) {
             match File::options().write(true).open(&self.path) {
-                // Somebody has removed it: it is written anew.
+                // Recreate a deleted file.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 file => return file?.set_modified(SystemTime::now()),
             }

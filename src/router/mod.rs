@@ -1,22 +1,19 @@
-//! The router: applications connect to a port or socket of their own host, and are led to the server that may be used.
+//! A local proxy that routes application connections to a suitable server.
 //!
-//! It forwards bytes and understands none of them: authentication, TLS and SQL pass between the application and its server as they
-//! are. Where a connection leads is decided when it comes, by the library's own selectors ([`crate::datasource`]); once its
-//! server is lost it is closed, and the application's next one leads to the next server. What may not live here: a way of its own to
-//! follow `topology`, or to judge a server.
+//! It forwards authentication, TLS and SQL unchanged, and chooses a server once per connection. Topology tracking and
+//! server selection belong in [`crate::datasource`].
 //!
-//! | what happens | rule |
-//! | --- | --- |
-//! | nobody takes writes, as during a failover | a new connection is held, and led on in the moment in which the next primary is named |
-//! | the server is frozen: it accepts and says nothing | a connection counts as made when the server has greeted; until then another can be taken |
-//! | the application gives up while it is held | it is not led on: a server shuts out a host with many connections that never log in |
-//! | the server is lost (`NA`) | its connections are closed at once |
-//! | only the network between here and the server is cut | the connection ends after a minute: by TCP keepalive while an answer is waited for, by TCP's user timeout while a statement is on its way |
-//! | it became read-only, as in a planned switch | it hears of no further statement; the answer to one under way still arrives, within `route.drain` |
-//! | a replica becomes the primary, or readers were led to that as there was none | the same for them, once another replica comes |
-//! | SIGHUP comes, which was meant for an agent on the same host | nothing ends: there is nothing to read again |
-//! | an answer is quicker than a thread is woken | it is waited for awake, where one connection alone asks (`busy_poll`) |
-//! | ZooKeeper is lost | the last `topology` stays in use, also over a restart of the router |
+//! - Without a primary, new write connections wait until one is published.
+//! - A connection is established only once the server sends its greeting, so a frozen server can be skipped.
+//! - A client that disconnects while waiting is not forwarded. MySQL blocks hosts with many aborted logins.
+//! - Connections to a lost server (`NA`) are closed at once.
+//! - If only the router's network path fails, connections close after a minute: by TCP keepalive while awaiting a
+//!   response, and by the TCP user timeout while sending.
+//! - A demoted primary gets no new statements. Pending responses are delivered within `route.drain`.
+//! - Read connections to the primary are drained in the same way once a replica is available.
+//! - SIGHUP is ignored, because it may be meant for an agent on the same host.
+//! - A single active connection busy-polls for fast responses (`busy_poll`).
+//! - Without ZooKeeper, the last `topology` stays in use, even across a restart.
 
 mod balance;
 mod busy_poll;

@@ -1,4 +1,4 @@
-//! What the router says of itself over HTTP: `/status` for people and scripts, `/metrics` for Prometheus.
+//! The router's `/status` and `/metrics` endpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use crate::http::answer::{Answer, read_only};
 use crate::http::page::{Page, flag};
 use crate::http::server::{Limits, serve};
 
-/// Few ask, and none of them may take what the applications' connections need.
+/// Low limits, so that HTTP clients cannot starve application connections.
 const LIMITS: Limits = Limits { connections: 50, time: Duration::from_secs(5) };
 
-/// All that an answer may go by.
+/// The state that responses are computed from.
 pub(super) struct Pages {
     pub(super) watcher: ZkWatcher,
-    /// At least one.
+    /// Never empty.
     pub(super) ports: Vec<Arc<Port>>,
 }
 
@@ -29,17 +29,16 @@ pub(super) struct Pages {
 struct Status<'a> {
     cluster: &'a str,
     epoch: u64,
-    /// 0 while `topology` is followed.
+    /// 0 while the watch on `topology` works.
     topology_age_seconds: f64,
     servers: BTreeMap<String, String>,
     ports: BTreeMap<&'a str, PortStatus>,
 }
 
-/// One port in it.
 #[derive(Serialize)]
 struct PortStatus {
     listen: String,
-    /// Where a new connection would be led; none: it is held.
+    /// The servers that may get new connections. If empty, new connections wait.
     leads_to: Vec<String>,
     open: BTreeMap<String, usize>,
     held: u64,
@@ -50,7 +49,7 @@ struct PortStatus {
 }
 
 impl Pages {
-    /// Answers at `address` until the router ends.
+    /// Serves HTTP on `address` until the router exits.
     pub(super) async fn serve(self, address: String) {
         let who = format!("mysql-ha-route/{} ({})", env!("CARGO_PKG_VERSION"), self.watcher.cluster());
         let (_never_changes, listen) = watch::channel(Some(address));
@@ -109,7 +108,7 @@ impl Pages {
     }
 }
 
-/// Of one port: a further label, or none, and the value.
+/// One port's samples: an extra label, which may be empty, and the value.
 type Values = Vec<(String, f64)>;
 
 fn label(name: &str, value: &str) -> String {

@@ -1,4 +1,4 @@
-//! One place where applications connect.
+//! A listening port of the router.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -22,23 +22,22 @@ use super::tally::{NO_PLACE, NONE_IN_TIME, Tally};
 use crate::config::sections::Listen;
 use crate::datasource::{GroupDataSource, NamedDataSource};
 
-/// How long an application may take to hear that it is refused.
+/// Timeout for sending an error packet to a rejected client.
 const REFUSING: Duration = Duration::from_secs(1);
-/// After a connection that could not be accepted: no file descriptor is left, as a rule.
+/// Delay after a failed `accept`. The usual cause is a lack of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// After so long without a packet from a server its host is asked for a sign of life.
+/// Idle time before the first TCP keepalive probe to a server.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
-/// Between two such questions.
+/// Interval between keepalive probes.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(10);
-/// After so many milliseconds without an answer to them, or in which a server has taken nothing of what is sent to it, the connection ends. A mysqld that
-/// is well takes nothing either while a `LOAD DATA LOCAL` waits for a locked row: for 50 s at the most, unless `innodb_lock_wait_timeout` was raised.
+/// `TCP_USER_TIMEOUT`: how long a server may leave probes unanswered or accept no data. A healthy mysqld also stops
+/// reading while `LOAD DATA LOCAL` waits for a row lock, for up to 50 s with the default `innodb_lock_wait_timeout`.
 const GIVEN_UP_AFTER_MS: u32 = 60_000;
 
-/// The name of the port for reading.
+/// The name of the read port.
 pub(super) const READS: &str = "reads";
 
-/// Where applications connect.
 pub(super) enum Listener {
     Tcp(TcpListener),
     Unix(UnixListener),
@@ -51,7 +50,7 @@ impl Listener {
             Listen::Socket(path) => {
                 remove_left_behind(path).await?;
                 let listener = UnixListener::bind(path)?;
-                // As mysqld's own: who may use the database, its accounts say.
+                // Same mode as mysqld's socket. MySQL accounts control access.
                 std::fs::set_permissions(path, PermissionsExt::from_mode(0o777))?;
                 Ok(Self::Unix(listener))
             }
@@ -66,7 +65,7 @@ impl Listener {
     }
 }
 
-/// The socket of a router that is gone; never one at which somebody listens, nor another file.
+/// Removes a stale socket file. Never removes a socket that has a listener, or any other kind of file.
 async fn remove_left_behind(path: &Path) -> io::Result<()> {
     let is_socket = std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     match UnixStream::connect(path).await {
@@ -75,34 +74,34 @@ async fn remove_left_behind(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Small packets are not kept back until more comes.
+/// Disables Nagle's algorithm.
 fn without_delay(stream: TcpStream) -> io::Result<OwnedFd> {
     stream.set_nodelay(true)?;
     Ok(stream.into_std()?.into())
 }
 
-/// The same for a connection to a server. Where only the network between here and there is cut, `topology` does not change: who waits for an answer
-/// would wait without end.
+/// Enables keepalive and disables Nagle's algorithm. A partition between the router and a server does not change
+/// `topology`, so without keepalive a client would wait forever.
 fn with_keepalive(stream: TcpStream) -> io::Result<OwnedFd> {
     sockopt::set_socket_keepalive(&stream, true)?;
     sockopt::set_tcp_keepidle(&stream, KEEPALIVE_AFTER)?;
     sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_EVERY)?;
-    // While a statement is on its way the kernel asks for no sign of life: it sends that again and again, by itself for a quarter of an hour.
+    // The kernel sends no probes while data is unacknowledged. By default it retransmits for 15 minutes.
     sockopt::set_tcp_user_timeout(&stream, GIVEN_UP_AFTER_MS)?;
     without_delay(stream)
 }
 
-/// Leads whoever connects to a server of `group`.
+/// Routes each client to a server of `group`.
 pub(super) struct Port {
     /// `writes` or `reads`.
     pub(super) name: &'static str,
     pub(super) at: Listen,
     pub(super) group: GroupDataSource,
-    /// How many more connections there may be, of all ports together.
+    /// Free connection slots, shared by all ports.
     pub(super) places: Arc<Semaphore>,
     pub(super) most: usize,
     pub(super) drain: Duration,
-    /// Servers are told who connects.
+    /// Whether to send a PROXY protocol header to the server.
     pub(super) proxied: bool,
     pub(super) tally: Tally,
 }
@@ -147,8 +146,9 @@ impl Port {
     }
 }
 
-/// A connection to the server at `address` that has greeted: one that is frozen, starts or ends accepts and says nothing. `first`: what it
-/// is told before. `choosy`: one that refuses (it is full, or has blocked this host) will not do, since there may be another.
+/// Connects, sends `first` and waits for the handshake. A stalled, starting or stopping server accepts but stays
+/// silent. With `choosy`, an error packet (server full, host blocked) is a failure, so that another server can be
+/// tried.
 async fn greeted(address: String, first: Vec<u8>, choosy: bool) -> io::Result<Socket> {
     let server = Socket::new(with_keepalive(TcpStream::connect(address).await?)?)?;
     server.write_all(&first).await?;
@@ -161,14 +161,14 @@ async fn greeted(address: String, first: Vec<u8>, choosy: bool) -> io::Result<So
     }
 }
 
-/// Returns when the application has given up. One that speaks before it was greeted is no MySQL client, and the server's matter.
+/// Returns when the client disconnects. A client that sends data before the handshake is left for the server to reject.
 async fn gone(client: &Socket) {
     if let Ok(true) = client.speaks().await {
         std::future::pending().await
     }
 }
 
-/// An application that does not take it is closed all the same.
+/// Sends an error packet, best effort.
 async fn refuse(client: &Socket, code: u16, text: &str) {
     let _ = timeout(REFUSING, client.write_all(&packet(code, text))).await;
 }
@@ -177,7 +177,7 @@ async fn refuse(client: &Socket, code: u16, text: &str) {
 mod tests {
     use super::*;
 
-    /// By itself the kernel asks nobody, and where it is to ask, after two hours. What is on its way has a limit of its own.
+    /// Keepalive is off by default, and its default idle time is two hours. Unacknowledged data has a separate timeout.
     #[tokio::test]
     async fn a_server_that_cannot_be_reached_any_more_is_given_up_after_a_minute() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,15 +1,15 @@
-//! The PROXY protocol, version 2: a server is told who connects, and not only that the router does. Pure.
+//! Encodes the PROXY protocol v2 header, which tells a server the client's address.
 
 use std::net::{IpAddr, SocketAddr};
 
 const SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-/// Version 2, and the connection is somebody's.
+/// Version 2, connection made on behalf of a client.
 const PROXY: u8 = 0x21;
-/// Version 2, and the connection is to be taken for the router's own.
+/// Version 2, connection to be treated as the router's own.
 const LOCAL: u8 = 0x20;
 
-/// What goes before everything else. `ends`: the application's address and the one that it has connected to; none for a Unix socket,
-/// which says nothing that a server could use.
+/// Returns the header that starts a connection. `ends` is the client's source and destination address, or `None` for a
+/// Unix socket.
 pub(super) fn header(ends: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
     let (command, family, addresses) = match ends {
         None => (LOCAL, 0x00, Vec::new()),

@@ -1,14 +1,15 @@
-//! What an application is told that cannot be led anywhere. Pure.
+//! Encodes the error packet for a client that cannot be routed.
 
-/// MySQL's own code for "too many connections".
+/// MySQL error "too many connections".
 pub(super) const TOO_MANY: u16 = 1040;
-/// MySQL's own code for "can't connect to the server".
+/// MySQL error "can't connect to the server".
 pub(super) const NO_SERVER: u16 = 2003;
 
-/// The longest text that a client shows whole.
+/// The longest message, in bytes, that clients show in full.
 const LONGEST: usize = 500;
 
-/// An error in place of the server's greeting, as MySQL itself sends it to whom it does not let in: every client shows it.
+/// Returns an error packet to send instead of the handshake. MySQL rejects connections this way, so all clients show
+/// it.
 pub(super) fn packet(code: u16, text: &str) -> Vec<u8> {
     let text: String = text
         .chars()
@@ -18,7 +19,7 @@ pub(super) fn packet(code: u16, text: &str) -> Vec<u8> {
         })
         .collect();
     let length = u32::try_from(3 + text.len()).unwrap_or(u32::MAX).to_le_bytes();
-    // Three bytes of length, the packet's number, the mark of an error. No SQLSTATE: it belongs to what a login agrees upon.
+    // Length (3 bytes), sequence id, error marker. No SQLSTATE, because that is negotiated in the handshake.
     let mut packet = vec![length[0], length[1], length[2], 0, 0xff];
     packet.extend(code.to_le_bytes());
     packet.extend(text.as_bytes());

@@ -1,4 +1,4 @@
-//! One connection between an application and its server, from the greeting to the end.
+//! Relays one connection between a client and its server.
 
 use std::future::pending;
 use std::pin::pin;
@@ -11,16 +11,16 @@ use super::socket::Socket;
 use super::tally::Tally;
 use crate::datasource::{Origin, StateDataSource};
 
-/// Forwards both ways until the server ends, the application breaks off, the server is lost, or it is the primary and its readers can go
-/// elsewhere now. How far it lags counts for new connections alone.
+/// Forwards both ways until the server closes, the client aborts or the server is lost. A read connection to the
+/// primary also ends once a replica can serve it. Replication lag only affects new connections.
 pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, drain: Duration, tally: &Tally) {
-    // Goes on below after the loss: what it has read and not written yet would be missing from the answer.
+    // The drain below resumes this future. Dropping it would lose bytes that were read but not yet written.
     let mut answers = pin!(server.forward(client, &tally.answered, || {}));
     let mut answer = BusyPoll::default();
     let questions = async {
         let asked = || answer.wait(client, server);
         if client.forward(server, &tally.asked, asked).await.is_ok() {
-            // The application has said all; what the server still says to it arrives.
+            // The client half-closed. Keep forwarding the server's response.
             server.end();
             pending::<()>().await;
         }
@@ -32,7 +32,7 @@ pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, dra
         () = origin.outgrown() => {}
     }
     if origin.server().is_available() {
-        // mysqld ends a session at the end of what it reads, after the answer to the statement under way.
+        // On EOF, mysqld answers the running statement and then ends the session.
         server.end();
         tokio::select! {
             _ = timeout(drain, answers) => {}

@@ -1,4 +1,4 @@
-//! The router as a service.
+//! The router process.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use crate::host::clock;
 use crate::host::limits::raise_open_files;
 use crate::host::notify::{self, Notifier};
 
-/// Files beside those of the connections: ZooKeeper, the log, what the runtime needs.
+/// File descriptors reserved for ZooKeeper, logging and the runtime.
 const OTHER_FILES: usize = 100;
 
-/// Leads applications until it is told to stop. An exit code and a text for stderr.
+/// Runs the router until it is told to stop. Returns the exit code and a message for stderr.
 pub async fn run(config: Router) -> (Exit, String) {
     let Router { route, cluster, .. } = &config;
     open_files_for(route.max_connections);
@@ -47,7 +47,7 @@ pub async fn run(config: Router) -> (Exit, String) {
         let listener = match Listener::bind(at).await {
             Ok(listener) => listener,
             Err(error) => {
-                // It may be free in a moment, or its address there: the service is tried again.
+                // The address may become available soon, so use an exit code that restarts the service.
                 let mend = if error.kind() == ErrorKind::NotFound {
                     "create the socket's directory"
                 } else {
@@ -83,8 +83,8 @@ pub async fn run(config: Router) -> (Exit, String) {
     (Exit::Done, String::new())
 }
 
-/// Left alone, SIGHUP would end this process, and with it the connections of all applications: `pkill -HUP mysql-ha-agent` is meant for the agent.
-/// From the call on, and not only once that is polled.
+/// Ignores SIGHUP. Otherwise `pkill -HUP mysql-ha-agent`, meant for the agent, would close all client connections. The
+/// handler is installed by this call, before the future is polled.
 fn outlast_hangups() -> impl Future<Output = ()> {
     let hangups = signal(SignalKind::hangup());
     async move {
@@ -99,13 +99,13 @@ fn outlast_hangups() -> impl Future<Output = ()> {
     }
 }
 
-// Applications log in by themselves: nothing counts of the account.
+// The account options are unused, because clients authenticate themselves.
 
 fn primary(watcher: &ZkWatcher) -> GroupDataSource {
     GroupDataSource::new(watcher, Default::default(), ActiveDsSelector)
 }
 
-/// `open`: how many connections each has already.
+/// `open` counts the current connections to each server.
 fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, open: &Open) -> GroupDataSource {
     let reading = ReadingDsSelector::default().or_primary();
     let reading = match max_lag {
@@ -115,7 +115,7 @@ fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, open: &Open) -> Grou
     GroupDataSource::new(watcher, Default::default(), Fewest::new(reading, open.clone()))
 }
 
-/// Each connection has two: the application's and the server's.
+/// Raises the open file limit. Each connection needs two descriptors.
 fn open_files_for(connections: usize) {
     let wanted = (2 * connections + OTHER_FILES) as u64;
     let allowed = raise_open_files(wanted);
@@ -132,8 +132,8 @@ fn watched(config: &Router) -> WatchOptions {
     let zookeeper = &config.zookeeper;
     let hosts: Vec<String> = zookeeper.hosts.iter().map(ToString::to_string).collect();
     let options = WatchOptions::new(&config.cluster, &hosts.join(",")).root(&zookeeper.root);
-    // Not `session_timeout`: that is the length of a lease, and no node hangs on a router's session. One as short as leases may be would only
-    // end with every pause of this host, each time by a transaction of the whole ensemble.
+    // Ignore `session_timeout`: it is the lease TTL, and the router owns no ephemeral nodes. Such a short session would
+    // expire whenever this host stalls, and each expiry costs a ZooKeeper transaction.
     let mut options = options.op_timeout(zookeeper.op_timeout);
     if let Some(auth) = &zookeeper.auth {
         options = options.user(&auth.user, auth.password.reveal());

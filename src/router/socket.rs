@@ -1,4 +1,4 @@
-//! A connected socket of any family, from which bytes go straight into another one.
+//! A connected socket that forwards bytes directly to another socket.
 
 use std::cell::RefCell;
 use std::io;
@@ -10,11 +10,11 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, Shutdown};
 use tokio::io::unix::AsyncFd;
 
-/// How much is moved at once.
+/// Buffer size in bytes.
 const ROOM: usize = 64 * 1024;
 
 thread_local! {
-    /// One for all connections of a thread: one that is idle holds no memory of its own.
+    /// Shared by all connections of a thread, so idle connections hold no buffer.
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; ROOM]);
 }
 
@@ -22,7 +22,7 @@ thread_local! {
 pub(super) struct Socket(AsyncFd<OwnedFd>);
 
 impl Socket {
-    /// `stream` does not block, as tokio's own do not.
+    /// `stream` must be non-blocking, as tokio's streams are.
     #[allow(
         deprecated,
         reason = "unsound only for what may give its descriptor up before it is dropped, which OwnedFd does not"
@@ -31,14 +31,14 @@ impl Socket {
         AsyncFd::new(stream.into()).map(Self)
     }
 
-    /// The other side's address and our own; none where it is a Unix socket, or has been closed already.
+    /// Returns the peer and local addresses, or `None` for a Unix or closed socket.
     pub(super) fn ends(&self) -> Option<(SocketAddr, SocketAddr)> {
         let theirs = rustix::net::getpeername(&self.0).ok()??;
         let ours = rustix::net::getsockname(&self.0).ok()?;
         Some((theirs.try_into().ok()?, ours.try_into().ok()?))
     }
 
-    /// Waits until the other side has said something, which stays to be read. False: it has ended.
+    /// Waits for data without consuming it. Returns false on EOF.
     pub(super) async fn speaks(&self) -> io::Result<bool> {
         loop {
             let mut ready = self.0.readable().await?;
@@ -49,38 +49,38 @@ impl Socket {
         }
     }
 
-    /// Whether what it has said first is an error instead of a greeting: the first byte behind the packet's four of length and number.
+    /// Returns whether the first packet is an error instead of a handshake. The marker follows the 4-byte header.
     pub(super) fn refuses(&self) -> bool {
         let mut packet = [0_u8; 5];
         let seen = rustix::net::recv(&self.0, &mut packet, RecvFlags::PEEK);
         seen.is_ok_and(|(_, length)| length == packet.len()) && packet[4] == 0xff
     }
 
-    /// Whether one of them has something to be read at this moment, be it that it has ended.
+    /// Returns whether either socket has data or EOF to read. Does not block.
     pub(super) fn any_speaks(all: [&Self; 2]) -> bool {
         let mut fds = all.map(|socket| PollFd::new(&socket.0, PollFlags::IN));
         poll(&mut fds, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ready| ready > 0)
     }
 
-    /// Forwards what comes from here to `to`, until this side ends; `bytes` counts it. `forwarded` is called after each part of it.
+    /// Forwards data to `to` until EOF and counts it in `bytes`. Calls `forwarded` after each chunk.
     pub(super) async fn forward(&self, to: &Self, bytes: &AtomicU64, mut forwarded: impl FnMut()) -> io::Result<()> {
         while let Some(rest) = self.forward_once(to, bytes).await? {
             to.write_all(&rest).await?;
             forwarded();
-            // A transfer without a pause would keep its thread from all others.
+            // A continuous transfer would otherwise starve the other tasks.
             tokio::task::consume_budget().await;
         }
         Ok(())
     }
 
-    /// What `to` does not take at once is given back; none: this side has ended.
+    /// Forwards one chunk. Returns the part that `to` did not accept immediately, or `None` on EOF.
     async fn forward_once(&self, to: &Self, bytes: &AtomicU64) -> io::Result<Option<Vec<u8>>> {
         loop {
             let mut ready = self.0.readable().await?;
             let moved = BUFFER.with_borrow_mut(|buffer| {
                 let read = ready.try_io(|fd| Ok(rustix::io::read(fd, &mut buffer[..])?));
-                // That was all there is: else each message would cost one more read, of nothing. What has come since makes the socket ready
-                // anew, as epoll tells of each arrival; that it has ended stays known.
+                // A short read drained the socket, so skip the empty read that would follow. This is safe: epoll
+                // reports each later arrival, and EOF readiness is never cleared.
                 if matches!(read, Ok(Ok(1..ROOM))) {
                     ready.clear_ready();
                 }
@@ -98,7 +98,7 @@ impl Socket {
         }
     }
 
-    /// Writes what there is room for; the rest.
+    /// Writes without blocking and returns the remaining bytes.
     fn take(&self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         match rustix::io::write(self.0.get_ref(), bytes) {
             Ok(written) => Ok(bytes[written..].to_vec()),
@@ -117,7 +117,7 @@ impl Socket {
         Ok(())
     }
 
-    /// Nothing more comes from us. One that is closed already has heard it.
+    /// Shuts down the write half. Ignores errors, because the socket may already be closed.
     pub(super) fn end(&self) {
         let _ = rustix::net::shutdown(&self.0, Shutdown::Write);
     }
@@ -133,14 +133,14 @@ mod tests {
 
     use super::*;
 
-    /// Not how fast it has to be: what is never told of would be waited for without end.
+    /// Catches a missed wakeup. Not a performance requirement.
     const LIMIT: Duration = Duration::from_secs(30);
 
     fn socket(stream: UnixStream) -> Socket {
         Socket::new(stream.into_std().unwrap()).unwrap()
     }
 
-    /// All of it stands there before it is read, and so is told of once: a part of the buffer, all of it, and more.
+    /// All data is queued before the first read, so there is only one readiness event.
     #[tokio::test]
     async fn everything_is_forwarded_and_then_the_end() {
         for length in [1, ROOM - 1, ROOM, ROOM + 1, 2 * ROOM] {

@@ -1,20 +1,20 @@
-//! What has come through one port.
+//! Per-port metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::balance::Open;
 use crate::http::tally::Counts;
 
-/// `refused_total{reason}`: all places were taken.
+/// `refused_total{reason}`: all connection slots were in use.
 pub(super) const NO_PLACE: &str = "max_connections";
 /// `refused_total{reason}`: no server within `route.wait`.
 pub(super) const NONE_IN_TIME: &str = "no_server";
 
-/// Written by the connections, read by whoever asks; nobody waits for anybody.
+/// Counters that connections update and the HTTP endpoints read.
 #[derive(Debug)]
 pub(super) struct Tally {
     pub(super) open: Open,
-    /// Without a server at this moment.
+    /// Connections that are waiting for a server.
     pub(super) held: AtomicU64,
     pub(super) led: AtomicU64,
     pub(super) refused: Counts,
@@ -24,7 +24,7 @@ pub(super) struct Tally {
     pub(super) answered: AtomicU64,
 }
 
-/// Counts a connection as held for as long as this lives: whoever gives up is held no more.
+/// Counts a connection as waiting until dropped.
 pub(super) struct Held<'a>(&'a AtomicU64);
 
 impl Tally {

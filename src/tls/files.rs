@@ -1,8 +1,7 @@
-//! The files of `zookeeper.tls` and `mysql.tls`.
+//! Loads the files named in `zookeeper.tls` and `mysql.tls`.
 //!
-//! They are read for each new connection, so that a certificate that was renewed is used without a restart or a reload. What
-//! worked before is kept: half-written files of a renewal, or a disk that hangs, must not keep an agent with a lease from
-//! reaching ZooKeeper.
+//! Each new connection rereads them, so a renewed certificate needs no restart or reload. The last valid contents are
+//! cached, because half-written files or a hung disk must not keep a lease holder from reaching ZooKeeper.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -17,15 +16,15 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use tokio::time::timeout;
 use tracing::warn;
 
-/// How long the files may take to be read before the last ones are used.
+/// Read timeout, after which the cached contents are used.
 const READING: Duration = Duration::from_millis(200);
 
-/// The text of the files. Its `Debug` hides the key.
+/// The contents of the files. `Debug` hides the key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Material {
-    /// Certificates of the authorities that are trusted, as PEM; nobody else is.
+    /// The only trusted CA certificates, as PEM.
     pub ca: String,
-    /// Our own certificate chain and its key, as PEM.
+    /// The client certificate chain and its key, as PEM.
     pub identity: Option<(String, String)>,
 }
 
@@ -36,10 +35,10 @@ impl fmt::Debug for Material {
 }
 
 impl Material {
-    /// What a client of these files speaks; the name of the server is checked against its certificate.
+    /// Builds a client configuration that verifies the server's certificate and host name.
     ///
     /// # Errors
-    /// What cannot be used; without the file's name.
+    /// One of the files is invalid.
     pub(super) fn client(&self) -> Result<ClientConfig, Unusable> {
         let mut roots = RootCertStore::empty();
         for certificate in certificates(&self.ca).map_err(Unusable::Ca)? {
@@ -56,7 +55,7 @@ impl Material {
     }
 }
 
-/// The beginning of a client that trusts nobody else. It uses the cryptography that the process has chosen, or else what the client crates use.
+/// Returns a builder that trusts only `roots`. Uses the default crypto provider, or aws-lc-rs as the client crates do.
 pub(super) fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     let chosen = CryptoProvider::get_default().cloned();
     let provider = chosen.unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()));
@@ -72,7 +71,7 @@ pub(super) enum Unusable {
     Key(String),
 }
 
-/// All certificates of a PEM text, at least one.
+/// Parses all certificates in `pem`. Fails if there are none.
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match found {
@@ -82,7 +81,7 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     }
 }
 
-/// A file that cannot be used: which key names it, what is wrong, and the mend.
+/// An unusable file, with its configuration key, the problem and a hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {} {what}; hint: {mend}", file.display())]
 pub struct BadFile {
@@ -92,14 +91,14 @@ pub struct BadFile {
     mend: &'static str,
 }
 
-/// The files, and what was last read from them; cheap to clone, and all clones share it.
+/// TLS file paths and their cached contents. Clones are cheap and share the cache.
 #[derive(Clone)]
 pub struct Files {
     named: Arc<Named>,
     last: Arc<Mutex<Option<Arc<Material>>>>,
 }
 
-/// What an operator has named.
+/// The configured paths.
 #[derive(Debug, PartialEq, Eq)]
 struct Named {
     /// `zookeeper.tls` or `mysql.tls`.
@@ -123,38 +122,38 @@ impl PartialEq for Files {
 impl Eq for Files {}
 
 impl Files {
-    /// The files that `section` of the configuration names: `ca_file`, and `cert_file` with its `key_file`. None is opened yet.
+    /// Takes the `ca_file`, `cert_file` and `key_file` of the configuration's `section`. Does not open them.
     #[must_use]
     pub fn new(section: &'static str, ca: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Self {
         Self { named: Arc::new(Named { section, ca, identity }), last: Arc::default() }
     }
 
-    /// The section of the configuration that names them.
+    /// Returns the name of the configuration section.
     #[must_use]
     pub fn section(&self) -> &'static str {
         self.named.section
     }
 
-    /// Whether a certificate of our own is named.
+    /// Returns whether a client certificate is configured.
     #[must_use]
     pub fn has_identity(&self) -> bool {
         self.named.identity.is_some()
     }
 
-    /// The file with our own key.
+    /// Returns the path of the client key.
     #[must_use]
     pub fn key_file(&self) -> Option<&Path> {
         self.named.identity.as_ref().map(|(_, key)| key.as_path())
     }
 
-    /// Each file, by the name that MySQL's client tools have for it.
+    /// Returns each path with its MySQL client option name.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, &Path)> {
         let identity =
             self.named.identity.iter().flat_map(|(chain, key)| [("ssl-cert", &**chain), ("ssl-key", &**key)]);
         std::iter::once(("ssl-ca", &*self.named.ca)).chain(identity)
     }
 
-    /// Reads them now.
+    /// Reads and validates the files.
     ///
     /// # Errors
     /// The first [`BadFile`].
@@ -179,13 +178,13 @@ impl Files {
         }
     }
 
-    /// What a new connection is to use: the files as they are now, or as they were when they last could be used.
+    /// Returns the current contents, or the last valid ones if the files are unusable.
     ///
     /// # Errors
-    /// They cannot be used, and never could.
+    /// The files are unusable and nothing is cached.
     pub async fn current(&self) -> Result<Arc<Material>, BadFile> {
         let files = self.clone();
-        // Beside: a disk that hangs must not hold up the thread that renews a lease.
+        // A hung disk must not block the thread that renews the lease.
         let reading = tokio::task::spawn_blocking(move || files.read());
         let slow = |what: String| self.named.bad("ca_file", &self.named.ca, what, READABLE);
         let read = match timeout(READING, reading).await {

@@ -1,13 +1,12 @@
-//! TLS: the files that an operator names, and what is wrong where a connection does not come about.
+//! Loads TLS certificates and diagnoses failed handshakes.
 //!
-//! What lives here: reading certificates and keys, checking them, and the words for each way in which they fail. What may
-//! not: connections that carry anything, which the client crates make (`src/zookeeper`, `src/mysql`), and decisions.
+//! The connections that carry data are made in `src/zookeeper` and `src/mysql`.
 //!
-//! | module | holds |
+//! | Module | Purpose |
 //! | --- | --- |
-//! | [`files`] | the files of `zookeeper.tls` and `mysql.tls`, read anew for each connection |
-//! | [`words`] | a failed handshake in words, with the mend |
-//! | [`probe`] | a handshake of our own, to find out why somebody else's failed |
+//! | [`files`] | Reads the `zookeeper.tls` and `mysql.tls` files for each connection. |
+//! | [`words`] | Turns a handshake error into a message with a hint. |
+//! | [`probe`] | Repeats a failed handshake to find the cause. |
 
 pub mod files;
 pub mod probe;

@@ -1,4 +1,4 @@
-//! A handshake of our own with a server where somebody else's connection failed: the ZooKeeper client says only that it did.
+//! Diagnostic TLS handshakes. The ZooKeeper client does not report why a connection failed.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio_rustls::TlsConnector;
 use super::files::{Files, trusting};
 use super::words::{self, PLAIN_PORT};
 
-/// What is wrong with TLS at `address` (`host:port`), with these files and within `limit`; none where nothing is found.
+/// Tries a handshake with `address` (`host:port`). Returns the TLS problem, if one is found within `limit`.
 pub async fn fault(address: &str, files: &Files, limit: Duration) -> Option<String> {
     let material = match files.current().await {
         Ok(material) => material,
@@ -26,13 +26,13 @@ pub async fn fault(address: &str, files: &Files, limit: Duration) -> Option<Stri
     let handshake = async {
         let stream = TcpStream::connect(address).await?;
         let mut stream = TlsConnector::from(Arc::new(client)).connect(server, stream).await?;
-        // A server of TLS 1.3 refuses our certificate, or that we have none, only after the handshake.
+        // A TLS 1.3 server rejects a bad or missing client certificate only after the handshake.
         stream.read(&mut [0]).await.map(drop)
     };
     let error = timeout(limit, handshake).await.ok()?.err()?;
     match words::of_io(&error, name, files) {
         Some(found) => Some(found),
-        // A plain ZooKeeper takes the first bytes of TLS for the length of a message, and hangs up.
+        // A plaintext ZooKeeper port reads the first TLS bytes as a message length and disconnects.
         None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
             Some(format!("{address} closed the connection during the TLS handshake; hint: {PLAIN_PORT}"))
         }
@@ -40,10 +40,10 @@ pub async fn fault(address: &str, files: &Files, limit: Duration) -> Option<Stri
     }
 }
 
-/// Whether TLS is spoken at `address`: where we are not to speak it, and were hung up on.
+/// Returns whether `address` uses TLS. This can explain why it closed a plaintext connection.
 pub async fn speaks_tls(address: &str, limit: Duration) -> bool {
     let Ok(server) = ServerName::try_from(host(address).to_owned()) else { return false };
-    // It trusts nobody, so that nothing can be said over it; that it shows a certificate at all is the answer.
+    // With no trusted CA the handshake always fails, but a certificate or an alert proves TLS.
     let client = trusting(RootCertStore::empty()).with_no_client_auth();
     let handshake = async {
         let stream = TcpStream::connect(address).await?;

@@ -1,4 +1,4 @@
-//! A failed handshake in words, with the mend: where this is not done, all that is left is "connection lost".
+//! Messages and hints for failed TLS handshakes, which would otherwise appear as "connection lost".
 
 use std::io;
 
@@ -6,14 +6,14 @@ use rustls::{AlertDescription, CertificateError, Error};
 
 use super::files::Files;
 
-/// What a failed connection says of TLS; none where it says nothing of it (nobody listens, the network, a time limit).
+/// Describes the TLS error inside `error`. Returns `None` for other errors, such as a refused connection or a timeout.
 #[must_use]
 pub fn of_io(error: &io::Error, name: &str, files: &Files) -> Option<String> {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     inner.map(|error| of(error, name, files))
 }
 
-/// What went wrong with the server that we call `name`.
+/// Describes a TLS error on a connection to the server `name`.
 #[must_use]
 pub fn of(error: &Error, name: &str, files: &Files) -> String {
     let section = files.section();
@@ -30,7 +30,7 @@ pub fn of(error: &Error, name: &str, files: &Files) -> String {
     }
 }
 
-/// What a port that turns out not to speak TLS calls for.
+/// The hint for a port that does not use TLS.
 pub(super) const PLAIN_PORT: &str = "use the TLS port (ZooKeeper: secureClientPort), or remove the tls settings";
 
 fn of_certificate(fault: &CertificateError, name: &str, section: &str) -> String {

@@ -1,4 +1,4 @@
-//! The lists that people read and nobody decides by: `history` and `incidents`. Both are bounded.
+//! The bounded `history` and `incidents` lists. No decision depends on them.
 
 use tracing::warn;
 use zookeeper_client::Error;
@@ -14,16 +14,15 @@ pub const KEPT_HISTORY: usize = 500;
 /// How many incidents are kept.
 pub const KEPT_INCIDENTS: usize = 200;
 
-/// At the most so many nodes go in one call of [`Writer::prune`]: a flood of incidents must not become one of
-/// deletions.
+/// Maximum deletions per list in one [`Writer::prune`], so that a flood of incidents causes no flood of deletions.
 const PRUNED_AT_ONCE: usize = 100;
 
 impl Writer {
-    /// Removes the oldest incidents and role changes beyond [`KEPT_INCIDENTS`] and [`KEPT_HISTORY`], some at a time,
-    /// and returns how many. Any number of agents may do so at the same time.
+    /// Deletes a batch of the oldest records beyond [`KEPT_INCIDENTS`] and [`KEPT_HISTORY`], and returns their number.
+    /// Several agents may prune concurrently.
     ///
     /// # Errors
-    /// In words. Nothing depends on it; the next call goes on.
+    /// A ZooKeeper call failed. This is harmless, because the next call continues.
     pub async fn prune(&self) -> Result<usize, String> {
         let live = self.link.live()?;
         let mut removed = 0;
@@ -44,29 +43,29 @@ impl Writer {
         Ok(removed)
     }
 
-    /// The newest `count` role changes, oldest first. Records that cannot be read are left out and logged.
+    /// Returns the newest `count` role changes, oldest first. Logs and skips unreadable records.
     ///
     /// # Errors
-    /// ZooKeeper could not be read; in words.
+    /// ZooKeeper cannot be read.
     pub async fn history(&self, count: usize) -> Result<Vec<HistoryRecord>, String> {
         self.newest(HISTORY, count).await
     }
 
-    /// The newest `count` incidents, oldest first. Records that cannot be read are left out and logged.
+    /// Returns the newest `count` incidents, oldest first. Logs and skips unreadable records.
     ///
     /// # Errors
-    /// ZooKeeper could not be read; in words.
+    /// ZooKeeper cannot be read.
     pub async fn incidents(&self, count: usize) -> Result<Vec<Incident>, String> {
         self.newest(INCIDENTS, count).await
     }
 
-    /// Where no cluster has our name and others are there: that, in words. None, too, where the list of them cannot be read.
+    /// Returns a message if our cluster is missing but others exist. Returns `None` if the root cannot be listed.
     pub async fn misnamed(&self) -> Option<String> {
         let (root, ours) = self.tree.base().rsplit_once('/')?;
         let root = if root.is_empty() { "/" } else { root };
         let live = self.link.live().ok()?;
         let (mut names, _) = live.limited(live.client.get_children(root)).await.ok()?;
-        // ZooKeeper's own, below `/`.
+        // `/zookeeper` is a system node.
         names.retain(|name| name != "zookeeper");
         names.sort_unstable();
         let misnamed = !names.is_empty() && names.iter().all(|name| name != ours);
@@ -94,7 +93,7 @@ impl Writer {
     }
 }
 
-/// The numbered nodes in `directory` with their paths, oldest first. By number, not by name: epochs are not padded.
+/// Returns the number and path of each node in `directory`, oldest first. Sorts numerically, as epochs are not padded.
 async fn listed(live: &Live, tree: &Tree, directory: &str) -> Result<Vec<(u64, String)>, String> {
     let parent = tree.directory(directory);
     let names = match live.limited(live.client.get_children(&parent)).await {

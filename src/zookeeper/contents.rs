@@ -1,4 +1,4 @@
-//! What was read, put into the core's picture of the ensemble.
+//! Applies read results to the core's ZooKeeper snapshot.
 
 use serde::de::DeserializeOwned;
 use tracing::warn;
@@ -10,16 +10,15 @@ use crate::core::time::Moment;
 use crate::core::timing::sent_by;
 use crate::core::view::{Ensemble, Node, Seen};
 
-/// What stands at a node.
+/// The result of reading a node.
 #[derive(Debug)]
 pub(super) enum Answer {
     Here(Vec<u8>, Stat),
     Absent,
-    /// There may be one, but we are not allowed to read it.
+    /// Permission denied. The node may exist.
     Denied,
 }
 
-/// Puts `answer` into `ensemble`.
 pub(super) fn apply(ensemble: &mut Ensemble, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
     match path {
         Path::Topology => put(&mut ensemble.topology, answer, now, |bytes| tree.topology(bytes)),
@@ -43,7 +42,7 @@ pub(super) fn apply(ensemble: &mut Ensemble, tree: &Tree, path: &Path, answer: &
             let before = ensemble.locks.remove(sequence);
             ensemble.locks.extend(listed(before, path, answer, now).map(|seen| (*sequence, seen)));
         }
-        // Nobody decides by these.
+        // No decision depends on these.
         Path::NewLock | Path::NewIncident | Path::History(_) => {}
     }
 }
@@ -85,8 +84,8 @@ fn listed<T: DeserializeOwned>(before: Option<Seen<T>>, path: &Path, answer: &An
     }
 }
 
-/// The moment is kept as long as the node is the same in the same version, however often it is read: the waiting for
-/// a lease counts from it, and must not begin anew because of a reconnection.
+/// Keeps `first_seen` while the node and its version are unchanged. The wait for a lease starts at that time, and a
+/// reconnect must not restart it.
 fn seen<T>(before: Option<Seen<T>>, record: T, stat: &Stat, now: Moment) -> Seen<T> {
     let first_seen = before
         .filter(|before| (before.created, before.version) == (stat.czxid, stat.version))
@@ -137,7 +136,7 @@ mod tests {
         assert_eq!(read(here(LEASE, 9, 4), 400), Moment(400), "another node with the same version");
     }
 
-    /// The ensemble elected for two seconds, and its followers had a renewal of before in their logs.
+    /// A two-second ZooKeeper election delays a renewal that the followers had already logged.
     #[test]
     fn a_renewal_that_is_seen_after_a_break_counts_from_when_it_was_sent() {
         let tree = Tree::new("/mysql-ha", "orders");

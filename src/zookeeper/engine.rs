@@ -1,11 +1,12 @@
-//! One client of the crate, connected to one member, on a runtime of its own, so that it can be ended at any moment.
+//! A client connected to one ZooKeeper server. It has its own runtime, so it can be stopped at any time.
 //!
-//! Left to itself the crate reconnects by trying the members one after another: a dead one costs it `op_timeout` in each
-//! round, and between two rounds it pauses, from 100 ms for each member up to several seconds. Where the ensemble's
-//! leader dies every agent loses its connection at once, and the slowest to come back makes the failover wait
-//! (measured: 600 ms, and 4.3 s in all). So the session is resumed by a new client as soon as some member lets us in
-//! ([`accepting`] asks all at once). The old client has to be *ended* before: it would resume the session too, and ZooKeeper
-//! then declares it moved under the new client's feet. The crate has no way to end one that is connecting; its runtime has.
+//! The crate reconnects by trying servers in turn. A dead server costs `op_timeout` per round, and the backoff between
+//! rounds grows from 100 ms per server to several seconds. When the ZooKeeper leader dies, all agents disconnect, and
+//! the slowest reconnect delays the failover (measured: 600 ms, and 4.3 s in total). We therefore probe all servers at
+//! once with [`accepting`], and resume the session with a new client.
+//!
+//! The old client must stop first. Otherwise it also resumes the session, and the new client gets "session moved". Only
+//! shutting down its runtime can stop a client that is connecting.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -16,25 +17,25 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use zookeeper_client::{Client, Connector, Error};
 
-/// Members that accept within this time of the first are chosen from.
+/// How long to wait for more servers after a usable one has accepted.
 const TOGETHER: Duration = Duration::from_millis(5);
-/// Where all that have accepted are avoided, the others have this part of the limit: a tenth of a second by default.
+/// If only avoided servers have accepted, wait `limit / FOR_OTHERS` for others (100 ms by default).
 const FOR_OTHERS: u32 = 12;
-/// How long a member that hung up comes last: it has no quorum, and may have one in a moment.
+/// How long to avoid a server that closed the connection. It has no quorum, but may soon have one.
 const HUNG_UP_FOR: Duration = Duration::from_secs(1);
-/// How long a member that accepted a connection and then said nothing comes last.
+/// How long to avoid a server that accepted a connection but did not respond.
 const SILENT_FOR: Duration = Duration::from_secs(30);
-/// How long one comes last that contradicted the ensemble: until an operator has mended it.
+/// How long to avoid a server with inconsistent data. An operator has to repair it.
 const DOUBTED_FOR: Duration = Duration::from_secs(600);
 
-/// The client and what it runs on.
+/// A client and its runtime.
 #[derive(Debug)]
 pub(super) struct Engine {
     runtime: Option<Runtime>,
     pub(super) client: Client,
 }
 
-/// Ended as soon as it is dropped: a client that never connected.
+/// Shuts the runtime down on drop, which stops a client that never connected.
 struct Starting(Option<Runtime>);
 
 impl Drop for Starting {
@@ -45,19 +46,17 @@ impl Drop for Starting {
     }
 }
 
-/// Why a member could not be used.
+/// Why connecting to a server failed.
 #[derive(Debug)]
 pub(super) enum NotStarted {
-    /// It let us in and said nothing within the limit.
+    /// The server accepted but did not respond in time.
     Silent,
-    /// What the crate says.
     Client(Error),
-    /// What the system says.
     System(std::io::Error),
 }
 
 impl Engine {
-    /// Connects to `member`, with TLS where `secure`, within `limit`.
+    /// Connects to `member` within `limit`, using TLS if `secure`.
     ///
     /// # Errors
     /// See [`NotStarted`].
@@ -84,14 +83,12 @@ impl Engine {
         }
     }
 
-    /// Lets go of the client, and with it of the session where it is not detached; what the client runs on stays until the
-    /// program ends.
+    /// Drops the client, which closes the session unless it is detached. Leaks the runtime.
     pub(super) fn release(mut self) {
         std::mem::forget(self.runtime.take());
     }
 
-    /// Ends the client where it stands; the session stays. Nobody may be waiting for its watches any more: the crate
-    /// panics there.
+    /// Stops the client but keeps the session. The crate panics if a task still waits on one of its watches.
     pub(super) fn end(mut self) {
         drop(Starting(self.runtime.take()));
     }
@@ -99,32 +96,32 @@ impl Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        // Not ended: the program ends, and with it somebody who may still wait for a watch.
+        // Leak the runtime: the process is exiting, and a task may still wait on a watch.
         std::mem::forget(self.runtime.take());
     }
 }
 
-/// Which members come last for a while.
+/// Servers to try last, and until when.
 #[derive(Debug, Default)]
 pub(super) struct Avoided(HashMap<String, Instant>);
 
 impl Avoided {
-    /// It let us in and said nothing.
+    /// Records that the server accepted but did not respond.
     pub(super) fn silent(&mut self, member: &str) {
         self.avoid(member, SILENT_FOR);
     }
 
-    /// It let us in and ended the connection.
+    /// Records that the server accepted and then closed the connection.
     pub(super) fn hung_up(&mut self, member: &str) {
         self.avoid(member, HUNG_UP_FOR);
     }
 
-    /// What it says is not what the ensemble's leader knows.
+    /// Records that the server's data differs from the leader's.
     pub(super) fn doubted(&mut self, member: &str) {
         self.avoid(member, DOUBTED_FOR);
     }
 
-    /// The longest reason counts.
+    /// Keeps the later deadline.
     fn avoid(&mut self, member: &str, length: Duration) {
         let until = Instant::now() + length;
         let known = self.0.entry(member.to_owned()).or_insert(until);
@@ -136,8 +133,8 @@ impl Avoided {
     }
 }
 
-/// Asks all members at once and gives those that accept a connection, the quickest first and the avoided ones last;
-/// none where nobody accepts within `limit`. Names that do not resolve are passed over.
+/// Probes all servers concurrently. Returns those that accept within `limit`, fastest first and avoided ones last.
+/// Skips names that do not resolve.
 pub(super) async fn accepting(members: &[String], avoided: &Avoided, limit: Duration) -> Vec<String> {
     let mut trying = JoinSet::new();
     for member in members.iter().cloned() {
@@ -149,8 +146,8 @@ pub(super) async fn accepting(members: &[String], avoided: &Avoided, limit: Dura
     quickest(trying, avoided, limit).await
 }
 
-/// Those of `trying` that accept, until some are there that are worth a try. The nearest member may be the one that hangs or has no quorum:
-/// alone on the list it would be tried again and again.
+/// Collects accepting servers until one is worth trying. The fastest alone is not enough: if it hangs or has no quorum,
+/// it would be retried forever.
 async fn quickest(mut trying: JoinSet<Option<String>>, avoided: &Avoided, limit: Duration) -> Vec<String> {
     let all = trying.len();
     let mut accepted: Vec<String> = Vec::new();
@@ -158,7 +155,7 @@ async fn quickest(mut trying: JoinSet<Option<String>>, avoided: &Avoided, limit:
     while let Ok(Some(answer)) = timeout(wait, trying.join_next()).await {
         if let Ok(Some(member)) = answer {
             accepted.push(member);
-            // Where there is a quorum one of its members is in every majority: no election waits for a dead host.
+            // Every majority contains a quorum member, so there is no need to wait for a dead host.
             let worth_a_try = accepted.len() * 2 > all || accepted.iter().any(|member| !avoided.is(member));
             wait = if worth_a_try { TOGETHER } else { limit / FOR_OTHERS };
         }
@@ -193,7 +190,7 @@ mod tests {
     async fn the_nearest_member_keeps_the_others_from_the_list_only_while_it_is_good() {
         let mut avoided = Avoided::default();
         avoided.doubted("near");
-        // A shorter reason does not end a longer one.
+        // A shorter penalty must not replace a longer one.
         avoided.hung_up("near");
         assert!(avoided.0["near"] > Instant::now() + SILENT_FOR);
         let mut trying = JoinSet::new();

@@ -31,87 +31,87 @@ use crate::core::view::Held;
 /// `master` is created and deleted, never rewritten.
 const MASTER_VERSION: i32 = 0;
 
-/// What the record says from the next renewal on, as the core wants it.
+/// The values that the core wants in the next renewal.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Wanted<'a> {
-    /// The server takes writes, or is about to.
+    /// The server is writable, or is about to be.
     pub opened: bool,
-    /// The pause it carries.
+    /// The pause to record in the lease.
     pub pause: Option<&'a PauseTerm>,
-    /// P (`proof_ms`); none: as it is.
+    /// The failsafe window (`proof_ms`). `None` keeps the current one.
     pub proof: Option<Duration>,
 }
 
-/// What became of a renewal.
+/// The result of a renewal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Renewal {
-    /// Acknowledged, or read back as done.
+    /// Confirmed by the response or by reading the node back.
     Renewed {
-        /// From sending it to its acknowledgement.
+        /// Time from sending to confirmation.
         took: Duration,
     },
     /// We hold no lease.
     NotHeld,
-    /// The lease is certainly ours no more: [`LeaseKeeper::held`] is none from now on.
+    /// The lease is definitely lost. [`LeaseKeeper::held`] is now `None`.
     Lost {
-        /// What was found, in words.
+        /// The cause.
         why: String,
     },
-    /// Our `master` belongs to an earlier session and will vanish with it: it must be made anew (with the lease, in one
-    /// transaction) before the lease can be renewed. The lease holds until its end.
+    /// An earlier session owns our `master` node. Renewals resume once a transaction recreates it and writes the lease.
+    /// The lease stays valid until it expires.
     OtherSession,
-    /// No answer. The lease holds until its end; the next renewal looks first what became of this one.
+    /// No response. The lease stays valid until it expires. The next renewal first resolves this one.
     Unknown {
-        /// What happened, in words.
+        /// The cause.
         why: String,
     },
-    /// Certainly without effect. The lease holds until its end.
+    /// Definitely not applied. The lease stays valid until it expires.
     NotDone {
-        /// Why, in words.
+        /// The cause.
         why: String,
     },
 }
 
-/// A write of the lease that was sent.
+/// A lease write that was sent.
 #[derive(Debug, Clone)]
 struct Attempt {
     record: Lease,
     sent: Moment,
-    /// The session that owns our `master` when this has taken effect.
+    /// The session that owns our `master` once this write is applied.
     session: i64,
 }
 
-/// The lease as our last write that is known to have taken effect left it.
+/// The lease as of our last confirmed write.
 #[derive(Debug)]
 struct Hold {
     last: Attempt,
     version: i32,
-    /// Sent since, and nobody knows what became of it.
+    /// A later write whose outcome is unknown.
     pending: Option<Attempt>,
 }
 
-/// A transaction that was to give us a lease, and nobody knows what became of it.
+/// A lease acquisition whose outcome is unknown.
 #[derive(Debug)]
 struct Claim {
     attempt: Attempt,
-    /// The lease's, where it has taken effect.
+    /// The lease node's version if the write was applied.
     version: i32,
 }
 
-/// What the mutex guards: never both.
+/// At most one of the fields is set.
 #[derive(Debug, Default)]
 struct Slot {
     hold: Option<Hold>,
     claim: Option<Claim>,
 }
 
-/// What the node says about a pending attempt.
+/// The result of resolving a pending write.
 enum Settled {
     /// The lease is ours, and nothing is pending.
     Ours,
-    /// Another's, or given up.
+    /// The lease was taken over, deleted or released.
     Lost(String),
-    /// It could not be read.
+    /// The node could not be read.
     Unknown(String),
 }
 
@@ -129,34 +129,33 @@ pub struct LeaseKeeper {
 }
 
 impl LeaseKeeper {
-    /// For the process `instance` of the agent `name`, whose observations ride along as `own`.
+    /// Creates the keeper for process `instance` of agent `name`. Renewals also publish the agent record through `own`.
     #[must_use]
     pub fn new(writer: Writer, own: Arc<Name>, name: String, instance: String, clock: Clock) -> Self {
         let (slot, held) = (Mutex::default(), watch::Sender::new(None));
         LeaseKeeper { writer, own, clock, name, instance, slot, held, until: Arc::default() }
     }
 
-    /// Our lease as the core sees it. None: never had, released, or certainly lost. One that ran out stays here: its
-    /// end is in it.
+    /// Subscribes to the local lease. `None` means never held, released or lost. An expired lease remains `Some`.
     #[must_use]
     pub fn held(&self) -> watch::Receiver<Option<Held>> {
         self.held.subscribe()
     }
 
-    /// The lease's end ([`Held::until`]) in nanoseconds, 0 for none: for fencing, which must wait for no lock.
+    /// Returns the expiry ([`Held::until`]) in nanoseconds, or 0 without a lease. Fencing must read it without locking.
     #[must_use]
     pub fn until(&self) -> Arc<AtomicU64> {
         self.until.clone()
     }
 
-    /// Renews the lease, in one transaction: our `master` is there, `lease` has exactly the version that our last
-    /// write produced; `agents/<name>` rides along. `wanted` is what the record says from now on.
+    /// Renews the lease with the values in `wanted`. One transaction checks that `master` exists, requires the `lease`
+    /// version of our last write, and updates `agents/<name>`.
     ///
-    /// Waits for nothing but ZooKeeper. At the worst for three calls: what became of the last one, this one, and what
-    /// became of this one.
+    /// Waits only for ZooKeeper: to resolve the previous write, to send this one, and to resolve it if the reply is
+    /// lost.
     ///
-    /// A pause makes the lease as long as what is left of that pause; the first renewal without it makes it T again, and
-    /// from sending that on nobody may rely on more (the others may have seen it). The same holds for a smaller P.
+    /// A pause extends the TTL to the rest of the pause. The next renewal without it restores the normal TTL. A shorter
+    /// TTL or failsafe window applies as soon as it is sent, because other agents may have seen it.
     pub async fn renew(&self, agent: &AgentRecord, watermark: &GtidSet, wanted: Wanted<'_>) -> Renewal {
         let mut guarded = self.slot.lock().await;
         let Slot { hold: slot, claim } = &mut *guarded;
@@ -181,8 +180,8 @@ impl LeaseKeeper {
             return self.in_another_session(&live, slot, agent).await;
         }
         let last = &hold.last.record;
-        // Opened once is opened for the whole hold: a decision from before the hold may still be around. The watermark is never
-        // smaller than before: what was acknowledged once stays so, also when this process has seen no heartbeat yet.
+        // Never clear `opened`: `wanted` may predate the acquisition. Never shrink the watermark: earlier
+        // acknowledgements still count even if this process has seen no heartbeat yet.
         let record = Lease {
             sequence: last.sequence + 1,
             opened: last.opened || wanted.opened,
@@ -194,10 +193,9 @@ impl LeaseKeeper {
         self.renewed(&live, slot, outcome).await
     }
 
-    /// The session in which we held the lease is over. Nothing is renewed until `master` is ours again, so nothing would ever
-    /// tell us that another has taken the lease meanwhile (the answer to our last renewal came, and there is none
-    /// pending to be settled): it is looked at here, or the hold would stay for ever, and with it our observation as
-    /// it was when the session began: the primary took a replica that followed it for one that is gone (found by chaos).
+    /// Checks for a takeover after the session that held the lease has ended. No renewal can detect one, because none
+    /// is sent until we own `master` again. Without this check the local lease and our agent record would stay stale
+    /// forever. In a chaos run, that made the primary treat a healthy replica as gone.
     async fn in_another_session(&self, live: &Live, slot: &mut Option<Hold>, agent: &AgentRecord) -> Renewal {
         let Some(hold) = slot.as_ref() else { return Renewal::NotHeld };
         let why = match live.read_back(&self.writer.tree.node(&Path::Lease)).await {
@@ -213,11 +211,11 @@ impl LeaseKeeper {
         Renewal::Lost { why }
     }
 
-    /// Sends the renewal, again without its passenger where that is the reason of a rejection.
+    /// Sends the renewal. If the agent record causes a rejection, retries by recreating or omitting that record.
     async fn send(&self, live: &Live, hold: &mut Hold, record: Lease, agent: &AgentRecord) -> Outcome {
         let mut passenger = self.own.carried(agent, live);
         loop {
-            // The moment before the call, never that of the answer: the others' wait begins in between.
+            // Count from before the call. Other agents may start their wait before the response arrives.
             let sent = (self.clock)();
             let record = Lease { sent: Some(Sent::new(&self.instance, sent)), ..record.clone() };
             let mut ops = vec![
@@ -225,7 +223,7 @@ impl LeaseKeeper {
                 Op::Set(Path::Lease, Record::Lease(record.clone()), hold.version),
             ];
             ops.extend(passenger.clone());
-            // Noted before the call, so that a caller who gives up in mid-call leaves behind that it was made.
+            // Record the attempt first, in case the caller cancels this future.
             hold.pending = Some(Attempt { record, sent, session: live.id });
             self.publish(Some(hold));
             match self.writer.transact(live, &ops).await {
@@ -276,11 +274,13 @@ impl LeaseKeeper {
         }
     }
 
-    /// Executes a transaction of the core. One that writes `lease` goes through the keeper: while we hold the lease,
-    /// the version and the sequence number are the keeper's in place of the given ones (renewals have gone on since
-    /// the core looked). Done, it begins or continues the hold, or ends it when it says `released`; its lost answer is
-    /// read back here, so that [`Outcome::Unknown`] is left only where even that failed: with the connection the answer is
-    /// lost as a rule, and so is this way to ask. The next call finds out.
+    /// Executes a transaction for the core.
+    ///
+    /// While we hold the lease, a write to `lease` gets the keeper's version and sequence number, because renewals have
+    /// continued since the core's snapshot. On success it acquires, extends or releases the local lease.
+    ///
+    /// After a lost response the node is read back. If that is inconclusive, usually because the connection is down,
+    /// the result is [`Outcome::Unknown`] and the next call resolves it.
     pub async fn commit(&self, write: &Write) -> Outcome {
         if lease_of(&write.ops).is_none() {
             return self.writer.commit(write).await;
@@ -293,7 +293,7 @@ impl LeaseKeeper {
         };
         match self.pick_up(&live, slot, claim).await {
             Ok(false) => {}
-            // What is to be written now was decided without the lease that we have.
+            // The core planned this write without knowing that we hold the lease.
             Ok(true) => {
                 return Outcome::NotDone { why: "an earlier transaction already acquired the lease".to_owned() };
             }
@@ -318,14 +318,13 @@ impl LeaseKeeper {
         };
         let keeps = record.name == self.name && !record.released;
         if !keeps {
-            // Another may open as soon as this has landed, and no answer tells when: nothing may rely on the lease
-            // from here on.
+            // Stop relying on the lease now. Another server may enable writes before the response arrives.
             self.publish(None);
         }
         let creates = ops.iter().any(|op| matches!(op, Op::Create(Path::Master, _)));
         let session = slot.as_ref().filter(|_| !creates).map_or(live.id, |hold| hold.last.session);
         let attempt = Attempt { record, sent, session };
-        // Before the call, as with a renewal.
+        // Record the attempt first, in case the caller cancels this future.
         match slot.as_mut() {
             Some(hold) => hold.pending = Some(attempt.clone()),
             None => *claim = keeps.then(|| Claim { attempt: attempt.clone(), version }),
@@ -347,7 +346,7 @@ impl LeaseKeeper {
                     hold.pending = None;
                 }
             }
-            // What it left pending is settled ahead of the next call. A release may have landed.
+            // Publish nothing, since a release may have been applied. The next call resolves it.
             Outcome::Unknown { .. } => return outcome,
         }
         *claim = None;
@@ -355,7 +354,7 @@ impl LeaseKeeper {
         outcome
     }
 
-    /// What became of a transaction that wrote `record` as `version` of the lease.
+    /// Determines the outcome of a transaction that wrote `record` as `version` of the lease.
     async fn read_back(&self, live: &Live, ops: &[Op], record: &Lease, version: i32, why: String) -> Outcome {
         warn!(event = "lease_unknown", why, "no response to a lease update; reading the lease back");
         let found = match live.read_back(&self.writer.tree.node(&Path::Lease)).await {
@@ -367,23 +366,23 @@ impl LeaseKeeper {
                 info!(event = "lease_known", "the lease update was applied");
                 done(ops)
             }
-            // The version ahead of ours, or no node where ours creates it: nobody has written, neither have we.
+            // The node still has the previous version, or is still missing, so nothing was written.
             Some((_, stat)) if stat.version == version - 1 => {
                 Outcome::NotDone { why: format!("the lease update was not applied: {why}") }
             }
             None if version == 0 => Outcome::NotDone { why: format!("the lease update was not applied: {why}") },
-            // Another has written since, perhaps on top of ours.
+            // Another agent has written since, possibly after our write.
             _ => Outcome::Unknown { why },
         }
     }
 
-    /// Finds out what became of a claim whose answer was lost, where there is one; whether it has given us the lease. That is held then
-    /// as if the answer had come: until the same end, which counts from before the claim was sent.
+    /// Resolves a pending claim and returns whether it acquired the lease. The TTL counts from before the claim was
+    /// sent.
     async fn pick_up(&self, live: &Live, slot: &mut Option<Hold>, claim: &mut Option<Claim>) -> Result<bool, String> {
         let Some(Claim { attempt, version }) = claim else { return Ok(false) };
         let found = live.read_back(&self.writer.tree.node(&Path::Lease)).await.map_err(|error| error.to_string())?;
         let ours = found.is_some_and(|(bytes, stat)| stat.version == *version && holds(&bytes, &attempt.record));
-        // What does not stand there now cannot take effect any more: see `settle`.
+        // A claim that is not visible now can no longer be applied. See `settle`.
         let Some(Claim { attempt, version }) = claim.take().filter(|_| ours) else { return Ok(false) };
         info!(event = "lease_known", "lease acquisition confirmed after a lost response");
         *slot = Some(Hold { last: attempt, version, pending: None });
@@ -391,7 +390,7 @@ impl LeaseKeeper {
         Ok(true)
     }
 
-    /// Finds out what became of a pending attempt, where there is one.
+    /// Resolves the pending write, if any.
     async fn settle(&self, live: &Live, slot: &mut Option<Hold>) -> Settled {
         let Some(hold) = slot.as_mut() else { return Settled::Ours };
         let Some(pending) = &hold.pending else { return Settled::Ours };
@@ -406,8 +405,8 @@ impl LeaseKeeper {
                 }
                 "this agent released the lease".to_owned()
             }
-            // It has not taken effect, and it cannot do so any more: the session's calls are executed in their order,
-            // and those sent through a member that the session has left are refused.
+            // The write can no longer be applied. ZooKeeper executes a session's calls in order, and rejects those sent
+            // through a server that the session has left.
             Ok(Some((_, stat))) if stat.version == hold.version => {
                 hold.pending = None;
                 self.publish(slot.as_ref());
@@ -427,7 +426,7 @@ impl LeaseKeeper {
 
     fn publish(&self, hold: Option<&Hold>) {
         let held = hold.map(Hold::held);
-        // Fencing reads this one; it is never behind what the core sees.
+        // Fencing reads this value. Store it first, so that it never lags behind the core's.
         self.until.store(held.as_ref().map_or(0, |held| held.until.0), Ordering::Release);
         self.held.send_if_modified(|before| {
             let changed = *before != held;
@@ -439,13 +438,13 @@ impl LeaseKeeper {
 
 impl Attempt {
     fn until(&self) -> Moment {
-        // Two clocks may differ by 2 % of the time they measure.
+        // Allows for 2% clock drift.
         self.sent + lease_length(Duration::from_millis(self.record.ttl_ms))
     }
 }
 
-/// P from the next renewal on. Until we have opened the holder before us may write on acknowledgements, and whoever
-/// replaces our record must wait for those too.
+/// Returns the failsafe window for the next renewal. It cannot shrink before we enable writes: the previous holder may
+/// still be in failsafe mode, and our successor must wait for that too.
 fn proof_ms(last: &Lease, wanted: Option<Duration>) -> u64 {
     let Some(wanted) = wanted.map(|wanted| u64::try_from(wanted.as_millis()).unwrap_or(u64::MAX)) else {
         return last.proof_ms;
@@ -453,15 +452,14 @@ fn proof_ms(last: &Lease, wanted: Option<Duration>) -> u64 {
     if last.opened { wanted } else { wanted.max(last.proof_ms) }
 }
 
-/// The lease with this pause and the length that goes with it.
+/// Returns the lease with `pause` and the matching TTL.
 fn with_pause(last: &Lease, pause: Option<&PauseTerm>, granted: Duration, now: Moment) -> Lease {
     let ms = |length: Duration| u64::try_from(length.as_millis()).unwrap_or(u64::MAX).min(Lease::FOREVER_MS);
     let (ttl_ms, paused) = match (pause, &last.paused) {
         (Some(pause), _) => (ms(pause.until.until(now).max(granted)), Some(pause.operation.clone())),
         (None, Some(_)) => (ms(granted), None),
-        // The session may have been granted another length since this record was made (a restart with another
-        // `session_timeout`, or a change of the ensemble's limits). We go by the shorter of the two until this write is known
-        // to have taken effect ([`Hold::held`]), the others by whichever they see.
+        // The granted timeout can change with `session_timeout` or the ensemble's limits. We use the shorter TTL until
+        // this write is confirmed ([`Hold::held`]). Other agents use the one they see.
         (None, None) => (ms(granted), None),
     };
     Lease { ttl_ms, paused, ..last.clone() }
@@ -470,7 +468,7 @@ fn with_pause(last: &Lease, pause: Option<&PauseTerm>, granted: Duration, now: M
 impl Hold {
     fn held(&self) -> Held {
         let record = &self.last.record;
-        // A shorter lease that was sent may be what the others count by already, whatever became of its answer.
+        // Other agents may already be using a shorter TTL from the pending write.
         let until = self.pending.as_ref().map_or(self.last.until(), |pending| self.last.until().min(pending.until()));
         let smaller =
             self.pending.as_ref().map_or(record.proof_ms, |pending| record.proof_ms.min(pending.record.proof_ms));
@@ -486,7 +484,7 @@ impl Hold {
     }
 }
 
-/// Who has the lease that is ours no more, in words; none: its node is gone.
+/// Describes what happened to a lost lease. `node` is `None` if it was deleted.
 fn whose(node: Option<&[u8]>) -> String {
     match node.map(decode::<Lease>) {
         Some(Ok(other)) => format!("{} holds the lease in epoch {}", other.name, other.epoch),
@@ -495,7 +493,6 @@ fn whose(node: Option<&[u8]>) -> String {
     }
 }
 
-/// The lease that `ops` write.
 fn lease_of(ops: &[Op]) -> Option<&Lease> {
     ops.iter().find_map(|op| match op {
         Op::Set(Path::Lease, Record::Lease(lease), _) | Op::Create(Path::Lease, Record::Lease(lease)) => Some(lease),
@@ -503,8 +500,8 @@ fn lease_of(ops: &[Op]) -> Option<&Lease> {
     })
 }
 
-/// Puts the hold's version, the next sequence number and the moment of sending into the write of the lease in `ops`; the
-/// record it writes, and the version that the node then has.
+/// Sets the expected version, sequence number and send time of the lease write in `ops`. Returns the record and the
+/// node's resulting version.
 fn continued(ops: &mut [Op], hold: Option<&Hold>, sent: Sent) -> Option<(Lease, i32)> {
     ops.iter_mut().find_map(|op| match op {
         Op::Set(Path::Lease, Record::Lease(lease), version) => {
@@ -523,12 +520,12 @@ fn continued(ops: &mut [Op], hold: Option<&Hold>, sent: Sent) -> Option<(Lease, 
     })
 }
 
-/// Whether the node's content is this very attempt.
+/// Returns whether the node contains exactly this attempt.
 fn holds(bytes: &[u8], attempt: &Lease) -> bool {
     decode::<Lease>(bytes).is_ok_and(|lease| lease == *attempt)
 }
 
-/// The outcome of `ops` that were read back as done.
+/// Builds the outcome for `ops` that were confirmed by reading back.
 fn done(ops: &[Op]) -> Outcome {
     let (mut created, mut versions) = (Vec::new(), Vec::new());
     for op in ops {

@@ -1,14 +1,14 @@
-//! The tree in ZooKeeper: the only user of the client crate.
+//! The ZooKeeper adapter, and the only user of the client crate.
 //!
-//! What lives here: the session ([`session`], on clients that `engine` starts and ends), where records stand and how they are written down ([`tree`]), the view
-//! that follows them ([`viewer`]), transactions ([`writer`]), the lease while we hold it ([`lease_keeper`]), our own
-//! name among the agents ([`name`]) and the bounded lists that nobody decides by ([`archive`]). What may not: a
-//! decision (the core decides; here it is read and written), and anything that the client side alone has no need for
-//! (this module is also built without the feature `agent`): the clock is passed in.
+//! It covers the [`session`], node paths and encoding ([`tree`]), the watched snapshot ([`viewer`]), transactions
+//! ([`writer`]), the lease ([`lease_keeper`]), agent registration ([`name`]) and history and incidents ([`archive`]).
+//! Decisions belong in the core. This module also builds without the `agent` feature, so the clock is passed in.
 //!
-//! Three rules hold everywhere: every call has a limit of its own, because the crate queues without bound while it is
-//! disconnected; a write without an answer is *unknown*, never failed; and nothing is read back without a `sync`
-//! ahead of it, because the member that answers need not be the one that was asked before.
+//! Three rules apply throughout:
+//!
+//! - Every call has a timeout, because the crate queues calls indefinitely while disconnected.
+//! - A write without a response is *unknown*, never failed.
+//! - Every read-back follows a `sync`, because a different server may answer it.
 
 mod acl;
 pub mod archive;
@@ -23,5 +23,5 @@ pub mod tree;
 pub mod viewer;
 pub mod writer;
 
-/// Reads the one clock that decisions use ([`crate::core::time`]).
+/// Reads the clock that all decisions use ([`crate::core::time`]).
 pub type Clock = fn() -> crate::core::time::Moment;

@@ -1,4 +1,4 @@
-//! Our own name among the agents: taking it at the start, and publishing observations under it.
+//! Registers this agent's name and publishes its observations.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -18,16 +18,16 @@ use crate::core::records::AgentRecord;
 use crate::core::time::Moment;
 use crate::core::view::Ensemble;
 
-/// Any version: nobody else writes this node as long as the name is ours.
+/// Matches any version. We are the node's only writer while we own the name.
 const ANY: i32 = -1;
 
-/// How often in a row what was read just now may be refused as no longer true.
+/// Maximum retries of a write that conflicts with what was just read.
 const TRIES: u32 = 20;
 
-/// Why the name could not be taken.
+/// Why the name could not be registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Another agent uses it (exit code 5).
+    /// Another agent uses the name (exit code 5).
     #[error(
         "another agent named \"{name}\" is running ({other}); \
          hint: set a unique `name`, or stop the other agent and wait for its session to expire"
@@ -35,24 +35,23 @@ pub enum NameError {
     Taken {
         /// The name.
         name: String,
-        /// Who uses it, as far as can be read.
+        /// A description of the other agent.
         other: String,
     },
-    /// The server does not allow it.
+    /// ZooKeeper rejected the request.
     #[error("creating {node}: {why}")]
     Refused {
         /// The node.
         node: String,
-        /// Why.
+        /// The cause.
         why: Refusal,
     },
-    /// ZooKeeper did not answer. To be tried again when it is connected; a name that was taken without our knowing is
-    /// then found to be ours.
+    /// ZooKeeper did not respond. Retry once connected. The retry detects if this attempt succeeded.
     #[error("registering the agent name: {0}")]
     NoAnswer(String),
 }
 
-/// `agents/<name>`, our own.
+/// This agent's `agents/<name>` node.
 #[derive(Debug)]
 pub struct Name {
     writer: Writer,
@@ -60,13 +59,13 @@ pub struct Name {
     name: String,
     /// See [`Name::after`].
     predecessor: Option<String>,
-    /// The session in which it was taken; 0 for none.
+    /// The session that registered the name, or 0.
     session: AtomicI64,
 }
 
-/// What the node says of its owner.
+/// The owner of an existing node.
 enum Owner {
-    /// Present session.
+    /// The current session.
     Ours,
     /// An earlier session of this process, or our dead predecessor.
     Former,
@@ -74,28 +73,28 @@ enum Owner {
 }
 
 impl Name {
-    /// For the agent `name`. Nothing is written yet.
+    /// Creates the handle for the agent `name`. Writes nothing.
     #[must_use]
     pub fn new(writer: Writer, name: String, clock: Clock) -> Self {
         Name { writer, clock, name, predecessor: None, session: AtomicI64::new(0) }
     }
 
-    /// With the instance of this agent's last process, where the caller knows that it is dead by another proof than the lock on
-    /// `state_dir`: its node is replaced at once, whatever it says of its directory.
+    /// Sets the instance id of a predecessor that is proven dead by something other than the `state_dir` lock. Its node
+    /// is replaced immediately, whatever directory it names.
     #[must_use]
     pub fn after(self, predecessor: Option<String>) -> Self {
         Name { predecessor, ..self }
     }
 
-    /// Takes the name: at the start, and again in every new session (an ephemeral node cannot change its owner).
+    /// Registers the name. Call it in every new session, because an ephemeral node cannot change its owner.
     ///
-    /// A node of a former session of this process is replaced at once; so is one with our boot id and `state_dir` when
-    /// `predecessor_is_dead` (the caller holds the lock on that directory), and that of [`Name::after`]. Any other gets the time within which a dead
-    /// agent's session must end; when it is still there by then, or is being refreshed, its owner lives.
-    /// `view` only wakes this up.
+    /// An existing node is replaced immediately if it belongs to this process or to the one given to [`Name::after`].
+    /// If `predecessor_is_dead` (the caller has locked `state_dir`), so is a node with our boot id and `state_dir`.
+    /// Otherwise this waits as long as a dead agent's session can last. If the node survives or is refreshed, its owner
+    /// is alive. `view` is used only for wakeups.
     ///
     /// # Errors
-    /// [`NameError`]; nothing was changed.
+    /// See [`NameError`].
     pub async fn claim(
         &self,
         own: &AgentRecord,
@@ -137,7 +136,7 @@ impl Name {
                                 node, other, "agent name in use; waiting for the other session to expire"
                             );
                         }
-                        // Whatever ends the waiting, the node is looked at again.
+                        // Read the node again after either a change or the timeout.
                         let _ = timeout(left, view.changed()).await;
                         continue;
                     }
@@ -148,11 +147,11 @@ impl Name {
                     self.session.store(live.id, Ordering::Release);
                     return Ok(());
                 }
-                // Without its parent a create says the same.
+                // For a create, `NoNode` means that the parent is missing.
                 Outcome::Rejected { why: Refusal::NoNode, .. } if found.is_none() => {
                     return Err(NameError::Refused { node, why: Refusal::NoNode });
                 }
-                // Somebody was faster, or what we read (after a sync) is not what the leader knows.
+                // Either another client was faster, or our server disagrees with the leader despite the sync.
                 Outcome::Rejected {
                     why: why @ (Refusal::NodeExists | Refusal::BadVersion | Refusal::NoNode), ..
                 } => {
@@ -186,7 +185,7 @@ impl Name {
         }
     }
 
-    /// Publishes an observation: for agents that hold no lease (with one it rides along in the renewal).
+    /// Publishes an observation. A lease holder publishes as part of its renewal instead.
     pub async fn publish(&self, record: &AgentRecord) -> Outcome {
         let live = match self.writer.link.live() {
             Ok(live) => live,
@@ -203,33 +202,33 @@ impl Name {
         }
     }
 
-    /// The operation that publishes `record`; none while the name is not taken in this session.
+    /// Returns the operation that publishes `record`, or `None` if the name is not registered in this session.
     pub(super) fn carried(&self, record: &AgentRecord, live: &Live) -> Option<Op> {
         let taken = self.session.load(Ordering::Acquire) == live.id;
         taken.then(|| Op::Set(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())), ANY))
     }
 
-    /// The same for a node that has vanished (somebody removed it by hand).
+    /// Returns the operation that recreates a manually deleted node.
     pub(super) fn created(&self, record: &AgentRecord) -> Op {
         Op::Create(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())))
     }
 }
 
-/// Whether the lock that proves our predecessor dead is the one that `other` held. The boot id alone does not tell: several agents on one host
-/// (containers, namespaces) share it. Nor does the address, which a restart may change: a primary's agent that waited for its own predecessor
-/// would let the lease run out. It tells where an agent of an older version does not name its `state_dir`.
+/// Returns whether `other` held the `state_dir` lock that we hold now. The boot id is not enough, since containers
+/// share it. The address may change at a restart, and a primary's agent that waited for its predecessor would lose the
+/// lease. The address is therefore only a fallback for older agents that do not publish their `state_dir`.
 fn same_place(own: &AgentRecord, other: &AgentRecord) -> bool {
     let same_home = if other.home.is_some() { other.home == own.home } else { other.address == own.address };
     same_home && other.boot_id == own.boot_id
 }
 
-/// Whether the owner is alive. One more version may have been under way when it died; a second one was not.
+/// Returns whether updates prove the owner alive. One write may have been in flight when it died, but not two.
 fn refreshed(first: &Stat, now: &Stat) -> bool {
     now.czxid != first.czxid || now.version > first.version.saturating_add(1)
 }
 
-/// A session ends T after its last sign of life, rounded up to a tick of the ensemble, which a client cannot learn but
-/// which is at the most half of the shortest T that the ensemble grants.
+/// Returns how long a dead client's session can last: the timeout, rounded up to a ZooKeeper tick. Clients cannot query
+/// the tick, but it is at most half the minimum session timeout.
 fn patience(live: &Live) -> Duration {
     live.granted * 3 / 2
 }

@@ -1,4 +1,4 @@
-//! The queue of reads that are on their way.
+//! The queue of in-flight reads.
 
 use std::collections::VecDeque;
 use std::future::{Future, pending, ready};
@@ -13,7 +13,7 @@ use super::contents::Answer;
 use super::tree::{AGENTS, ELECTION, Tree};
 use crate::core::action::Path;
 
-/// Reads that were sent over one connection, in the order of their answers.
+/// Reads sent over one connection, in response order.
 pub(super) struct Reads<'a> {
     client: &'a Client,
     tree: &'a Tree,
@@ -26,23 +26,23 @@ struct Expected<'a> {
     by: Instant,
 }
 
-/// The front of the queue, answered.
+/// The result of the oldest queued request.
 #[derive(Debug)]
 pub(super) enum Answered {
     Nodes(Vec<(Path, Answer)>),
     Agents(Vec<String>),
-    /// The locks, and whom to tell when they are read.
+    /// The lock sequence numbers, and the sender to notify once the locks are read.
     Locks(Vec<i64>, Option<oneshot::Sender<()>>),
     Synced,
-    /// All that was asked for ahead of this is answered.
+    /// All earlier requests are answered.
     End {
         whole: bool,
         reply: Option<oneshot::Sender<()>>,
     },
 }
 
-/// What one transaction changes together and decisions look at together: read in one request, or a claim would be seen
-/// by halves (the new `topology` without its `master` looks like a primary that was lost).
+/// Nodes that change together and must be read in one request. Otherwise a new `topology` could be seen without its
+/// `master`, which looks like a lost primary.
 const ROLES: [Path; 4] = [Path::Topology, Path::Master, Path::Lease, Path::Switchover];
 
 impl<'a> Reads<'a> {
@@ -54,8 +54,7 @@ impl<'a> Reads<'a> {
         self.queue.push_back(Expected { answer: Box::pin(answer), by: Instant::now() + self.limit });
     }
 
-    /// Reads one node, and with one of [`ROLES`] all of them. The crate sends the request when it is made, not when its
-    /// answer is waited for.
+    /// Reads one node, or all [`ROLES`] if it is one of them. The crate sends the request before it is awaited.
     pub(super) fn node(&mut self, path: Path) {
         if ROLES.contains(&path) {
             return self.roles();
@@ -80,8 +79,8 @@ impl<'a> Reads<'a> {
         });
     }
 
-    /// Reads all that the view holds, as the leader knows it now: [`Answered::Locks`] must be followed up by
-    /// [`Reads::end`] with its reply.
+    /// Syncs with the leader and reads the whole snapshot. The caller must pass the reply in [`Answered::Locks`] to
+    /// [`Reads::end`].
     pub(super) fn everything(&mut self, reply: Option<oneshot::Sender<()>>) {
         self.synced_roles();
         self.node(Path::Pause);
@@ -98,7 +97,7 @@ impl<'a> Reads<'a> {
         });
     }
 
-    /// Reads `topology`, as the leader knows it now, and nothing that lies outside of [`ROLES`].
+    /// Syncs with the leader and reads only [`ROLES`], which include `topology`.
     pub(super) fn topology(&mut self, reply: Option<oneshot::Sender<()>>) {
         self.synced_roles();
         self.end(true, reply);
@@ -115,8 +114,8 @@ impl<'a> Reads<'a> {
         async move {
             match reading.await {
                 Ok((names, _)) => Ok(names),
-                // A reader of `topology` alone (zookeeper.auth.readers) sees no more than that, and needs no more. An
-                // agent with a wrong password finds `master` and `lease` unreadable, and stops at that.
+                // Clients in `zookeeper.auth.readers` cannot list these and need not. An agent with a wrong password is
+                // stopped by the unreadable `master` and `lease`.
                 Err(Error::NoNode | Error::NoAuth) => Ok(Vec::new()),
                 Err(error) => Err(error),
             }
@@ -134,20 +133,19 @@ impl<'a> Reads<'a> {
         self.end(false, Some(reply));
     }
 
-    /// Marks the end of what was asked for so far.
+    /// Queues a marker behind all requests so far.
     pub(super) fn end(&mut self, whole: bool, reply: Option<oneshot::Sender<()>>) {
         self.expect(ready(Ok(Answered::End { whole, reply })));
     }
 
-    /// Reads what `event` says has changed. False: the session is over.
+    /// Reads the node that `event` reports as changed. Returns false if the session has ended.
     pub(super) fn event(&mut self, event: &WatchedEvent) -> bool {
         if event.event_type == EventType::Session {
             return !event.session_state.is_terminated();
         }
         if let Some(path) = self.tree.path(&event.path) {
             if event.event_type == EventType::NodeDeleted && !ROLES.contains(&path) {
-                // The event says it all: no need for another round trip. In the queue and
-                // not at once, for an answer from before the deletion may be waiting there.
+                // No read is needed. Queue the deletion, because an older response may still be pending.
                 self.expect(ready(Ok(Answered::Nodes(vec![(path, Answer::Absent)]))));
             } else {
                 self.node(path);
@@ -156,7 +154,7 @@ impl<'a> Reads<'a> {
         true
     }
 
-    /// The next answer, when it is there; waits for ever while nothing is expected. May be cancelled.
+    /// Returns the next response. Waits forever if the queue is empty. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Answered, String> {
         let Some(front) = self.queue.front_mut() else { return pending().await };
         let answered = match timeout_at(front.by, &mut front.answer).await {

@@ -1,4 +1,4 @@
-//! The end of a cluster: its whole tree goes.
+//! Deletes a cluster's tree.
 
 use zookeeper_client::Error;
 
@@ -6,10 +6,10 @@ use super::session::{CallError, Live};
 use super::writer::Writer;
 
 impl Writer {
-    /// Deletes `<root>/<cluster>` with everything below it, leaves first. Can be repeated.
+    /// Deletes `<root>/<cluster>` recursively, leaves first. Idempotent.
     ///
     /// # Errors
-    /// In words; part of the tree may be gone.
+    /// A ZooKeeper call failed. The tree may be partly deleted.
     pub async fn remove_tree(&self) -> Result<(), String> {
         let live = self.link.live()?;
         let mut nodes = vec![self.tree.base().to_owned()];

@@ -1,8 +1,7 @@
-//! One session with the ensemble, kept alive for ever: when it ends, the next one is opened.
+//! Maintains the ZooKeeper session, and opens a new one when it expires.
 //!
-//! Each connection is a client of its own (`super::engine`), which resumes the session of the one before. This module
-//! opens a new session when the old one has expired, and tells everyone else which session there is and since when it is
-//! connected. Nobody else holds on to a client: whoever calls ZooKeeper asks for the present [`Live`] first.
+//! Each connection uses a new client (`super::engine`) that resumes the session. Callers must therefore not keep a
+//! client. They get the current [`Live`] before each operation.
 
 use std::fmt;
 use std::future::Future;
@@ -24,30 +23,29 @@ use crate::core::view::Session;
 use crate::tls::files::{BadFile, Files, Material};
 use crate::tls::probe;
 
-/// Between two rounds through the members. An ensemble that elects its leader closes every connection at once.
+/// Delay between connection rounds. During a leader election, servers close every connection immediately.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The same once nobody has let us in for this long.
+/// The delay once connecting has failed for `IMPATIENT_FOR`.
 const PATIENT_PAUSE: Duration = Duration::from_millis(500);
 const IMPATIENT_FOR: Duration = Duration::from_secs(10);
-/// How long a verb's session may take to be closed.
+/// Timeout for closing a subcommand's session.
 const CLOSING: Duration = Duration::from_millis(200);
 
 /// How to reach the ensemble.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// `zookeeper.hosts`, each `host:port`. One that does not resolve is passed over at every attempt by the client
-    /// crate, and tried again at the next: a name that is missing while the agent starts is not missing for ever.
+    /// `zookeeper.hosts`, each `host:port`. Names are resolved at every attempt, and skipped if that fails.
     pub hosts: Vec<String>,
-    /// `zookeeper.session_timeout`; what the ensemble grants stands in [`Live::granted`].
+    /// The requested `zookeeper.session_timeout`. [`Live::granted`] has the negotiated value.
     pub session_timeout: Duration,
-    /// `zookeeper.op_timeout`: one call's limit, and how long a silent member keeps its connection.
+    /// `zookeeper.op_timeout`: the timeout for one call, and for a silent connection.
     pub op_timeout: Duration,
     /// `zookeeper.auth`.
     pub auth: Option<Auth>,
-    /// `zookeeper.tls`; none: plain. The files are read for each connection.
+    /// `zookeeper.tls`, or `None` for plaintext. The files are read for each connection.
     pub tls: Option<Files>,
-    /// Leave the session and its ephemeral nodes behind when the program stops: the agent's restart must find its
-    /// lease as it was. Verbs end theirs.
+    /// Keeps the session and its ephemeral nodes on exit, so that a restarted agent finds its lease intact. Subcommands
+    /// close their sessions.
     pub leave_behind: bool,
 }
 
@@ -67,7 +65,7 @@ pub struct Auth {
 pub enum Readers {
     /// Everyone.
     World,
-    /// These, each in ZooKeeper's digest form `user:base64(sha1(user:password))`.
+    /// The listed users, in ZooKeeper's digest form `user:base64(sha1(user:password))`.
     Digest(Vec<String>),
 }
 
@@ -81,18 +79,18 @@ impl fmt::Debug for Auth {
 #[derive(Debug, Clone)]
 pub struct Live {
     pub(super) client: Client,
-    /// Since when without a break.
+    /// When this connection was established.
     pub since: Moment,
-    /// T, as the ensemble granted it.
+    /// The session timeout that ZooKeeper granted.
     pub granted: Duration,
     /// The session's id: the owner of our ephemeral nodes.
     pub id: i64,
     limit: Duration,
-    /// To be held by whoever waits for watches of this client; gone once the client is to be ended.
+    /// Watchers hold a strong reference. Upgrading fails once the client is being stopped.
     watched: Weak<()>,
 }
 
-/// Everything that changes below a node. Its client is not ended while this lives (the crate would panic here).
+/// A recursive watch. Keeps its client from being stopped, which would make the crate panic.
 pub(super) struct Events {
     // Dropped in this order.
     watcher: PersistentWatcher,
@@ -100,7 +98,7 @@ pub(super) struct Events {
 }
 
 impl Events {
-    /// The next event. Not to be asked again after one that says that the session is over.
+    /// Returns the next event. Must not be called after an event that ends the session.
     pub(super) async fn changed(&mut self) -> WatchedEvent {
         self.watcher.changed().await
     }
@@ -109,13 +107,13 @@ impl Events {
 /// Whether there is a connected session.
 #[derive(Debug, Clone)]
 pub enum State {
-    /// Yes.
+    /// Connected.
     Up(Live),
-    /// No.
+    /// Disconnected.
     Down {
-        /// Since when.
+        /// When the outage began.
         since: Moment,
-        /// Why, in words.
+        /// The cause.
         why: String,
     },
 }
@@ -124,13 +122,13 @@ pub enum State {
 #[derive(Debug, Clone)]
 pub struct Link {
     state: watch::Receiver<State>,
-    /// The connection ([`Live::since`]) whose member is not to be believed.
+    /// The connection, identified by [`Live::since`], whose server returned inconsistent data.
     doubt: Arc<watch::Sender<Option<Moment>>>,
     options: Arc<Options>,
 }
 
 impl Link {
-    /// Starts to connect, on the present tokio runtime, and returns at once.
+    /// Starts connecting in the background on the current tokio runtime.
     #[must_use]
     pub fn open(options: Options, clock: Clock) -> Link {
         let (sender, state) = watch::channel(State::Down { since: clock(), why: "not connected yet".to_owned() });
@@ -148,9 +146,9 @@ impl Link {
         Link { state, doubt: doubt.into(), options }
     }
 
-    /// Leaves the member that is connected now for another one, in the same session: what it says is not what the
-    /// ensemble's leader knows, again and again. Such members exist (ZOOKEEPER-4712: what was never committed is in the data
-    /// of one that was restarted, for good); nothing can be decided by what they say, and writes go to the leader anyway.
+    /// Moves the session to another server, because the current one repeatedly disagrees with the leader. A restarted
+    /// server can keep uncommitted data permanently (ZOOKEEPER-4712). Its reads are then useless for decisions, since
+    /// the leader validates the writes.
     pub fn doubt(&self, why: &str) {
         let Ok(live) = self.live() else { return };
         let wanted = Some(live.since);
@@ -162,16 +160,16 @@ impl Link {
         }
     }
 
-    /// Every change of [`State`]. A break too short to be seen still counts as a change.
+    /// Subscribes to [`State`] changes. Even a very short disconnect counts as a change.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<State> {
         self.state.clone()
     }
 
-    /// The connected session.
+    /// Returns the connected session.
     ///
     /// # Errors
-    /// There is none; why, in words.
+    /// ZooKeeper is disconnected.
     pub fn live(&self) -> Result<Live, String> {
         match &*self.state.borrow() {
             State::Up(live) => Ok(live.clone()),
@@ -179,7 +177,7 @@ impl Link {
         }
     }
 
-    /// Why there is no connected session, in words; none where there is one.
+    /// Returns why ZooKeeper is disconnected, or `None` if it is connected.
     #[must_use]
     pub fn why_down(&self) -> Option<String> {
         match &*self.state.borrow() {
@@ -191,16 +189,16 @@ impl Link {
     /// Waits for a connected session.
     ///
     /// # Errors
-    /// None came within `limit`; why, in words.
+    /// ZooKeeper is still disconnected after `limit`.
     pub async fn connected(&self, limit: Duration) -> Result<Live, String> {
         let mut state = self.state.clone();
         let up = state.wait_for(|state| matches!(state, State::Up(_)));
-        // What counts is what stands there in the end, not how the waiting ended.
+        // Only the final state matters.
         let _ = timeout(limit, up).await.map(|found| found.map(drop));
         self.live()
     }
 
-    /// How the session was asked for.
+    /// Returns the connection options.
     #[must_use]
     pub fn options(&self) -> &Options {
         &self.options
@@ -208,7 +206,7 @@ impl Link {
 }
 
 impl State {
-    /// As the core sees it.
+    /// Converts the state to the core's type.
     #[must_use]
     pub fn session(&self) -> Session {
         match self {
@@ -219,7 +217,7 @@ impl State {
 }
 
 impl Live {
-    /// One call with its own limit: the crate queues calls without bound while it is disconnected.
+    /// Runs a call with a timeout. The crate queues calls indefinitely while disconnected.
     pub(super) async fn limited<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
         match timeout(self.limit, call).await {
             Ok(answer) => answer.map_err(CallError::Zookeeper),
@@ -227,7 +225,7 @@ impl Live {
         }
     }
 
-    /// Follows everything below `node`. The request is sent when this is called, not when it is awaited.
+    /// Watches `node` recursively. Sends the request immediately, before it is awaited.
     pub(super) fn watch<'a>(&'a self, node: &'a str) -> impl Future<Output = Result<Events, Error>> + Send + 'a {
         let held = self.watched.upgrade();
         let watching = held.is_some().then(|| self.client.watch(node, AddWatchMode::PersistentRecursive));
@@ -237,10 +235,9 @@ impl Live {
         }
     }
 
-    /// The node as the leader knows it: `sync` goes ahead, so that a write whose answer was lost is seen, if it took
-    /// effect, also through another member than the one that it was sent to.
+    /// Reads `node` after a `sync`. This sees any applied write, even one that was sent through another server.
     pub(super) async fn read_back(&self, node: &str) -> Result<Option<(Vec<u8>, Stat)>, CallError> {
-        // Both are sent before either is awaited; the server answers a session's calls in their order.
+        // Pipelining is safe, because the server answers a session's calls in order.
         let sync = self.client.sync(node);
         let read = self.client.get_data(node);
         let both = async {
@@ -271,7 +268,7 @@ struct Keeper {
     state: watch::Sender<State>,
     doubts: watch::Receiver<Option<Moment>>,
     avoided: Avoided,
-    /// Nobody has let us in since then.
+    /// When connection attempts began to fail.
     alone_since: Option<Instant>,
 }
 
@@ -281,20 +278,20 @@ enum NotReached {
     Over,
     /// The files of `zookeeper.tls` cannot be used.
     Files(BadFile),
-    /// No member let us in.
+    /// No server accepted the session.
     Members {
-        /// What the crate said last.
+        /// The last client error.
         last: Error,
-        /// Members that accepted the connection and ended it: they do not serve, or TLS stands in between.
+        /// Servers that accepted and then closed the connection. They are not serving, or TLS failed.
         hung_up: Vec<String>,
     },
 }
 
-/// What became of a connection.
+/// Why a connection ended.
 enum Ended {
-    /// The session lives, as far as is known.
+    /// The session may still be valid.
     Disconnected,
-    /// It does, and this member is not to be believed.
+    /// The session is valid, but the server returned inconsistent data.
     Doubted,
     /// The session is over.
     Over(String),
@@ -330,7 +327,7 @@ impl Keeper {
                 Err(missed) => {
                     let since = *self.alone_since.get_or_insert_with(Instant::now);
                     let impatient = since.elapsed() < IMPATIENT_FOR;
-                    // A break of tenths of a second needs no explanation, which takes its time.
+                    // Diagnosis is slow, so skip it for a brief disconnect.
                     if !impatient || session.is_none() {
                         let why = self.explain(&missed).await;
                         self.down(why);
@@ -341,7 +338,7 @@ impl Keeper {
         }
     }
 
-    /// A client connected to some member, in this session or a new one.
+    /// Connects to any server, and resumes `session` if given. Returns the client and the server's address.
     async fn reach(&mut self, session: Option<SessionInfo>) -> Result<(Engine, String), NotReached> {
         let limit = self.options.op_timeout;
         let material = match &self.options.tls {
@@ -358,7 +355,7 @@ impl Keeper {
                 Ok(engine) => return Ok((engine, member)),
                 Err(NotStarted::Silent) => self.avoided.silent(&member),
                 Err(NotStarted::Client(Error::SessionExpired | Error::SessionMoved)) => return Err(NotReached::Over),
-                // Closed at once: this member does not serve, or not in this way.
+                // The server is not serving, or its TLS settings differ.
                 Err(NotStarted::Client(Error::NoHosts | Error::ConnectionLoss)) => {
                     self.avoided.hung_up(&member);
                     hung_up.push(member);
@@ -374,8 +371,8 @@ impl Keeper {
         let options = &self.options;
         let mut connector = Client::connector()
             .with_session_timeout(options.session_timeout)
-            // The crate's own rule gives a silent member up after 0.4 T only; a powered-off ZooKeeper host would cost
-            // a healthy primary its lease.
+            // The crate's default is 0.4 × the session timeout. With that, a powered-off ZooKeeper host would cost a
+            // healthy primary its lease.
             .with_connection_timeout(options.op_timeout);
         if let Some(material) = tls {
             let trusted = TlsOptions::new().with_pem_ca(&material.ca)?;
@@ -417,7 +414,7 @@ impl Keeper {
         }
     }
 
-    /// Whether a member hung up for TLS's sake: the crate does not say.
+    /// Returns the TLS problem that made a server disconnect, if any. The crate does not report it.
     async fn tls_fault(&self, member: &str) -> Option<String> {
         let limit = self.options.op_timeout;
         match &self.options.tls {
@@ -438,10 +435,10 @@ impl Keeper {
         names
     }
 
-    /// Publishes what becomes of one connection, until it is over; none where nobody is interested any more.
+    /// Publishes a connection's state until it ends. Returns `None` once all handles are dropped.
     async fn follow(&self, engine: Engine) -> Option<Ended> {
         let mut watched = Arc::new(());
-        // Asked before anybody can use the client: what changes from here on is seen as a change.
+        // Subscribe before publishing the client, so that no change is missed.
         let mut states = engine.client.state_watcher();
         let mut state = states.state();
         let since = self.up(&engine.client, &watched);
@@ -451,16 +448,16 @@ impl Keeper {
                 SessionState::SyncConnected => {}
                 SessionState::AuthFailed => break Ended::Over(AUTH_FAILED.to_owned()),
                 SessionState::Expired | SessionState::Closed => break Ended::Over(format!("session {state}")),
-                // Read-only members were not asked for, and one could not serve a single decision.
+                // We never request read-only mode, and no decision can rely on it.
                 SessionState::Disconnected | SessionState::ConnectedReadOnly => break Ended::Disconnected,
             }
             state = tokio::select! {
                 state = states.changed() => match state {
-                    // It was connected before: the crate has reconnected by itself before we looked, without the recursive watches.
+                    // The crate reconnected before we noticed, and lost the recursive watches.
                     SessionState::SyncConnected => break Ended::Disconnected,
                     state => state,
                 },
-                // Only what was said of this very connection: a doubt may come late.
+                // Ignore late reports about an earlier connection.
                 Ok(()) = async { doubts.wait_for(|doubted| *doubted == Some(since)).await.map(drop) } => {
                     break Ended::Doubted;
                 }
@@ -474,7 +471,7 @@ impl Keeper {
             if matches!(ended, Ended::Doubted) { "the server returned inconsistent data" } else { "disconnected" }
                 .to_owned(),
         );
-        // Whoever waits for a watch is woken by the new state and lets go of it; after that nobody can begin to.
+        // The new state makes watchers drop their references. After that no new watch can start.
         while let Err(held) = Arc::try_unwrap(watched) {
             watched = held;
             sleep(Duration::from_millis(1)).await;
@@ -483,7 +480,7 @@ impl Keeper {
         Some(ended)
     }
 
-    /// The last handle is gone. A verb's session ends with it; an agent's is left behind.
+    /// Runs after the last handle is dropped. Closes the session unless `leave_behind` is set.
     async fn close(&self, engine: Engine) {
         let mut states = engine.client.state_watcher();
         self.state.send_replace(State::Down { since: (self.clock)(), why: "closed".to_owned() });
@@ -495,7 +492,7 @@ impl Keeper {
         }
     }
 
-    /// Since when.
+    /// Publishes the connection and returns its start time.
     fn up(&self, client: &Client, watched: &Arc<()>) -> Moment {
         let live = Live {
             client: client.clone(),

@@ -1,4 +1,4 @@
-//! Where each record stands and how it is written down: node paths and JSON, in both directions.
+//! Node paths and the JSON encoding of records.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -49,7 +49,7 @@ impl Tree {
         &self.cluster
     }
 
-    /// Where `path` stands. [`Path::NewLock`] and [`Path::NewIncident`] give the prefix that the server completes.
+    /// Returns the node path. For [`Path::NewLock`] and [`Path::NewIncident`], the server appends a sequence number.
     #[must_use]
     pub fn node(&self, path: &Path) -> String {
         let base = &self.base;
@@ -67,7 +67,7 @@ impl Tree {
         }
     }
 
-    /// What stands at `node`; none for directories, for incidents (nobody decides by them) and for what is not ours.
+    /// Parses a node path. Returns `None` for directories, incidents and unknown nodes.
     #[must_use]
     pub fn path(&self, node: &str) -> Option<Path> {
         let below = node.strip_prefix(&self.base)?.strip_prefix('/')?;
@@ -90,12 +90,12 @@ impl Tree {
         }
     }
 
-    /// Where the directory `name` stands.
+    /// Returns the path of the directory `name`.
     pub(super) fn directory(&self, name: &str) -> String {
         format!("{}/{name}", self.base)
     }
 
-    /// Every node that must be there before the first record is written, parents first.
+    /// Returns the nodes that must exist before any record is written, parents first.
     pub(super) fn parents(&self) -> Vec<String> {
         let mut nodes: Vec<String> =
             self.base.match_indices('/').skip(1).map(|(end, _)| self.base[..end].to_owned()).collect();
@@ -104,16 +104,16 @@ impl Tree {
         nodes
     }
 
-    /// The `topology` in `bytes`.
+    /// Parses a `topology` record.
     ///
     /// # Errors
-    /// In words, for [`crate::core::view::Node::Unreadable`]: not JSON, of a newer format, of another cluster.
+    /// A message for [`crate::core::view::Node::Unreadable`]: invalid JSON, a newer format or another cluster.
     pub fn topology(&self, bytes: &[u8]) -> Result<Topology, String> {
         #[derive(Deserialize)]
         struct Format {
             format: u32,
         }
-        // The format is looked at on its own: a newer one may not even have the fields of this one.
+        // Parse the format number first, because a newer format may have different fields.
         let Format { format } = decode(bytes)?;
         if format > Topology::FORMAT {
             return Err(format!(
@@ -133,10 +133,10 @@ impl Tree {
     }
 }
 
-/// The record in `bytes`.
+/// Parses a record.
 ///
 /// # Errors
-/// In words: not JSON, or JSON that is no such record, with line and column.
+/// The bytes are not JSON or not a valid `T`. The message has the line and column.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     serde_json::from_slice(bytes).map_err(|error| {
         let kind = if error.is_data() { "invalid record" } else { "not JSON" };
@@ -150,7 +150,7 @@ fn excerpt(text: &str) -> String {
     text.chars().filter(|character| !character.is_control()).take(300).collect()
 }
 
-/// The bytes of `record`. Field order is that of the types, so equal records are equal bytes.
+/// Serializes `record`. The field order is fixed, so equal records give equal bytes.
 #[must_use]
 pub fn encode(record: &Record) -> Vec<u8> {
     match record {

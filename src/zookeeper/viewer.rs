@@ -1,9 +1,8 @@
-//! Keeps the core's picture of the ensemble up to date, and publishes it.
+//! Maintains and publishes the core's ZooKeeper snapshot.
 //!
-//! After every connection everything is read, because events may have been lost in between (ZOOKEEPER-4698); then a
-//! recursive watch says which node has changed, and that one is read again. Reads are sent at once and answered in
-//! their order (one session, one connection), so one queue of expected answers is all there is to keep: what stands
-//! in the queue's front is older than what stands behind it, and nothing older ever overwrites something newer.
+//! Each new connection reads everything, because events may have been lost (ZOOKEEPER-4698). After that, a recursive
+//! watch triggers a read of each changed node. A connection answers reads in order, so a single FIFO queue ensures that
+//! older data never overwrites newer data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,44 +19,43 @@ use super::tree::Tree;
 use crate::core::action::Path;
 use crate::core::view::Ensemble;
 
-/// A handle to the view; cheap to clone. The view is kept up as long as one lives.
+/// A cheaply cloned handle to the snapshot. Updates stop when the last handle is dropped.
 #[derive(Debug, Clone)]
 pub struct Viewer {
     view: watch::Receiver<Arc<Ensemble>>,
     commands: mpsc::UnboundedSender<Command>,
 }
 
-/// How much of the tree is followed.
+/// How much of the tree is watched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extent {
     /// Everything that decisions need.
     Whole,
-    /// `topology`, and what is read in one request with it, when that node changes.
+    /// Only `topology`. A change also rereads the nodes that share its request.
     Topology,
 }
 
-/// The view could not be brought up to date: there is no connection, or it broke meanwhile. It will be read as a
-/// whole once there is one ([`Ensemble::complete`]).
+/// A refresh failed because the connection is down. A reconnect reloads everything ([`Ensemble::complete`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("cannot read from ZooKeeper; the cluster state is stale until the connection is restored")]
 pub struct NotRead;
 
 #[derive(Debug)]
 struct Command {
-    /// None: everything.
+    /// `None` reads everything.
     paths: Option<Vec<Path>>,
     reply: oneshot::Sender<()>,
 }
 
 impl Viewer {
-    /// Starts to follow `tree`, on the present tokio runtime.
+    /// Starts watching `tree` on the current tokio runtime.
     #[must_use]
     pub fn start(link: &Link, tree: Tree, clock: Clock) -> Viewer {
         Self::follow(link, tree, clock, Extent::Whole)
     }
 
-    /// The same for a client, of which there may be thousands: nothing is sent or read while no role changes. In the view
-    /// `agents` and `locks` stay empty, and of the others only `topology` is kept up to date.
+    /// Watches only `topology`, so that thousands of clients cause no reads between its changes. `agents` and `locks`
+    /// stay empty, and the other nodes may be stale.
     #[must_use]
     pub fn of_topology(link: &Link, tree: Tree, clock: Clock) -> Viewer {
         Self::follow(link, tree, clock, Extent::Topology)
@@ -73,14 +71,13 @@ impl Viewer {
         Viewer { view, commands }
     }
 
-    /// The view and its changes.
+    /// Subscribes to the snapshot.
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Arc<Ensemble>> {
         self.view.clone()
     }
 
-    /// Reads `paths` again and returns when the view contains what stands there now. After a write of our own that
-    /// was answered, the view then contains at least that write.
+    /// Rereads `paths` and waits until the snapshot is updated. It then includes our confirmed writes to those paths.
     ///
     /// # Errors
     /// [`NotRead`].
@@ -88,7 +85,7 @@ impl Viewer {
         self.order(Some(paths)).await
     }
 
-    /// Reads everything again, as the leader knows it (`sync` first): after a write whose answer was lost.
+    /// Syncs with the leader and rereads everything. Use it after a write whose response was lost.
     ///
     /// # Errors
     /// [`NotRead`].
@@ -99,7 +96,7 @@ impl Viewer {
     async fn order(&self, paths: Option<Vec<Path>>) -> Result<(), NotRead> {
         let (reply, done) = oneshot::channel();
         self.commands.send(Command { paths, reply }).map_err(|_| NotRead)?;
-        // No limit of its own: each read has one, and whatever ends the reading drops the other end.
+        // No timeout is needed: each read has one, and any failure drops the sender.
         done.await.map_err(|_| NotRead)
     }
 }
@@ -116,13 +113,13 @@ struct Task {
     orders: mpsc::UnboundedReceiver<Command>,
 }
 
-/// Why following came to an end.
+/// Why watching stopped.
 enum Ended {
-    /// The connection is another one now, or gone.
+    /// The connection was lost or replaced.
     LinkChanged,
-    /// A call failed although the connection stands.
+    /// A call failed on a live connection.
     Failed(String),
-    /// Nobody is interested any more.
+    /// All handles were dropped.
     Over,
 }
 
@@ -147,7 +144,7 @@ impl Task {
         }
     }
 
-    /// The contents stay: they are what was seen last, and the moments of first sight are in them.
+    /// Marks the snapshot as stale. Keeps the last known records and their `first_seen` times.
     fn incomplete(&mut self) {
         self.ensemble.complete = false;
         self.publish();
@@ -157,7 +154,7 @@ impl Task {
         self.publish.send_replace(Arc::new(self.ensemble.clone()));
     }
 
-    /// Waits for another connection, at the most `limit`. Orders are refused meanwhile: their reply is dropped.
+    /// Waits up to `limit` for the connection state to change. Refresh requests fail meanwhile.
     async fn wait(&mut self, limit: Option<Duration>) -> Ended {
         let pause = async {
             match limit {
@@ -175,10 +172,10 @@ impl Task {
         }
     }
 
-    /// Reads everything, then what changes, over one connection.
+    /// Reads everything and then tracks changes, for the lifetime of one connection.
     async fn follow(&mut self, live: &Live) -> Ended {
         let tree = self.tree.clone();
-        // The request is on its way before the first read, so that no change can fall between the two.
+        // Send the watch request before the first read, so that no change is missed.
         let node = match self.extent {
             Extent::Whole => tree.base().to_owned(),
             Extent::Topology => tree.node(&Path::Topology),
@@ -192,13 +189,13 @@ impl Task {
             Err(_) => return Ended::Failed(format!("watching {node}: timed out")),
         };
         loop {
-            // Events before answers and orders: the events of an own write are there before its answer is, so that a
-            // deletion in it is queued ahead of the reads that the order after it asks for.
+            // Handle events first. A write's events arrive before its response, so its deletions are queued ahead of
+            // the refresh that follows it.
             tokio::select! {
                 biased;
                 changed = self.link.changed() => return if changed.is_ok() { Ended::LinkChanged } else { Ended::Over },
                 event = events.changed() => if !reads.event(&event) {
-                    // The session is over, and the watcher must not be asked again; the link will have the next one.
+                    // The session has ended, and the watcher must not be polled again.
                     return self.wait(None).await;
                 },
                 answered = reads.next() => match answered {
@@ -227,7 +224,7 @@ impl Task {
                 for (path, answer) in nodes {
                     contents::apply(&mut self.ensemble, &self.tree, &path, &answer, (self.clock)());
                 }
-                // While the whole is being read, nobody may act on a part of it.
+                // Do not publish a partly loaded snapshot.
                 if self.ensemble.complete {
                     self.publish();
                 }
@@ -245,7 +242,7 @@ impl Task {
                 self.ensemble.complete |= whole;
                 self.publish();
                 if let Some(reply) = reply {
-                    // Whoever gave the order may have given up.
+                    // The caller may have been cancelled.
                     let _ = reply.send(());
                 }
             }

@@ -1,4 +1,4 @@
-//! Transactions: the core's [`Write`] as one call, and what became of it.
+//! Executes the core's [`Write`] as one ZooKeeper transaction.
 
 use std::fmt;
 
@@ -10,40 +10,40 @@ use super::session::{CallError, Link, Live};
 use super::tree::{Tree, encode};
 use crate::core::action::{Op, Path, Write};
 
-/// What became of a write.
+/// The result of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// All of it took effect.
+    /// All operations were applied.
     Done {
-        /// Nodes created, sequential locks with their sequence (incidents are left out: nobody reads them by path).
-        /// A lock that was created by a write that had to be read back is missing here: look into the view.
+        /// The created nodes, except incidents. Locks have their sequence number. They are missing if the write was
+        /// confirmed by reading back, and must then be found in the snapshot.
         created: Vec<Path>,
-        /// The versions that the nodes written have now.
+        /// The new versions of the written nodes.
         versions: Vec<(Path, i32)>,
     },
     /// The server refused one operation, and so nothing took effect.
     Rejected {
-        /// The operation's place in [`Write::ops`].
+        /// The operation's index in [`Write::ops`].
         op: usize,
         /// Its node.
         path: Path,
-        /// Why.
+        /// The cause.
         why: Refusal,
     },
-    /// It may have taken effect, or may yet: read back (`Viewer::refresh_all`) before anything else.
+    /// The write may have been applied, or still may be. Call `Viewer::refresh_all` before doing anything else.
     Unknown {
-        /// Why, in words.
+        /// The cause.
         why: String,
     },
-    /// Certainly nothing took effect, for a reason that lies not in the tree: never sent, or read back as not done.
+    /// The write was never sent, or reading back showed that it was not applied.
     NotDone {
-        /// Why, in words.
+        /// The cause.
         why: String,
     },
 }
 
 impl Outcome {
-    /// The version that `path` has after this write, where it wrote it.
+    /// Returns the new version of `path`, if this write created or updated it.
     #[must_use]
     pub fn version(&self, path: &Path) -> Option<i32> {
         match self {
@@ -52,7 +52,7 @@ impl Outcome {
         }
     }
 
-    /// What to read again so that the view contains `write`.
+    /// Returns the paths to reread so that the snapshot includes `write`.
     #[must_use]
     pub fn touched(&self, write: &Write) -> Vec<Path> {
         let created = match self {
@@ -67,18 +67,18 @@ impl Outcome {
     }
 }
 
-/// The server's answer to an operation that it refused.
+/// Why the server rejected an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     /// No such node (or no parent to create it in).
     NoNode,
-    /// It has another version: somebody else wrote in between.
+    /// Another client changed the node's version.
     BadVersion,
-    /// It is there already.
+    /// The node already exists.
     NodeExists,
-    /// Not allowed: `zookeeper.auth` is missing or another user's.
+    /// Permission denied: `zookeeper.auth` is missing or wrong.
     NoAuth,
-    /// Anything else; the log has it.
+    /// Any other error. The details are logged.
     Other,
 }
 
@@ -109,22 +109,22 @@ impl Writer {
         Writer { link: link.clone(), policy: Policy::new(link.options()).into(), tree }
     }
 
-    /// Why there is no connected session, in words; none where there is one.
+    /// Returns why ZooKeeper is disconnected, or `None` if it is connected.
     #[must_use]
     pub fn why_down(&self) -> Option<String> {
         self.link.why_down()
     }
 
-    /// Creates `<root>/<cluster>` and the directories below, where they are missing. An observer needs
-    /// them too: it publishes its own node. Those that stand already need no right to create any.
+    /// Creates `<root>/<cluster>` and its directories if they are missing. An agent in `observe` mode also needs them
+    /// for its own node. Existing nodes require no CREATE permission.
     ///
     /// # Errors
-    /// One could not be created; which and why, in words.
+    /// A node could not be created.
     pub async fn prepare(&self) -> Result<(), String> {
         let live = self.link.live()?;
         let nodes = self.tree.parents();
         let in_transition = self.policy.in_transition(&live, &self.tree).await?;
-        // All are sent before the first answer is awaited; a session's calls are executed in their order.
+        // Pipelining is safe, because a session's calls execute in order.
         let calls: Vec<_> = nodes
             .iter()
             .map(|node| {
@@ -135,7 +135,7 @@ impl Writer {
         for (node, call) in nodes.iter().zip(calls) {
             match live.limited(call).await {
                 Ok(_) | Err(CallError::Zookeeper(Error::NodeExists)) => {}
-                // ZooKeeper looks at the parent's ACL before it looks whether the node is there.
+                // ZooKeeper checks the parent's ACL before it checks whether the node exists.
                 Err(CallError::Zookeeper(Error::NoAuth)) => {
                     let there = live.limited(live.client.check_stat(node)).await;
                     if !matches!(there, Ok(Some(_)) | Err(CallError::Zookeeper(Error::NoAuth))) {
@@ -155,11 +155,11 @@ impl Writer {
         self.link.doubt(why);
     }
 
-    /// Executes `write`: all of it or nothing.
+    /// Executes `write` atomically.
     pub async fn commit(&self, write: &Write) -> Outcome {
         let outcome = match self.link.live() {
             Ok(live) => self.transact(&live, &write.ops).await,
-            // Not queued for later: by then the decision behind it may be wrong.
+            // Do not queue the write. The decision may be stale after a reconnect.
             Err(why) => Outcome::NotDone { why },
         };
         debug!(purpose = ?write.purpose, ?outcome, "ZooKeeper write finished");
@@ -175,7 +175,7 @@ impl Writer {
                 Err(why) => return Outcome::NotDone { why },
             }
         }
-        // A transaction also for a single operation: one way to do it, and one way to read the answer.
+        // Use a transaction even for one operation, to keep a single code path.
         let mut transaction = live.client.new_multi_writer();
         for op in ops {
             if let Err(error) = self.add(&mut transaction, op, in_transition) {
@@ -207,7 +207,7 @@ impl Writer {
         let (mut created, mut versions) = (Vec::new(), Vec::new());
         for (op, result) in ops.iter().zip(results) {
             match (op, result) {
-                // The Stat is not looked at: within a transaction 3.8 leaves it invalid (ZOOKEEPER-4026).
+                // Ignore the Stat: ZooKeeper 3.8 leaves it invalid in a transaction (ZOOKEEPER-4026).
                 (Op::Create(..), MultiWriteResult::Create { path, .. }) => {
                     if let Some(path) = self.tree.path(path) {
                         versions.push((path.clone(), 0));
@@ -240,7 +240,6 @@ impl Writer {
     }
 }
 
-/// The node an operation is about.
 pub(super) fn path_of(op: &Op) -> &Path {
     match op {
         Op::Check(path, _) | Op::Create(path, _) | Op::Set(path, ..) | Op::Delete(path, _) => path,

@@ -1,4 +1,4 @@
-//! The first `topology` of a cluster that has lost its own.
+//! Recreating a lost `topology` with `bootstrap`.
 
 use mysql_ha_agent::core::bootstrap::{Candidate, first};
 use mysql_ha_agent::core::records::{DurabilityMode, Mode, Terms, Topology};
@@ -6,7 +6,7 @@ use mysql_ha_agent::core::time::Wall;
 use mysql_ha_agent::core::view::{IoThread, Node};
 use support::world::{World, gtids, vacant};
 
-/// db2, all read-only, and nobody has a `topology` any more.
+/// db2's view: all servers are read-only and `topology` is missing.
 fn lost() -> World {
     vacant().with(|w| {
         w.view.ensemble.topology = Node::Absent;
@@ -30,7 +30,7 @@ fn bootstrapped(world: &mut World) -> Result<Topology, String> {
     first(&candidate, &world.view.ensemble, &facts, Wall::default())
 }
 
-/// Made writable by hand, it would be closed again at once by agent and guard.
+/// The agent and the guard would immediately fence a server that was made writable manually.
 #[test]
 fn whoever_finds_all_servers_read_only_is_sent_to_bootstrap() {
     let decision = lost().step();
@@ -55,7 +55,7 @@ fn the_last_writer_alone_counts_in_the_life_in_which_it_holds_its_data() {
     assert!(unsynced.kept_all("db2", "boot+2") && !unsynced.kept_all("db2", "next boot+2"), "{unsynced:?}");
 }
 
-/// Whether its lease was released or not, and though no agent of a server that has it is there.
+/// This holds whether or not the lease was released, even if no running agent has the transactions.
 #[test]
 fn what_the_last_primary_had_acknowledged_is_not_left_behind() {
     for released in [true, false] {

@@ -1,4 +1,4 @@
-//! What a row id and a list of actions do not show: the content of transactions, and several steps in a row.
+//! Checks beyond rule ids and action names: ZooKeeper transaction contents and multi-step sequences.
 
 use std::time::Duration;
 
@@ -92,8 +92,7 @@ fn interleaving_02_a_holder_that_never_opened_does_not_release_the_lease() {
     }
 }
 
-/// What it holds is all that it ever acknowledged: a quorum that is not there must not keep it from its own role. Who wrote
-/// before it does not count.
+/// The last writer has every write that it acknowledged, so it can resume without a quorum. Earlier writers cannot.
 #[test]
 fn interleaving_13_the_last_writer_needs_no_quorum() {
     for (last_writer, row) in [("db2", "R14"), ("db1", "R10")] {
@@ -106,7 +105,7 @@ fn interleaving_13_the_last_writer_needs_no_quorum() {
     }
 }
 
-/// It may have opened and died before `topology` named it, and then all it acknowledged is in nobody's count but its own.
+/// A server may enable writes and die before `topology` names it. Its predecessor may lack those writes.
 #[test]
 fn interleaving_13_who_recorded_opened_is_the_last_writer() {
     let mut world = vacant().lock(1, "db2", 9).with(|w| {
@@ -117,8 +116,8 @@ fn interleaving_13_who_recorded_opened_is_the_last_writer() {
     assert_eq!(world.step().row, "R10");
 }
 
-/// Members are removed, and waiting is restored, only with a heartbeat that was sent since and acknowledged under the new rule;
-/// what was executed before it becomes the floor.
+/// Removing a member or restoring semi-sync needs a later heartbeat that was acknowledged under the new settings. The
+/// GTIDs executed before that heartbeat become the floor.
 #[test]
 fn interleaving_05_what_is_acknowledged_since_counts_before_a_member_leaves_or_waiting_is_restored() {
     for (sent_after, row) in [(0, "P11"), (1, "D4")] {
@@ -148,7 +147,7 @@ fn interleaving_05_what_is_acknowledged_since_counts_before_a_member_leaves_or_w
     }
 }
 
-/// db3, which is to leave S, confirms that it acknowledges nothing more.
+/// db3 is leaving the sync set and has confirmed that it no longer acknowledges.
 fn retiring() -> World {
     primary().with(|w| {
         w.topology().durability.retiring = vec!["db3".into()];
@@ -166,7 +165,7 @@ fn next_topology(decision: &Decision) -> Topology {
     write(decision).ops.iter().find_map(of).unwrap()
 }
 
-/// Commits that wait with a time limit are as good as commits that do not wait: neither does a heartbeat count that came back then.
+/// A semi-sync wait that can time out guarantees nothing, so a heartbeat committed under it proves nothing.
 #[test]
 fn interleaving_09_a_setting_that_gives_up_is_mended_and_proves_nothing() {
     let weak = |w: &mut World| w.facts().semi_sync.source.as_mut().unwrap().strict = false;
@@ -176,14 +175,14 @@ fn interleaving_09_a_setting_that_gives_up_is_mended_and_proves_nothing() {
         w.step();
         w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(1)));
         weak(w);
-        // Tried a moment ago, in vain: the rows below are asked.
+        // A recent failed repair lets the later rules run.
         w.view.server.failure =
             Some(Failure { kind: MysqlKind::AwaitAcknowledgements, why: "no".into(), at: NOW, touched: true });
     });
     assert_eq!(removing.step().row, "P11");
 }
 
-/// Semi-sync was off for a moment, by somebody's hand, and no reading shows it: the heartbeat of that moment has come back all the same.
+/// A heartbeat can commit while an operator briefly disables semi-sync between two probes.
 #[test]
 fn interleaving_09_a_heartbeat_that_nobody_has_acknowledged_proves_nothing() {
     let leaving = retiring().with(|w| drop(w.step()));
@@ -200,7 +199,7 @@ fn interleaving_09_a_heartbeat_that_nobody_has_acknowledged_proves_nothing() {
     }
 }
 
-/// Recorded as one that acknowledges it says so first, and acts on what it has read after that was to be seen.
+/// A sync set member publishes that it may acknowledge, and enables semi-sync only once its snapshot shows that.
 #[test]
 fn interleaving_18_a_member_says_so_before_it_acknowledges() {
     for (said, actions) in [(false, ""), (true, "Acknowledge")] {
@@ -229,7 +228,7 @@ fn interleaving_19_a_request_of_an_epoch_that_has_ended_or_past_its_time_is_void
     }
 }
 
-/// An agent that is restarted between its claim and its history has forgotten what it knew; found by simulation.
+/// An agent that restarts between its claim and its history record loses its in-memory state. Found by simulation.
 #[test]
 fn what_was_lost_is_told_by_whoever_writes_the_history() {
     let mut world = voted().with(|w| {
@@ -252,7 +251,7 @@ fn what_was_lost_is_told_by_whoever_writes_the_history() {
     assert_eq!(history, Some(claimed.lost));
 }
 
-/// The target of a planned switch claims by a reading that may be a heartbeat old, and has a newer one when it opens.
+/// A switchover target's probe may be one heartbeat old at the claim. It has a newer one when it enables writes.
 #[test]
 fn for_how_long_nobody_wrote_counts_from_the_last_heartbeat_before_the_opening() {
     let mut world = promoted();
@@ -272,7 +271,7 @@ fn for_how_long_nobody_wrote_counts_from_the_last_heartbeat_before_the_opening()
     assert_eq!(stopped, Some(200.0));
 }
 
-/// One that was never named leaves it to the next; of one that was named the history tells.
+/// `lost` carries over if the winner never became primary. Otherwise it is already in the history.
 #[test]
 fn what_was_lost_stays_until_a_primary_was_named() {
     let lost = gtids(12).subtract(&gtids(9));
@@ -288,7 +287,7 @@ fn what_was_lost_stays_until_a_primary_was_named() {
     assert_eq!((decision.row, next_topology(&decision).lost), ("R2", Default::default()));
 }
 
-/// That the primary's node is gone is asked of the ensemble's leader: a member that holds other data may lack it. Without a server, too.
+/// An inconsistent ZooKeeper server may lack `master`, so the leader must confirm its absence, even without mysqld.
 #[test]
 fn who_names_nobody_has_the_leader_say_that_nobody_is_master() {
     for with_server in [true, false] {
@@ -307,7 +306,7 @@ fn who_names_nobody_has_the_leader_say_that_nobody_is_master() {
     }
 }
 
-/// The limit of a planned switch is for waiting; writes are held up for seconds, however long it is.
+/// The switchover timeout only limits waiting. Writes block for a few seconds at most, whatever the timeout.
 #[test]
 fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
     let mut world = asked().with(|w| {
@@ -322,7 +321,7 @@ fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
         _ => None,
     });
     assert_eq!(limit, Some(Duration::from_secs(1)));
-    // It fails: the heartbeat goes on, and so do the others' writes. What is answered in the end names what was in the way.
+    // If disabling writes fails, heartbeats and client writes continue. The final result names the blocker.
     world.view.server.failure =
         Some(Failure { kind: MysqlKind::Close, why: "a lock of app".into(), at: world.now, touched: true });
     assert!(world.step().heartbeat_write);
@@ -345,10 +344,10 @@ fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
     world.now = world.memory.switch.as_ref().unwrap().deadline;
     let decision = world.step();
     assert!(decision.outcome.detail.contains("rolled back: tried 4 times: a lock"), "{}", decision.outcome.detail);
-    // The answer was lost: the next one says the same.
+    // If the result is lost, the next step repeats it.
     let again = world.step();
     assert_eq!((again.row, &again.outcome.detail), ("W1", &decision.outcome.detail));
-    // Released, it is over in seconds, too: the others hold back no longer.
+    // After the release, the other members also wait only a few seconds.
     let mut closed = asked().with(|w| {
         w.memory.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
         w.facts().super_read_only = true;
@@ -361,7 +360,7 @@ fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
     assert_eq!(closed.memory.switch.unwrap().deadline, NOW + Duration::from_secs(4));
 }
 
-/// Two-phase commits did not end: read-only came, the switch does not.
+/// The server became read-only, but unfinished XA transactions abort the switchover.
 #[test]
 fn a_server_that_was_closed_in_vain_is_opened_again() {
     let mut world = asked().with(|w| {

@@ -1,4 +1,4 @@
-//! What protects acknowledged writes: S, semi-sync, and another durability in the primary's file.
+//! The sync set, semi-sync, and changes to the primary's durability settings.
 
 use std::time::Duration;
 
@@ -14,7 +14,6 @@ use support::world::{
 
 use super::scenarios::Add;
 
-/// All of them.
 pub(crate) fn scenarios(case: Add<'_>) {
     sync_set(case);
     terms(case);
@@ -22,7 +21,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     lives(case);
 }
 
-/// Commits were made to wait for `count` acknowledgements a second ago, and that has been read since.
+/// The ack count was set to `count` a second ago, and a probe has confirmed it.
 pub(crate) fn settled(w: &mut World, count: u32) {
     let asked = NOW - Duration::from_secs(1);
     w.memory.setting = Some(Setting { count, asked, since: None });
@@ -31,7 +30,7 @@ pub(crate) fn settled(w: &mut World, count: u32) {
     (source.on, source.count) = (count > 0, count.max(1));
 }
 
-/// Another durability in the primary's file.
+/// The primary's configured durability differs from the recorded one.
 fn terms(case: Add<'_>) {
     let wants = |k: u32| primary().with(|w| w.view.own.sync_replicas = k);
     let beat = |w: &mut World, after: u64, by: u32| {
@@ -149,7 +148,7 @@ fn terms(case: Add<'_>) {
     });
 }
 
-/// The recorded sync set S and semi-sync.
+/// The recorded sync set and semi-sync.
 fn sync_set(case: Add<'_>) {
     let source_off = |w: &mut World| w.facts().semi_sync.source.as_mut().unwrap().on = false;
     case("D1", "primary", "AwaitAcknowledgements", "commits do not wait as recorded", primary().with(source_off));
@@ -269,7 +268,7 @@ fn sync_set(case: Add<'_>) {
         })
     });
 
-    // db3 does not follow any more; its agent is there.
+    // db3's applier has stopped, but its agent is running.
     let failing = |world: World| {
         world.with(|w| {
             w.agent("db3").source.as_mut().unwrap().sql_running = false;
@@ -352,13 +351,13 @@ fn sync_set(case: Add<'_>) {
     });
 }
 
-/// A heartbeat sent `after` so many milliseconds, with transactions up to `executed` before it, is acknowledged.
+/// Records an acknowledged heartbeat, sent `after` ms from `NOW` and preceded by transactions up to `executed`.
 fn acknowledged(w: &mut World, after: u64, executed: u64) {
     let beat = beat_at(NOW + Duration::from_millis(after));
     w.view.server.heartbeat = Some(Heartbeat { executed: gtids(executed), ..beat });
 }
 
-/// db3's host was restarted; this is known since `NOW`.
+/// db3's host has rebooted, which the primary noticed at `NOW`.
 fn anew() -> World {
     primary().with(|w| {
         w.agent("db3").incarnation = Some("db3 anew".into());
@@ -495,7 +494,7 @@ fn lives(case: Add<'_>) {
     });
 }
 
-/// db1 and db2 stand in room a, db3 in b.
+/// Puts db1 and db2 in zone a, and db3 in zone b.
 fn in_rooms(world: World) -> World {
     world.with(|w| {
         w.view.own.zone = Some("a".into());
@@ -641,7 +640,7 @@ fn interleaving_05_async_is_recorded_with_an_empty_s_and_lossless_with_everybody
     assert_eq!(next.sync, ["db2", "db3"], "any of them may acknowledge");
 }
 
-/// A set in which nobody has failed to acknowledge is protected as soon as enough do.
+/// Without earlier failures, semi-sync is enabled as soon as enough replicas acknowledge.
 #[test]
 fn who_adopts_or_is_promoted_waits_for_no_successes() {
     let opened = promoted().with(|w| {
@@ -705,6 +704,6 @@ fn interleaving_07_a_member_that_leaves_s_takes_its_life_along_and_a_winner_need
         acknowledged(w, 1, 9);
     });
     assert!(!recorded(&leaves.step()).incarnations.contains_key("db3"));
-    // Its next life's vote is that of the last writer; what it was counted on for as a replica is in the floor.
+    // After a reboot the winner votes as the last writer. The floor covers what it acknowledged as a replica.
     assert!(!recorded(&voted().step()).incarnations.contains_key("db2"));
 }

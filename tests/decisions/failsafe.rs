@@ -21,7 +21,7 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// With P in the record of the lease, whatever our own file says.
+/// Enables the failsafe and records a 4 s window in the lease.
 fn with_p(mut world: World) -> World {
     world.lease().proof_ms = 4000;
     world.view.own.failsafe = true;
@@ -31,7 +31,7 @@ fn with_p(mut world: World) -> World {
     world
 }
 
-/// db1 has written for half a minute without ZooKeeper; its last heartbeat was sent a second ago and is acknowledged.
+/// db1's lease expired 30 s ago in a ZooKeeper outage. Its last acknowledged heartbeat was sent a second ago.
 pub(crate) fn outage() -> World {
     with_p(primary()).with(|w| {
         w.held().until = NOW - T * 3;
@@ -41,7 +41,7 @@ pub(crate) fn outage() -> World {
     })
 }
 
-/// The same, and ZooKeeper is back, in a new session: our node `master` has gone with the old one.
+/// After the outage, db1 has a new session. `master` expired with the old one.
 fn back() -> World {
     outage().with(|w| {
         w.view.ensemble.session = Session::Connected { since: NOW, granted: T, id: 1 };
@@ -54,7 +54,7 @@ fn beat(world: &mut World) -> &mut Heartbeat {
     world.view.server.heartbeat.as_mut().unwrap()
 }
 
-/// db2 sees that db1 has not renewed for so long, and `master` is still there.
+/// db2's view: db1 has not renewed for `age`, but `master` still exists.
 fn unrenewed(age: Duration) -> World {
     with_p(replica()).with(|w| first_seen(w, NOW - age))
 }
@@ -65,7 +65,7 @@ fn first_seen(world: &mut World, at: Moment) {
     }
 }
 
-/// db1 and its session are gone, nobody has given anything up, and db2 still receives.
+/// db1's session has expired without a lease release. db2's IO thread still runs.
 fn cut_off() -> World {
     with_p(vacant()).with(|w| {
         w.lease().released = false;
@@ -78,7 +78,7 @@ fn failed(kind: MysqlKind, at: Moment) -> Option<Failure> {
     Some(Failure { kind, why: "no answer".into(), at, touched: true })
 }
 
-/// What was received grew last at this moment.
+/// The received set last grew at `at`.
 fn grew(at: Moment) -> Growth {
     let mut growth = Growth::default();
     growth.note(GtidSet::new, at - ms(1));
@@ -94,7 +94,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 
 fn on_acknowledgements(case: Add<'_>) {
     case("S5", "failsafe", "", "no ZooKeeper, a lease long over, an acknowledged heartbeat", outage());
-    // 4 s less the drift and the budget.
+    // The limit is 4 s minus the drift and the fencing budget.
     let at = |age: u64| outage().with(move |w| beat(w).sent = NOW - ms(age));
     case("S5", "failsafe", "", "just before the proof ends", at(2919));
     case("S4", "lease_lost", "Fence", "the proof ends: it counts from the heartbeat's sending", at(2920));
@@ -159,7 +159,7 @@ fn zookeeper_is_back(case: Add<'_>) {
         "what was released is not taken back",
         released.with(|w| w.topology().primary = None),
     );
-    // In its old session nothing has to be made anew; but until the lease holds nothing is published.
+    // The session survived, so `master` still exists. Nothing is published until the lease is renewed.
     let resumed = outage().with(|w| {
         w.view.ensemble.session = Session::Connected { since: NOW, granted: T, id: 1 };
         w.view.ensemble.complete = true;
@@ -268,7 +268,7 @@ fn the_others(case: Add<'_>) {
     };
     case("F11", "following", "", "two, while something came lately", twice(1999));
     case("F11", "frozen_early", "StopIo", "two, and nothing for two heartbeats", twice(2000));
-    // Connected again, and the lease was last renewed before the break.
+    // Reconnected. The last renewal predates the disconnect.
     let broken_off = |w: &mut World| {
         if let Session::Connected { since, .. } = &mut w.view.ensemble.session {
             *since = NOW;
@@ -311,7 +311,7 @@ fn the_others(case: Add<'_>) {
     });
     case("F7", "following", "", "nobody freezes before somebody may lead", cooling);
 
-    // The old lease is over, P since the quorum has stopped is not.
+    // The old lease has expired, but the failsafe window has not.
     let waiting = promoted().with(|w| {
         w.not_released();
         let claim = w.memory.race.as_mut().unwrap().claim.as_mut().unwrap();
@@ -358,7 +358,7 @@ fn master_is_taken_back_on_the_version_of_topology_which_is_rewritten() {
     assert!(ops.iter().any(|op| matches!(op, Op::Create(Path::Master, _))));
 }
 
-/// Until when a claim of db2 waits, after now.
+/// Returns how long db2 waits after its claim.
 fn waits(change: impl FnOnce(&mut World)) -> Duration {
     let mut world = with_p(voted()).with(|w| {
         w.lease().released = false;
@@ -419,10 +419,10 @@ fn a_claim_keeps_the_larger_p_until_its_holder_has_opened() {
     assert_eq!(lease_of(&write(&world.step()).ops).proof_ms, 0);
 }
 
-/// When, what the IO thread did, and the last action that was done by then.
+/// The probe time in ms, the IO thread's state, and the last completed action with its time.
 type Reading = (u64, IoThread, Option<(MysqlKind, u64)>);
 
-/// Since when db2 counts as frozen, after its server was seen so.
+/// Returns since when db2's IO thread counts as stopped, given these probes.
 fn frozen_since(readings: &[Reading]) -> Option<Moment> {
     let mut world = cut_off().with(|w| w.topology().primary = Some("db1".into()));
     for (at, io, done) in readings {

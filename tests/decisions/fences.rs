@@ -1,4 +1,4 @@
-//! What a fence leaves behind: what it proves, what it does not, and who lifts it. Most of it was found by simulation.
+//! What a fence proves and who lifts it. Most cases were found by simulation.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn read_at(world: &mut World, age: Duration) {
     world.view.server.facts.as_mut().unwrap().1 = NOW - age;
 }
 
-/// db2 took writes; its fence has returned, the last reading is older than that.
+/// db2 was writable, and its fence completed at `NOW`.
 fn voter_of_before_the_fence() -> World {
     vacant().with(|w| {
         w.memory.opened_incarnation = Some("db2/1".into());
@@ -37,7 +37,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     not_settled(case);
 }
 
-/// What was executed while a fence waited for it must be in what is voted with and handed over.
+/// Votes and handovers must include the commits that finished during the fence.
 fn readings(case: Add<'_>) {
     case("R7", "racing", "StopIo", "read before the fence returned: the vote would lack its last commits", {
         voter_of_before_the_fence().with(|w| {
@@ -75,7 +75,7 @@ fn readings(case: Add<'_>) {
     });
 }
 
-/// A primary whose lease holds takes back what fences have left, and respects what an operator has set.
+/// A primary with a valid lease undoes leftover fences, but respects an operator's read-only setting.
 fn not_by_hand(case: Add<'_>) {
     case("P6", "opening", "Open", "a fence that was not needed any more has left it offline", {
         primary().with(|w| w.facts().offline_mode = true)
@@ -125,7 +125,7 @@ fn not_by_hand(case: Add<'_>) {
     );
 }
 
-/// What keeps a vote back although the IO thread stands still, and a restarted agent that its server refuses.
+/// Transitional states: a vote that waits for a running action, a refused login after a restart, and a new epoch.
 fn not_settled(case: Add<'_>) {
     case("R7", "racing", "StopIo", "an action that is to acknowledge is under way: it starts the IO thread last", {
         vacant().with(|w| w.view.server.enabling = Enabling::UnderWay)
@@ -151,7 +151,7 @@ fn not_settled(case: Add<'_>) {
     case("S4", "lease_lost", "Fence", "another has begun it", begun("db2"));
 }
 
-/// The last process of our agent died in the midst of its fence: commits wait for ever, and read-only with them.
+/// The previous agent died while fencing. Blocked commits may keep `super_read_only` waiting forever.
 fn back_as_a_replica(case: Add<'_>) {
     let took_writes = || {
         replica().with(|w| {
@@ -175,7 +175,7 @@ fn back_as_a_replica(case: Add<'_>) {
     });
 }
 
-/// A switch that was asked for while its primary became read-only for another reason.
+/// A switchover was requested while the primary became read-only for another reason.
 fn left_over(case: Add<'_>) {
     let by_hand = |w: &mut World| {
         w.memory.switch = Some(switch(None));
@@ -199,7 +199,7 @@ fn left_over(case: Add<'_>) {
     });
 }
 
-/// `async`: the leader's lag is judged by what all candidates have together.
+/// In `async` mode, the lag limit applies to the combined transactions of all candidates.
 fn too_far_behind(case: Add<'_>) {
     let behind = |world: World| {
         world.with(|w| {
@@ -227,14 +227,14 @@ fn too_far_behind(case: Add<'_>) {
     });
 }
 
-/// Whether the lease is given up in so many words, by this row.
+/// Asserts that rule `row` matches, and returns whether it releases the lease.
 fn releases(world: &World, row: &str) -> bool {
     let decision = world.clone().step();
     assert_eq!(decision.row, row);
     write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, ..)))
 }
 
-/// Its disk hangs, so that it is killed and not gone. Nobody waits for that, unless it could be back as a second writer.
+/// A hung disk keeps a killed mysqld from exiting. The lease is still released, unless mysqld would restart writable.
 #[test]
 fn a_killed_server_passes_its_role_on_before_it_is_gone() {
     let mut killed = primary().with(|w| {
@@ -248,7 +248,7 @@ fn a_killed_server_passes_its_role_on_before_it_is_gone() {
     assert!(!releases(&killed, "P3"), "its next start takes writes");
 }
 
-/// The fence has found the server closed, and the statement may open it after that: the others have to wait for the lease's end.
+/// An in-flight statement may enable writes after the fence, so the others must wait for the lease to expire.
 #[test]
 fn interleaving_02_no_lease_is_released_while_an_opening_is_on_its_way() {
     type Change = fn(&mut World);

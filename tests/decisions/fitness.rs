@@ -1,4 +1,4 @@
-//! Servers that are not to be trusted with the role, and transactions that a server alone holds.
+//! Promotion eligibility and errant transactions.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ fn topology(decision: &Decision) -> Option<Topology> {
     })
 }
 
-/// db2 votes as soon as it may.
+/// Advances time past db2's voting delay.
 fn votes(world: World) -> World {
     world.with(|w| {
         w.now = NOW + Duration::from_secs(1);
@@ -57,7 +57,7 @@ fn votes(world: World) -> World {
     })
 }
 
-/// The server is read so much later, and the primary has renewed its lease.
+/// Moves to `seconds` after `NOW`, with a fresh probe and lease renewal.
 pub(crate) fn later(world: &mut World, seconds: u64) {
     world.now = NOW + Duration::from_secs(seconds);
     world.view.server.facts.as_mut().unwrap().1 = world.now;
@@ -110,7 +110,7 @@ fn a_server_that_is_no_member_is_not_taken_in_with_such_settings() {
     }
 }
 
-/// A report on a replica that has read the table which an `ALTER` waits for: writes would wait for it.
+/// A long query on a replica can block a replicated `ALTER`, and with it the promotion.
 #[test]
 fn an_applier_that_finishes_nothing_is_looked_after() {
     let mut world = voted().with(|w| w.facts().executed = gtids(7));
@@ -122,7 +122,7 @@ fn an_applier_that_finishes_nothing_is_looked_after() {
     assert_eq!(names(&world.step()), ["WaitApplied"], "not all the time");
 }
 
-/// All are pointed at a new primary within tenths of a second, and their readers are not cut for that.
+/// Changing to a new source takes tenths of a second and must not disconnect readers.
 #[test]
 fn a_replica_that_is_about_to_follow_stays_readable() {
     let state = |age: u64, healthy: bool| {
@@ -138,7 +138,7 @@ fn a_replica_that_is_about_to_follow_stays_readable() {
     assert_eq!(state(6, true), MemberState::Na);
 }
 
-/// An upgrade of a replica's agent is none of its readers' business.
+/// Upgrading a replica's agent must not affect readers.
 #[test]
 fn a_replica_whose_agent_is_restarted_stays_readable() {
     let gone = primary().with(|world| drop(world.view.ensemble.agents.remove("db3")));
@@ -150,7 +150,7 @@ fn a_replica_whose_agent_is_restarted_stays_readable() {
     }
 }
 
-/// Also where the lease says that it was to take writes, which makes it the last writer.
+/// This applies even if the server already counts as the last writer.
 #[test]
 fn who_could_not_be_opened_leaves_the_role_to_others_for_a_while() {
     let gave_up = |w: &mut World| {
@@ -164,8 +164,8 @@ fn who_could_not_be_opened_leaves_the_role_to_others_for_a_while() {
     assert_eq!(vote(&later.clone().step()).unwrap().priority, 100);
 }
 
-/// What a delayed replica alone has received must not be waited for as long as its delay lasts; what others have as well is no reason to
-/// give the delay up.
+/// An election must not wait out `SOURCE_DELAY` for transactions that only the delayed replica has. If other voters
+/// have them too, the delay stays.
 #[test]
 fn what_only_a_delayed_replica_has_received_is_applied_at_once() {
     let delayed = |others: u64, seconds: u64| {
@@ -191,14 +191,14 @@ fn unfit_to_lead_is_not_unfit_to_vote() {
         let vote = vote(&votes(vacant().with(change)).step()).unwrap_or_else(|| panic!("{fault:?} does not vote"));
         assert_eq!((vote.priority, &vote.received), (0, &gtids(9)), "{fault:?}");
     }
-    // Nobody else: it says why nothing happens.
+    // With no other candidate, the agent reports why it is not promoted.
     let alone = votes(vacant().with(HARD[0].1)).lock(1, "db2", 9).with(|w| {
         (w.vote(1).priority, w.vote(1).incarnation) = (0, w.facts().life());
     });
     let decision = alone.clone().step();
     assert_eq!((decision.row, decision.outcome.reason), ("R9", Reason::NotTrusted), "{}", decision.outcome.detail);
     assert!(decision.outcome.detail.contains("delay"), "{}", decision.outcome.detail);
-    // The last writer keeps its role, whatever it would do with the transactions of another.
+    // The last writer stays eligible despite these faults.
     for change in HARD.iter().map(|(_, change, _)| *change).chain(FILTERS) {
         let last = votes(vacant().with(change)).with(|w| {
             w.topology().last_writer = Some("db2".into());
@@ -217,7 +217,7 @@ fn a_filtered_replica_takes_no_part_in_a_race() {
     }
 }
 
-/// An acknowledged write within the time of a filter is missing here for good, and nothing read later tells.
+/// Writes that a filter skipped are missing permanently, and later probes cannot detect that.
 #[test]
 fn a_filter_that_is_gone_counts_until_the_data_is_replaced() {
     let read = |w: &mut World, at: u64, change: Change| {
@@ -239,7 +239,7 @@ fn a_filter_that_is_gone_counts_until_the_data_is_replaced() {
     }
     let decision = voted().with(seen).step();
     assert_eq!((decision.row, names(&decision)), ("R6", vec!["Withdraw".to_owned()]), "{}", decision.outcome.detail);
-    // The next process knows it from the note, one whose state_dir was lost from its predecessor's record.
+    // The next agent process reads this from the state file. If `state_dir` is lost, it uses the old agent record.
     let noted = replica().with(seen).view.server.left_out.unwrap();
     assert_eq!(LeftOut::of(&noted.text()), Some(noted.clone()));
     let lost = replica().with(|w| {
@@ -248,7 +248,7 @@ fn a_filter_that_is_gone_counts_until_the_data_is_replaced() {
         record.server.as_mut().unwrap().left_out = Some(noted.filters.clone());
     });
     assert_eq!(left_out::taken_over(&Case { view: &lost.view, now: lost.now }), Some(noted));
-    // A filter while nothing is applied, and another life of the data.
+    // A filter does not count if the applier was stopped, or if the data has been replaced.
     let stopped = replica().with(|w| {
         read(w, 1, |w| {
             w.channel().sql_running = false;
@@ -293,7 +293,7 @@ fn a_filtered_replica_neither_joins_the_sync_set_nor_stays_in_it() {
     assert_eq!((joined.durability.sync, joined.members["db3"].state), (vec!["db2".to_owned()], MemberState::Read));
     let decision = primary().with(|w| filters(w, "db3")).step();
     assert_eq!((decision.row, topology(&decision).unwrap().durability.retiring), ("D3", vec!["db3".to_owned()]));
-    // It is not asked back while it filters.
+    // It is not readmitted while it has the filter.
     let asked = primary().with(|w| {
         w.topology().durability.retiring = vec!["db3".into()];
         filters(w, "db3");
@@ -326,7 +326,7 @@ fn what_all_may_have_at_once_keeps_a_server_behind_others_alone() {
     assert_eq!(priority(behind(1_000, true)), 100, "it would take long");
 }
 
-/// Which of two files is the copy no program can know; whom others follow at its address has the right one.
+/// The agents cannot tell which replica's address is wrong. The primary's is right, since replicas connect to it.
 #[test]
 fn of_two_replicas_with_one_address_either_leads_where_no_other_can() {
     let shares = |w: &mut World, name: &str| {
@@ -351,18 +351,18 @@ fn threads_that_run_without_progress_are_told_after_a_while() {
     for second in 0..30 {
         assert_eq!(read(&mut world, second), vec![], "{second}");
     }
-    // The first reading with which it could be compared came one second after the first of all.
+    // The stall counts from the second probe, one second after the first.
     let told = read(&mut world, 31);
     assert!(told[0].0 == Fault::NoProgress && told[0].1.contains("applier"), "{told:?}");
     world.facts().executed = gtids(6);
     assert_eq!(read(&mut world, 32), vec![], "it goes on");
-    // The IO thread: the primary has more, and nothing comes.
+    // The IO thread receives nothing although the primary is ahead.
     let mut world = replica();
     world.facts().executed = gtids(9);
     world.lease().watermark = gtids(12);
     let told = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
     assert!(told[0].0 == Fault::NoProgress && told[0].1.contains("IO thread"), "{told:?}");
-    // What a delay explains is no fault of the threads.
+    // `SOURCE_DELAY` is not a stall.
     let mut world = replica();
     world.facts().executed = gtids(5);
     world.channel().delay = Duration::from_secs(60);
@@ -389,12 +389,12 @@ fn a_newer_version_than_its_replicas_can_follow_leads_only_when_it_is_meant() {
         world.agent("db2").version = version.into();
         assert_eq!(against(&world, false), (None, None), "{version}");
     }
-    // Without a primary: the lost one need not be able to follow.
+    // In a failover, the lost primary's version does not matter.
     let lost = vacant().with(newer);
     assert_eq!(vote(&votes(lost.clone()).step()).unwrap().priority, 0, "db3 could not follow");
     let rest = lost.with(|w| w.agent("db3").version = "10.0.0".into());
     assert_eq!(vote(&votes(rest).step()).unwrap().priority, 100);
-    // The primary's agent carries out what was meant.
+    // The primary's agent honours `--allow-newer`.
     let refused = asked().with(newer).step();
     assert_eq!(refused.outcome.reason, Reason::SwitchoverRefused, "{}", refused.outcome.detail);
     let meant = asked().with(newer).with(|w| {
@@ -446,7 +446,7 @@ fn a_diverged_server_is_told_once_with_what_is_known_of_it() {
     );
 }
 
-/// `status` names those alone that nobody would have to ask.
+/// `status` lists only the candidates for automatic promotion.
 #[test]
 fn who_would_take_over_by_itself() {
     let said = |change: fn(&mut World)| {
@@ -466,7 +466,7 @@ fn who_would_take_over_by_itself() {
     assert!(said(late).starts_with("db3 would be promoted automatically"), "{}", said(late));
 }
 
-/// Whoever asks may have a file of two keys.
+/// The caller's own configuration may be minimal and lack these limits.
 #[test]
 fn a_forecast_goes_by_the_limits_of_those_who_would_take_over() {
     let limited = |cooldowns: [u64; 2], max_lag_ms| {

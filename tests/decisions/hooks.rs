@@ -1,4 +1,4 @@
-//! Hooks: what `pre_promote` keeps from happening, and when the others run and what they are told.
+//! The `pre_promote` veto, and the timing and environment of the other hooks.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn with_hook(world: &mut World) {
     world.view.own.pre_promote = true;
 }
 
-/// What the hook was asked for, and has said.
+/// Records that the hook ran for `occasion`, and its result if it has finished.
 fn said(occasion: &str, answer: Option<Answer>) -> impl FnOnce(&mut World) {
     let asked = Asked { occasion: occasion.into(), at: NOW, answer: answer.map(|answer| (answer, NOW)) };
     |world| {
@@ -32,7 +32,7 @@ fn no() -> Option<Answer> {
     Some(Err("exit status: 1".into()))
 }
 
-/// What the hook of the switch's target says, as it is published.
+/// Sets the hook result that the switchover target has published.
 fn target_says(operation: &str, refused: Option<&str>) -> impl FnOnce(&mut World) {
     let record = PermissionRecord { operation: operation.into(), refused: refused.map(str::to_owned) };
     |world| world.view.ensemble.agents.get_mut("db2").unwrap().record.pre_promote = Some(record)
@@ -126,7 +126,7 @@ fn what_the_hook_says_of_a_planned_switch_is_published() {
     assert_eq!(world.step().permission, None);
 }
 
-/// Looks once and again: nothing is told twice.
+/// Returns the hook call for one step, and asserts that it is not repeated.
 fn told(story: &mut Story, world: &mut World) -> Option<Call> {
     let decision = world.step();
     let case = Case { view: &world.view, now: world.now };
@@ -147,15 +147,15 @@ fn a_primary_is_told_of_its_term_and_of_its_end() {
     let mut world = primary();
     let began = brief(told(&mut story, &mut world));
     assert_eq!(began, Some((Event::PostPromote, 7, Reason::Primary, String::new(), "db1".into())));
-    // A restarted agent goes on in the same term.
+    // An agent restart does not rerun the hook.
     assert_eq!(told(&mut Story::new(story.term()), &mut world), None);
-    // A fence has taken back what the hook had done; the server is open again in the same epoch.
+    // A fence undid the hook's work. The hook reruns once the server is writable again in the same epoch.
     world.view.server.fenced_at = Some(NOW);
     assert_eq!(told(&mut story, &mut world).map(|call| call.event), Some(Event::PostPromote));
-    // Read-only, and the lease still holds: a planned switch that may be undone, or somebody's hand.
+    // Read-only under a valid lease is no demotion. It may be manual, or a switchover that can still roll back.
     world.facts().super_read_only = true;
     assert_eq!(told(&mut story, &mut world), None);
-    // Released to db2, which has not opened yet.
+    // The lease is released to db2, which is not writable yet.
     world.view.held = None;
     world.view.ensemble.master = Node::Absent;
     world.topology().primary = None;
@@ -183,11 +183,11 @@ fn a_primary_whose_mysqld_is_gone_is_told_of_its_end() {
     world.topology().reason = Reason::MysqlDown;
     let ended = brief(told(&mut story, &mut world));
     assert_eq!(ended, Some((Event::PostDemote, 7, Reason::MysqlDown, "db1".into(), String::new())));
-    // Without ZooKeeper its own fence is all that is known.
+    // Without ZooKeeper, the agent only knows that it lost the lease.
     alone.view.ensemble.session = Session::Lost { since: NOW };
     let ended = told(&mut Story::new(Some(7)), &mut alone).map(|call| (call.event, call.reason));
     assert_eq!(ended, Some((Event::PostDemote, Reason::LeaseLost)));
-    // A server that has not been seen yet is not known to be closed.
+    // An unprobed server may still be writable.
     world.view.server.process = Process::Unknown;
     world.view.server.facts = None;
     assert_eq!(told(&mut Story::new(Some(7)), &mut world), None);
@@ -221,7 +221,7 @@ fn the_new_primary_learns_who_was_before() {
     );
 }
 
-/// One agent says so, once, and not as long as somebody still gets on.
+/// One agent runs the hook once, and waits longer while a candidate is catching up.
 #[test]
 fn a_failover_that_comes_to_nothing_is_told_by_one_agent() {
     let lost = |me: &str| {

@@ -1,6 +1,6 @@
-//! The decision table, row by row: a world, the row that decides in it, its reason and its actions.
+//! Tests the decision table. Each scenario gives a state and the expected rule, reason and actions.
 
-#![allow(clippy::unwrap_used)] // a test ends by it
+#![allow(clippy::unwrap_used)]
 
 mod bootstrap;
 mod details;
@@ -55,7 +55,7 @@ fn every_scenario_decides_as_written() {
 fn ids_are_unique_and_every_row_has_a_scenario() {
     let ids: BTreeSet<&str> = TABLE.iter().map(|row| row.id).collect();
     assert_eq!(ids.len(), TABLE.len(), "an id is used twice");
-    // W0 and D0 never decide: they forget and count, and pass. `details` and the scenarios of D5 show that they do.
+    // W0 and D0 only update state and never match. `details` and the D5 scenarios cover them.
     let decided: BTreeSet<&str> = scenarios::all().iter().map(|scenario| scenario.row).chain(["W0", "D0"]).collect();
     assert_eq!(ids.difference(&decided).collect::<Vec<_>>(), Vec::<&&str>::new(), "rows without a scenario");
 }

@@ -1,4 +1,4 @@
-//! What an operator asks for: `failover.mode`, `failover.cooldown`, `pause`, `fence`, and promotions by hand after a loss.
+//! Operator controls: `failover.mode`, `failover.cooldown`, `pause`, `fence` and manual failover.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use support::world::{
 
 use super::scenarios::Add;
 
-/// The agent of the primary is gone and its lease is over.
+/// The primary's agent is gone and its lease has expired.
 fn lost() -> World {
     vacant().with(|w| {
         w.lease().released = false;
@@ -37,14 +37,14 @@ fn pause(for_ms: Option<u64>) -> Pause {
     Pause { operation: "pause".into(), at: Wall("2026-11-30T10:00:00.000Z".into()), for_ms, reason: "disk swap".into() }
 }
 
-/// `control/pause` stands, and the lease carries it.
+/// `control/pause` exists and is recorded in the lease.
 fn in_pause(world: &mut World) {
     world.view.ensemble.pause = Node::Here(seen(pause(None), 0, Duration::from_secs(5)));
     world.lease().paused = Some("pause".into());
     world.lease().ttl_ms = Lease::FOREVER_MS;
 }
 
-/// `promote db2` after a loss.
+/// Requests the promotion of `to` after the primary was lost.
 fn told(world: &mut World, to: &str, force: bool) {
     let mut record = request(Progress::Requested);
     (record.to, record.after_loss, record.force) = (to.into(), true, force);
@@ -60,7 +60,7 @@ fn mysqld_exited(world: &mut World) {
     world.view.server.health = Health::Failed { since: NOW, why: "exited".into() };
 }
 
-/// db1, fenced by hand and proven read-only.
+/// db1 is manually fenced and proven read-only.
 fn fenced() -> World {
     primary().with(|w| {
         w.view.server.fenced_by_hand = true;
@@ -143,7 +143,7 @@ fn manual(case: Add<'_>) {
     case("F7", "following", "", "observe, nothing adopted: all is well for as long as it is", {
         unadopted("db2").with(|w| {
             w.view.own.mode = Mode::Observe;
-            // At the first look its own record was not there yet.
+            // The agent's own record is missing in the first cycle.
             let own = w.view.ensemble.agents.remove("db2");
             w.step();
             w.view.ensemble.agents.extend(own.map(|own| ("db2".into(), own)));
@@ -329,7 +329,7 @@ fn fences(case: Add<'_>) {
     });
 }
 
-/// Read-only was set by hand on the primary, whose agent has fenced it to make way for a promotion that has come to nothing.
+/// An operator made the primary read-only. Its agent fenced it for a promotion that then did not happen.
 fn closed_by_hand(case: Add<'_>) {
     let closed = |w: &mut World| {
         w.view.server.fenced = Some(Reason::ReadOnlyByHand);
@@ -376,7 +376,7 @@ fn forced(case: Add<'_>) {
     });
 }
 
-/// Resumed, and the primary has not renewed its lease since: it may not have heard of it, and takes writes still.
+/// Until it renews its lease, the primary may not know that the pause has ended and may still be writable.
 #[test]
 fn interleaving_12_nobody_races_while_a_paused_lease_may_be_in_use() {
     let resumed = |ttl_ms, paused: Option<&str>| {
@@ -416,12 +416,12 @@ fn a_claim_by_hand_answers_the_request_and_a_forced_one_marks_the_epoch() {
             _ => None,
         });
         assert!(answered, "{ops:?}");
-        // What `prestart` relies on: the new epoch has all that was acknowledged in the one before, or nobody says so.
+        // `prestart` relies on this: `kept_since` is set only if the new epoch has every acknowledged write.
         assert_eq!(forced, Some(if force { (Some(8), None) } else { (None, Some(7)) }));
     }
 }
 
-/// The last primary was read-only by hand and gave its role up for a promotion that has come to nothing.
+/// An operator made the last primary read-only. It stepped down for a promotion that then did not happen.
 #[test]
 fn whoever_wins_after_a_primary_that_was_closed_by_hand_opens_its_server() {
     let claim = voted().with(|w| w.topology().reason = Reason::ReadOnlyByHand).step();
@@ -512,7 +512,7 @@ fn only_failovers_to_another_server_count() {
     }
 }
 
-/// A restart of mysqld under a pause opens the primary again in its epoch: `topology` is 5 s old then, the failover 78 s.
+/// A mysqld restart during a pause resets `since` in the same epoch. Here it is 5 s old, and the failover 78 s.
 #[test]
 fn status_counts_the_cooldown_from_the_failover() {
     let world = primary().with(|w| {

@@ -1,4 +1,4 @@
-//! Semi-sync's plugins on a server that was started without them.
+//! Loading the semi-sync plugins on a server that was started without them.
 
 use mysql_ha_agent::core::action::{Action, MysqlAction, MysqlKind};
 use mysql_ha_agent::core::fitness::{Fault, Unfit};
@@ -9,7 +9,7 @@ use support::world::{World, names, primary, replica};
 
 use super::fitness::later;
 
-/// Whether they are to be loaded, and `super_read_only` lifted for that.
+/// If the decision loads the plugins, returns whether it disables `super_read_only` to do so.
 fn loads(decision: &Decision) -> Option<bool> {
     decision.outcome.actions.iter().find_map(|action| match action {
         Action::Mysql(MysqlAction::LoadSemiSync { lift }) => Some(*lift),
@@ -17,12 +17,12 @@ fn loads(decision: &Decision) -> Option<bool> {
     })
 }
 
-/// A replica of a set that ran before us.
+/// An adopted replica without the plugins.
 fn without() -> World {
     replica().with(|w| w.facts().semi_sync = SemiSync::default())
 }
 
-/// `touched`: not only refused for somebody's lock.
+/// Fails the load. `touched` is false if another session's lock prevented the attempt.
 fn fails(world: &mut World, touched: bool) {
     let why = "no such library".into();
     world.view.server.failure = Some(Failure { kind: MysqlKind::LoadSemiSync, why, at: world.now, touched });
@@ -40,7 +40,7 @@ fn they_are_loaded_where_somebody_asks_for_lossless() {
     assert_eq!(loads(&world.step()), None);
 }
 
-/// In which seconds it is tried where it fails each time.
+/// Returns the time of each attempt, in seconds, when all attempts fail.
 fn tried(touched: bool) -> Vec<u64> {
     let (mut world, mut tries) = (without(), Vec::new());
     for second in 0..100 {
@@ -53,13 +53,13 @@ fn tried(touched: bool) -> Vec<u64> {
     tries
 }
 
-/// Each try lifts `super_read_only`.
+/// Each attempt briefly disables `super_read_only`.
 #[test]
 fn where_that_fails_the_next_try_comes_later_each_time() {
     assert_eq!(tried(true), [0, 21, 62]);
 }
 
-/// A backup's, which may stand for hours: they are loaded as soon as it is gone.
+/// A backup lock may last for hours. The plugins must load soon after it is released.
 #[test]
 fn somebodys_lock_uses_up_no_try() {
     assert_eq!(tried(false), [0, 11, 22, 33, 44, 55, 66, 77, 88, 99]);
@@ -75,7 +75,7 @@ fn a_probe_that_looks_while_super_read_only_is_lifted_fences_nobody() {
     assert_eq!(names(&world.step()), ["Fence"], "the action has come back, and super_read_only has not");
 }
 
-/// Its IO thread would be started again and again.
+/// The replica would otherwise restart its IO thread endlessly.
 #[test]
 fn nobody_begins_to_acknowledge_to_a_primary_without_them() {
     let mut world = replica();

@@ -1,5 +1,5 @@
-//! What `prestart` may take back: each row of `core::rewind` with a world in which it decides. db2 was the primary of epoch 6 and died; db1 took
-//! over in epoch 7.
+//! Tests the rules of `core::rewind`, which decide what `prestart` may roll back. db2 died as the primary of epoch 6,
+//! and db1 took over in epoch 7.
 
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ fn this_host_alone_tells_against_it() {
         ("L10", Kind::Refused, |seen| seen.wrote = Some(Wrote { waited: false, ..WROTE }), same),
         ("L11", Kind::Refused, |seen| seen.synced = false, same),
         ("L12", Kind::Refused, |seen| seen.strangers = vec!["stranger".into()], same),
-        // The first that says no is named.
+        // The first rule that refuses is reported.
         ("L6", Kind::Nothing, |seen| seen.synced = false, |site| site.in_use = false),
     ];
     for (row, kind, change, move_on) in cases {
@@ -85,7 +85,7 @@ fn this_host_alone_tells_against_it() {
     }
 }
 
-/// The numbers of the files begin anew after `RESET BINARY LOGS AND GTIDS`, and `prestart` has noted one of the old ones.
+/// `RESET BINARY LOGS AND GTIDS` restarts the numbering, so a recorded file name can be reused.
 #[test]
 fn only_the_very_file_of_the_last_start_has_been_tried_before() {
     let noted = seen();
@@ -96,13 +96,13 @@ fn only_the_very_file_of_the_last_start_has_been_tried_before() {
     let another = Some(FileId { born: 5, ..LOG });
     assert_eq!(row("binlog.000006", Some(LOG), Some(LOG)), Ok(WROTE));
     assert_eq!(row("binlog.000007", another, Some(LOG)), Ok(WROTE));
-    // Where one is not known, as after an earlier version of `prestart`, the name decides.
+    // If a file id is unknown, as with an older `prestart`, only the names are compared.
     for (then, now) in [(Some(LOG), Some(LOG)), (None, Some(LOG)), (another, None)] {
         assert_eq!(row("binlog.000007", then, now), Err("L8"), "{then:?} {now:?}");
     }
 }
 
-/// db1 holds the role of epoch 7, db3 follows it, each epoch since 3 has all of the one before.
+/// db1 is the primary of epoch 7 and db3 its replica. No acknowledged write has been lost since epoch 3.
 fn taken_over() -> World {
     primary().with(|world| world.topology().kept_since = Some(3))
 }
@@ -122,7 +122,7 @@ fn another_has_taken_over_and_all_others_follow_it() {
     assert_eq!((found.name.as_str(), found.server_uuid), ("db1", uuid("db1")));
 }
 
-/// Old primaries that died one after the other: each would wait for the others to follow, and none starts before.
+/// Otherwise, primaries that died in succession would each wait for the others to rejoin, and none would start.
 #[test]
 fn who_has_led_since_need_not_follow() {
     let settled = |led| {
@@ -135,8 +135,8 @@ fn who_has_led_since_need_not_follow() {
     assert_eq!([3, 5, 6].map(settled), [false, true, true]);
 }
 
-/// A server that is out with transactions of its own follows nobody for days, or until a person comes. It may have the channel of an earlier time,
-/// to the very server that is down now: nothing comes from there.
+/// A diverged server may not replicate for days. Its old channel may still point at the dead primary, but can receive
+/// nothing from it.
 #[test]
 fn who_follows_nobody_has_told_all_that_it_has() {
     for source in [None, Some("db4"), Some("db2")] {
@@ -163,20 +163,20 @@ fn while_roles_are_unsettled_it_waits_and_else_it_does_not() {
         // Nobody has been promoted, or not yet.
         ("C3", |world| world.topology().epoch = 6),
         ("C3", |world| (world.topology().epoch, world.topology().primary) = (6, None)),
-        // db1 has claimed the role, and opens its server.
+        // db1 has claimed the epoch and is enabling writes.
         ("C8", |world| world.topology().primary = None),
         ("C8", |world| world.topology().members.get_mut("db1").unwrap().state = MemberState::Na),
-        // It took writes and is gone, too.
+        // db1 was writable and has failed too.
         ("C11", |world| (world.topology().primary, world.view.ensemble.master) = (None, Node::Absent)),
         ("C11", |world| world.view.ensemble.master = Node::Absent),
-        // And this server alone is to have the role now.
+        // db1 has failed, and only db2 is eligible.
         ("C5", |world| {
             world.view.ensemble.master = Node::Absent;
             for other in ["db1", "db3"] {
                 world.view.ensemble.agents.get_mut(other).unwrap().record.priority = 0;
             }
         }),
-        // It was gone before it took any.
+        // db1 failed before it enabled writes.
         ("C5", |world| {
             (world.topology().primary, world.view.ensemble.master) = (None, Node::Absent);
             (world.topology().last_writer, world.lease().opened) = (Some("db2".into()), false);
@@ -194,7 +194,7 @@ fn while_roles_are_unsettled_it_waits_and_else_it_does_not() {
         ("C4", |world| world.topology().forced = Some(7)),
         ("C4", |world| world.topology().kept_since = None),
         ("C4", |world| world.topology().kept_since = Some(7)),
-        // A pause keeps every role where it is.
+        // A pause prevents role changes.
         ("C3", |world| {
             world.topology().epoch = 6;
             world.lease().paused = Some("op".into());
@@ -208,15 +208,15 @@ fn while_roles_are_unsettled_it_waits_and_else_it_does_not() {
             told(&world, true)
         );
     }
-    // Who is no member follows whom it likes: what it has received is known (T8).
+    // A non-member may use any source, because T8 checks its received set.
     let joins = taken_over().with(|world| {
         world.topology().members.remove("db3");
         world.agent("db3").source = None;
     });
     assert!(matches!(told(&joins, true), Roles::Settled(_)));
-    // An older force has lost nothing of ours.
+    // An earlier forced promotion cannot have lost db2's writes.
     assert!(matches!(told(&taken_over().with(|world| world.topology().forced = Some(6)), true), Roles::Settled(_)));
-    // `manual`, or mysqld is expected back before anybody takes over: nothing is waited for.
+    // Do not wait in `manual` mode, or if mysqld is expected back before a failover.
     let own = taken_over().with(|world| world.topology().epoch = 6);
     assert!(matches!(told(&own, false), Roles::Never(leave) if leave.row == "C3" && leave.kind == Kind::Nothing));
 }
@@ -227,23 +227,23 @@ fn while_somebody_may_have_more_nothing_is_taken_back() {
     let doubtful: [fn(&mut World); 9] = [
         |world| drop(world.view.ensemble.agents.remove("db3")),
         |world| world.view.ensemble.agents.get_mut("db3").unwrap().record.server = None,
-        // It is down itself, and has not led since: what it had received last may not be told.
+        // db3 is down and has not been primary since, so its published received set may be stale.
         |world| (world.agent("db3").source, world.agent("db3").read_in) = (None, None),
         |world| (world.agent("db3").read_in, world.agent("db3").led_in) = (None, Some(5)),
-        // What was under way when db2 died has not all arrived.
+        // Data that was in transit when db2 died may still arrive.
         |world| world.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db2")),
         |world| {
             let source = world.agent("db3").source.as_mut().unwrap();
             (source.server_uuid, source.address) = (None, "db2:3306".into());
         },
-        // Not connected to db2 as long as that stood still, before its end.
+        // db3 was disconnected, but that report may be from while db2 was only stalled.
         |world| {
             let source = world.agent("db3").source.as_mut().unwrap();
             (source.server_uuid, source.io_running) = (Some(uuid("db2")), false);
         },
-        // It followed db1 in epoch 5, too, and has said nothing since: in epoch 6 it may have received from db2.
+        // db3's last report is from epoch 5. It may have replicated from db2 in epoch 6.
         |world| world.agent("db3").read_in = Some(5),
-        // One that is no member yet may have received from db2 as well.
+        // A server that is not yet a member may also have replicated from db2.
         |world| {
             world.topology().members.remove("db3");
             (world.agent("db3").source, world.agent("db3").read_in) = (None, Some(6));
@@ -257,8 +257,8 @@ fn while_somebody_may_have_more_nothing_is_taken_back() {
     }
 }
 
-/// db1 died as the primary of epoch 7, and db2 leads the race. With enough votes it will take over, however long it still applies what it has
-/// received, and whatever db1's file says of failovers; without them db1 may be needed.
+/// db1 died as the primary of epoch 7, and db2 leads the election. With a quorum, db2 takes over regardless of its
+/// backlog or db1's configuration. Without one, db1's vote may be needed.
 #[test]
 fn who_leads_with_enough_votes_is_waited_for() {
     let seen = LastSeen { server_uuid: uuid("db1"), ..seen() };
@@ -274,10 +274,10 @@ fn who_leads_with_enough_votes_is_waited_for() {
     let alone = || voted().with(|world| drop(world.view.ensemble.locks.remove(&2)));
     assert_eq!(told(alone(), true), ("C3", true));
     assert_eq!(told(alone(), false), ("C3", false));
-    // Another had the role since db1 had it, and is gone, too.
+    // db1's successor has failed too.
     let later = |world: World| since(6, world.with(|world| world.topology().kept_since = Some(3)), true);
     assert_eq!((later(voted()), later(alone())), (("C8", true), ("C5", true)));
-    // Its own old vote is none of another's.
+    // db1's own stale vote does not count.
     assert_eq!(told(vacant().lock(1, "db1", 9), true), ("C3", true));
 }
 
@@ -285,7 +285,7 @@ fn gtid(name: &str, number: u64) -> GtidSet {
     format!("{}:{number}", uuid(name)).parse().unwrap()
 }
 
-/// The last ones of db2 in the file: 5 and 6 in flight.
+/// The end of db2's binary log, with transactions 5 and 6 in flight.
 fn tail(endings: [Ending; 2]) -> Tail {
     let [first, second] = endings;
     let one = |number, at, ending| Transaction { at, gtid: gtid("db2", number), missing: true, ending };
@@ -323,7 +323,7 @@ fn what_the_file_holds_tells_against_it() {
         ("T5", |tail| tail.transactions[1].gtid = gtid("db3", 1), none),
         ("T6", |tail| tail.transactions[0].ending = Ending::Other("a statement".into()), none),
         ("T6", |tail| tail.transactions[1].ending = Ending::Other("compressed".into()), none),
-        // 8.0.29 would keep the branch.
+        // MySQL 8.0.29 would keep the prepared XA transaction.
         ("T7", |tail| tail.transactions[1].ending = Ending::XaPrepare, none),
         ("T8", same, |world| world.agent("db3").retrieved = gtid("db2", 6)),
         ("T8", same, |world| world.agent("db3").executed = gtid("db2", 5)),
@@ -337,8 +337,8 @@ fn what_the_file_holds_tells_against_it() {
     }
 }
 
-/// While another server is just taking over, or about to, no start commits what that one goes on without; whatever ended mysqld, and for a
-/// bounded time. While nobody can be asked what a fence of ours has ended is kept down for longer.
+/// During a takeover, mysqld stays down for a bounded time, because crash recovery would commit transactions that the
+/// new primary lacks. If the cluster cannot be queried, a server that a fence killed stays down longer.
 #[test]
 fn a_server_waits_until_the_new_primary_can_be_asked() {
     let second = Duration::from_secs(1);
@@ -368,7 +368,7 @@ fn a_server_waits_until_the_new_primary_can_be_asked() {
     }
 }
 
-/// Its agent died with mysqld, and the lease runs on for some seconds.
+/// The agent died with mysqld, so the lease remains valid for a few seconds.
 #[test]
 fn whom_the_others_are_about_to_replace_is_not_started() {
     let row = |ready| {
@@ -378,7 +378,7 @@ fn whom_the_others_are_about_to_replace_is_not_started() {
     assert_eq!([row(true), row(false)], ["C10", "C3"]);
 }
 
-/// ZooKeeper is up 55 s after a loss of power, and another then applies what it has received for a while: this one has to wait for it as long as ever.
+/// ZooKeeper returns 55 s after a power failure. The successor must still get its full time to catch up.
 #[test]
 fn waiting_for_zookeeper_does_not_use_up_the_time_for_a_takeover() {
     let row = |row| Leave::refused(row, "why");

@@ -16,7 +16,7 @@ use support::world::{NOW, World, address, gtids, names, primary, replica, uuid, 
 
 use super::scenarios::Add;
 
-/// Its account is locked at the primary, say: whoever asked is told why, and that it has failed.
+/// If the replication account is locked, for example, `rejoin` fails and reports the cause.
 #[test]
 fn a_rejoin_that_the_primary_does_not_let_in_says_why_and_ends() {
     let locked = "error connecting: Account is locked";
@@ -45,7 +45,7 @@ fn a_rejoin_that_the_primary_does_not_let_in_says_why_and_ends() {
     assert!(ended.is_some_and(|ended| !ended.done && ended.detail.contains(locked)), "{decision:?}");
 }
 
-/// What `status` says of db2, and whether it says that all is well.
+/// Checks the problems that `status` reports for db2.
 #[test]
 fn a_member_that_receives_nothing_is_a_problem() {
     use mysql_ha_agent::core::status::{Ages, status};
@@ -76,7 +76,7 @@ fn wish(clone: bool) -> Wish {
     Wish { operation: "op".into(), clone, data_complete: false, from: None, epoch: Some(7) }
 }
 
-/// db2 is asked to be rebuilt, has stopped, has said so, and is out of the sync set.
+/// db2 is ready for a requested clone. It has stopped its IO thread, published that, and left the sync set.
 fn ready() -> World {
     replica().with(|world| {
         world.view.server.rejoin = Some(wish(true));
@@ -126,7 +126,7 @@ fn seen(state: CopyState) -> CopySeen {
     }
 }
 
-/// db2's data is being replaced, and is as far as this.
+/// db2's clone is in `state`.
 fn copying(state: CopyState) -> World {
     ready().with(|world| {
         world.view.server.copy = Some(copy(1));
@@ -134,7 +134,7 @@ fn copying(state: CopyState) -> World {
     })
 }
 
-/// The same, and it has been seen broken for long enough.
+/// Advances time past the retry delay of a failed clone.
 fn rested(world: World) -> World {
     world.with(|world| {
         world.step();
@@ -154,7 +154,7 @@ fn returned() -> World {
     replica().with(|world| world.channel().io = IoThread::No)
 }
 
-/// Holds what db1 lacks, numbered by itself.
+/// Gives db2 errant transactions with its own UUID.
 fn apart(world: &mut World, heartbeats: bool) {
     let extra: GtidSet = format!("{}:5-7", uuid("db2")).parse().unwrap();
     let verdict = Verdict { unacknowledged: GtidSet::new(), why: String::new() };
@@ -311,7 +311,7 @@ fn only_who_is_named_is_copied_from() {
     assert_eq!(from(&named("db9").step()), None);
 }
 
-/// Nothing is touched, and the server does what it would have done without.
+/// In these states the clone request has no effect on the decision.
 #[test]
 fn nothing_is_begun_while_it_could_do_harm() {
     for (name, change) in [
@@ -347,7 +347,7 @@ fn whoever_is_to_be_rebuilt_does_not_acknowledge_unless_it_would_be_missed() {
     assert!(!copying(CopyState::InProgress).step().may_acknowledge);
 }
 
-/// In `async`, and while degraded, nobody counts on a replica's acknowledgements.
+/// In `async` mode and while degraded, durability does not depend on a replica's acknowledgements.
 #[test]
 fn who_is_recorded_and_not_counted_on_may_be_rebuilt() {
     let recorded = |change: fn(&mut World)| {
@@ -364,7 +364,7 @@ fn who_is_recorded_and_not_counted_on_may_be_rebuilt() {
     }));
 }
 
-/// While the primary is lost a server whose data is being replaced neither votes nor stops anything, whatever it seems to hold.
+/// A server that is being cloned takes no part in an election, whatever GTIDs it reports.
 #[test]
 fn a_server_that_is_being_copied_has_no_vote() {
     let begun = |mut world: World| {
@@ -377,7 +377,7 @@ fn a_server_that_is_being_copied_has_no_vote() {
     assert!(decision.row == "C1" && decision.outcome.actions.is_empty(), "{} {decision:?}", decision.row);
     let withdrawn = begun(vacant().lock(1, "db2", 9)).step();
     assert_eq!(support::world::names(&withdrawn), ["Withdraw"]);
-    // Asked for, and nothing begun: it votes.
+    // It still votes if the requested clone has not started.
     let asked = vacant().with(|world| world.view.server.rejoin = Some(wish(true))).step();
     assert_eq!(asked.row, "R8");
 }
@@ -414,14 +414,14 @@ fn the_policy_asks_for_a_copy_of_who_is_apart_and_of_nobody_else() {
     assert_eq!(replica().with(|world| world.view.own.rejoin = Policy::Clone).step().row, "F7");
 }
 
-/// What db2 holds alone, of which the first `unacknowledged` were answered to nobody.
+/// db2's errant transactions. The first `unacknowledged` were never acknowledged to a client.
 fn examined(whole: bool, unacknowledged: u64) -> Examined {
     let unacknowledged = if unacknowledged == 0 { GtidSet::new() } else { gtids(unacknowledged) };
     let verdict = Verdict { unacknowledged, why: "by hand".into() };
     Examined { extra: gtids(2), verdict, copy: Some("/state/diverged/1".into()), whole, fault: None, heartbeats: false }
 }
 
-/// However long that takes, and though it has been told long since.
+/// The policy waits indefinitely for a saved copy, even after the incident has been reported.
 #[test]
 fn the_policy_never_throws_the_only_copy_away() {
     let rebuilds = |known: Option<Examined>, by_hand: bool, change: fn(&mut World)| {
@@ -454,7 +454,7 @@ fn the_policy_never_throws_the_only_copy_away() {
     assert!(!begun && detail.contains("not been checked"), "written since: {detail}");
 }
 
-/// Each way in which a copy ends with nothing to show for it is another attempt, and none is taken for a copy that came before.
+/// Every kind of clone failure is retried. An earlier clone's status is never mistaken for this one's.
 #[test]
 fn a_copy_that_ended_with_nothing_is_tried_again_within_a_bound() {
     let step = |mut world: World| {
@@ -471,14 +471,14 @@ fn a_copy_that_ended_with_nothing_is_tried_again_within_a_bound() {
     let of_before = |world: &mut World| world.view.server.copying.as_mut().unwrap().said.began = Some("before".into());
     let before = step(copying(CopyState::Completed).with(of_before));
     assert_eq!(before, Some(("db1".to_owned(), 2, false)), "an earlier copy is none");
-    // Its tables go first and the list of its transactions last: what is left is no backup that somebody has restored.
+    // CLONE drops tables first and GTIDs last. The remains must not be mistaken for a restored backup.
     let half = |world: &mut World| world.view.server.copy = Some(Copy { dropped: true, ..copy(2) });
     assert_eq!(step(copying(CopyState::Failed).with(half)), Some(("db1".to_owned(), 3, true)));
     let last = copying(CopyState::Failed).with(|world| world.view.server.copy = Some(copy(ATTEMPTS)));
     assert_eq!(step(last.clone()), None);
     let anew = last.with(|world| world.view.server.rejoin = Some(Wish { operation: "later".into(), ..wish(true) }));
     assert_eq!(step(anew), Some(("db1".to_owned(), 1, true)), "asked for again by hand");
-    // Now and then all the same: what was in the way may be gone.
+    // Occasional retries continue after the limit, because the cause may be gone.
     let after = |copy: Copy, seconds: u32| {
         let mut world = copying(CopyState::Failed);
         (world.view.server.copy, world.view.server.rejoin) = (Some(copy), None);
@@ -492,14 +492,14 @@ fn a_copy_that_ended_with_nothing_is_tried_again_within_a_bound() {
     assert_eq!(after(Copy::unknown(), 600), None, "there may be good data behind a note that cannot be read");
 }
 
-/// How far the verb finds it.
+/// Returns the progress that the `rejoin` subcommand sees.
 fn progress(world: &mut World) -> RejoinProgress {
     let decision = world.step();
     let record = agent_record(&world.view.own, &world.view.server, Some(&decision), Wall::default(), world.now);
     record.rejoin.expect("a copy was begun").progress
 }
 
-/// `rejoin` is refused while a copy is under way, and whoever waits for one is told its end.
+/// Otherwise a new `rejoin` would be refused, and a waiting one would never finish.
 #[test]
 fn a_copy_that_was_given_up_is_under_way_no_more() {
     let last = |world: &mut World| world.view.server.copy = Some(copy(ATTEMPTS));
@@ -512,10 +512,10 @@ fn a_copy_that_was_given_up_is_under_way_no_more() {
     assert_eq!(progress(&mut rested(copying(CopyState::Failed))), RejoinProgress::Copying, "tried again");
 }
 
-/// db2's copy broke after it had dropped all, and mysqld was started with a backup in its place.
+/// db2's clone failed after dropping the data, and an operator has restored a backup.
 fn restored() -> World {
     copying(CopyState::None).with(|world| {
-        // The UUID went with what was dropped.
+        // The old UUID was dropped with the data.
         world.view.server.copy = Some(Copy { server_uuid: Some(uuid("db9")), ..copy(1) });
         let seen = world.view.server.copying.as_mut().unwrap();
         (seen.life, seen.said) = ("db2/2".into(), CopyStatus::default());
@@ -544,7 +544,7 @@ fn a_backup_that_was_restored_is_not_thrown_away_unasked() {
     assert!(!ends(&empty) && from(&empty).is_some(), "what the copy has left is not whole: {empty:?}");
 }
 
-/// CLONE had begun, as far as the agent knows, and the data that knew of it is gone.
+/// The agent recorded that CLONE started, but the server's clone status was lost with its data.
 #[test]
 fn a_copy_that_a_later_mysqld_knows_nothing_of_is_not_waited_for() {
     let mut world = ready();
@@ -558,7 +558,7 @@ fn a_copy_that_a_later_mysqld_knows_nothing_of_is_not_waited_for() {
     assert!(world.step().outcome.detail.contains("failed (attempt"));
 }
 
-/// The action that begins it has not come back: neither tried again nor fenced for the moment without `super_read_only`.
+/// While the action that starts CLONE runs, the agent neither retries nor fences for the missing `super_read_only`.
 #[test]
 fn what_is_being_begun_is_left_to_begin() {
     let mut world = ready();
@@ -577,7 +577,7 @@ fn what_is_being_begun_is_left_to_begin() {
         "C1",
         "a bare server that joins by a copy, and no stranger that takes writes"
     );
-    // It has failed, and the server is as it was.
+    // The action failed and left the data intact.
     let why = "access denied".to_owned();
     world.view.server.failure = Some(Failure { kind: MysqlKind::Clone, why, at: world.now, touched: true });
     assert_eq!(world.step().row, "S4", "not read-only after it has come back");
@@ -589,7 +589,7 @@ fn what_is_being_begun_is_left_to_begin() {
     assert!(decision.outcome.detail.contains("access denied"), "{}", decision.outcome.detail);
 }
 
-/// Its agent was restarted while CLONE drops tables, which it does without `super_read_only`, and without an agent.
+/// The agent restarted while CLONE was dropping tables, which needs `super_read_only` off.
 #[test]
 fn who_finds_a_copy_under_way_does_not_fence_for_it() {
     let row = |copying: Option<CopySeen>| {
@@ -626,7 +626,7 @@ fn mysqld_that_has_ended_is_waited_for() {
     assert!(decision.outcome.actions.is_empty());
 }
 
-/// `manual`: who was replicating goes on with whoever is primary, also the old primary of a planned switch.
+/// With `manual`, running replicas still move to a new primary. So does the old primary after a switchover.
 #[test]
 fn manual_leaves_alone_only_who_has_been_away() {
     let moved = |change: fn(&mut World)| {
@@ -654,7 +654,7 @@ fn manual_leaves_alone_only_who_has_been_away() {
     assert_eq!(moved(|world| world.facts().channel = None), "C4", "an old primary");
 }
 
-/// Heartbeats alone are given; whatever else speaks against it leaves the server to an operator, as ever.
+/// Only errant heartbeats are committed on the primary. In all other cases the server stays diverged.
 #[test]
 fn heartbeats_are_given_where_nothing_speaks_against_it() {
     let row = |change: &dyn Fn(&mut World)| {
@@ -678,7 +678,7 @@ fn heartbeats_are_given_where_nothing_speaks_against_it() {
     assert_ne!(row(&|world| world.view.server.rejoin = Some(wish(true))), "F16", "they are to be thrown away");
 }
 
-/// The primary may die before it has published that it holds them, and whoever received them must not be shut out for that.
+/// The primary may die before it publishes these GTIDs. A replica that received them must not count as diverged.
 #[test]
 fn heartbeats_are_named_before_they_are_given() {
     let mut world = returned().with(|world| apart(world, true));
@@ -688,7 +688,7 @@ fn heartbeats_are_named_before_they_are_given() {
     assert!(!waits.outcome.urgent, "published at once");
 }
 
-/// A primary that cannot take them now: tried again after a rest, and whoever waits for `rejoin` is told.
+/// A failure is retried after a delay, and reported to a waiting `rejoin`.
 #[test]
 fn heartbeats_that_cannot_be_given_are_tried_again() {
     let mut world = returned().with(|world| apart(world, true));
@@ -702,7 +702,7 @@ fn heartbeats_that_cannot_be_given_are_tried_again() {
     asked.view.server.rejoin = Some(wish(false));
     asked.view.server.done = Some((MysqlKind::Follow, NOW));
     assert_eq!(asked.step().row, "C3");
-    // Soon: in a set of two the primary's writes wait for this server.
+    // Retry soon: with two servers, the primary's commits are waiting for this one.
     world.now = NOW + SECOND;
     world.view.server.facts.as_mut().unwrap().1 = world.now;
     assert_eq!(names(&world.step()), ["GiveHeartbeats"], "one incident for each set");

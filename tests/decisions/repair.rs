@@ -1,4 +1,4 @@
-//! Replicas that had replicated and do not any more: mended within bounds, and written down.
+//! Repairs of broken replication, with backoff and incidents.
 
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
             later(w, Duration::from_secs(3600));
         }),
     );
-    // What our own freeze has stopped is started again at once, and is no fault.
+    // An IO thread that the agent stopped is not a fault, and restarts immediately.
     let frozen = |w: &mut World| {
         w.channel().io = IoThread::No;
         w.memory.frozen.since = Some((NOW + Duration::from_secs(1), w.facts().incarnation.clone()));
@@ -86,7 +86,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "the same, and its applier has got over an error",
         ran().with(frozen).with(|w| w.channel().sql_error = "an error".into()),
     );
-    // The old primary is read-only by hand, and another is promoted.
+    // An operator made the primary read-only and promotes another server.
     let promoted = |w: &mut World| {
         w.topology().primary = None;
         w.topology().reason = Reason::ReadOnlyByHand;
@@ -105,7 +105,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     );
 }
 
-/// The primary renews its lease, and this server is read.
+/// Advances time, with a fresh probe and lease renewal.
 fn later(world: &mut World, after: Duration) {
     world.now = world.now + after;
     world.view.server.facts.as_mut().unwrap().1 = world.now;
@@ -114,7 +114,7 @@ fn later(world: &mut World, after: Duration) {
     }
 }
 
-/// The incident.
+/// Returns the detail of the decision's incident, if any.
 pub(super) fn told(decision: &Decision) -> Option<String> {
     decision.outcome.actions.iter().find_map(|action| match action {
         Action::Write(write) => write.ops.iter().find_map(|op| match op {
@@ -128,7 +128,7 @@ pub(super) fn told(decision: &Decision) -> Option<String> {
     })
 }
 
-/// Whether it follows, and the incident.
+/// Returns whether the decision restarts replication, and its incident.
 fn does(decision: &Decision) -> (bool, Option<String>) {
     let follows = decision
         .outcome
@@ -138,7 +138,7 @@ fn does(decision: &Decision) -> (bool, Option<String>) {
     (follows, told(decision))
 }
 
-/// Each second for an hour: when it followed, and what it wrote down.
+/// Steps once per second for an hour. Returns the times of the repair attempts, and the incidents.
 fn an_hour(world: &mut World) -> (Vec<u64>, Vec<String>) {
     let (mut tries, mut told) = (Vec::new(), Vec::new());
     for second in 1..=3600 {
@@ -164,7 +164,7 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
     );
     let detail = world.step().outcome.detail;
     assert!(detail.contains("repairs failed") && detail.contains("START REPLICA"), "{detail}");
-    // It runs for a while: the next fault is a new one.
+    // A healthy minute resets the backoff.
     world.channel().sql_running = true;
     world.channel().sql_error.clear();
     later(&mut world, Duration::from_secs(61));
@@ -184,7 +184,7 @@ fn a_thread_that_was_stopped_cleanly_is_left_alone_for_a_while() {
     };
     assert_eq!(first(by_hand), BY_HAND);
     assert_eq!(first(|w| w.channel().sql_running = false), BY_HAND);
-    // By an agent that died while it made the old primary a replica.
+    // The agent died while it turned the old primary into a replica.
     let half_way = |w: &mut World| {
         w.channel().sql_running = false;
         (w.memory.follow, w.memory.opened_incarnation) = (None, Some("db2/1".into()));
@@ -192,7 +192,7 @@ fn a_thread_that_was_stopped_cleanly_is_left_alone_for_a_while() {
     assert_eq!(first(half_way), Duration::from_secs(2));
     assert_eq!(first(|w| w.channel().io = IoThread::No), Duration::from_secs(2));
     assert_eq!(first(|w| w.channel().source = "db9:3306".into()), Duration::from_secs(2));
-    // As in the midst of following, half a minute before: that went by itself.
+    // A brief earlier stop, as during a source change, must not shorten the wait.
     let once_before = |w: &mut World| {
         w.channel().sql_running = false;
         w.step();

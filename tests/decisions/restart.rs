@@ -1,4 +1,4 @@
-//! A mysqld that is down by our own hand: its unit is started, within bounds, and in no other case.
+//! The agent restarts mysqld's unit, with backoff, only if a fence or a clone stopped it.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn copying(world: &mut World) {
     });
 }
 
-/// Time passes: the primary, if there is one, renews, and systemd says the same as before.
+/// Advances time, with a lease renewal and an unchanged unit state.
 fn later(world: &mut World, after: Duration) {
     world.now = world.now + after;
     if let Some(seen) = &mut world.view.server.unit {
@@ -54,7 +54,7 @@ fn later(world: &mut World, after: Duration) {
     }
 }
 
-/// After the service manager had its turn, as long as is asked for at the most.
+/// Gives the service manager `patience` to restart mysqld.
 fn patient(mut world: World, patience: Duration) -> World {
     world.step();
     later(&mut world, patience);
@@ -95,7 +95,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "mysqld has ended in a copy, not by its end",
         patient(copied().with(|w| w.view.server.own_end = None), FIRST),
     );
-    // Restarted meanwhile, the agent has never seen the process.
+    // A restarted agent has never seen the process.
     let restarted = |w: &mut World| {
         w.view.server.process = Process::Unknown;
         w.view.server.facts = None;
@@ -119,7 +119,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     );
 }
 
-/// With `mode: manual` nobody takes over, so nobody but us would bring it back.
+/// With `mode: manual` there is no failover, so only a restart restores the primary.
 #[test]
 fn a_primary_that_keeps_its_role_is_started() {
     let manual = |hand: Option<Hand>| {
@@ -140,7 +140,7 @@ fn a_primary_that_keeps_its_role_is_started() {
     assert!(!manual(None).0, "stopped by hand, or failed by itself");
 }
 
-/// Whoever reads `status` is told who starts a mysqld that the agent does not, whichever role its server has.
+/// If the agent will not start mysqld, `status` must say who should.
 #[test]
 fn who_starts_it_is_said_in_each_role() {
     let said = |world: World, unit: Option<&str>, hand: Option<Hand>| {
@@ -175,7 +175,7 @@ fn starts(decision: &Decision) -> bool {
     decision.outcome.actions.contains(&Action::StartUnit)
 }
 
-/// What it says instead of starting, an hour long.
+/// Asserts that mysqld is not started for an hour, and returns the explanation.
 fn left(world: World) -> String {
     let mut world = patient(world, FIRST);
     for _ in 0..360 {
@@ -206,7 +206,7 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
     assert!(incidents[0].contains("attempt 1 of 5") && incidents[1].contains("it failed"), "{incidents:?}");
     let detail = world.step().outcome.detail;
     assert!(detail.contains("repeated starts") && detail.contains("journalctl -u mysql.service"), "{detail}");
-    // Another life that is ended at once is no new fault; one that has lived for a while is.
+    // The backoff resets only after mysqld has run for a minute.
     world.view.server.process = Process::Alive;
     world.view.server.health = Health::Healthy;
     world.step();
@@ -241,7 +241,7 @@ fn a_pause_and_a_fence_by_hand_keep_it_down() {
     assert!(left(paused).contains("during the pause"));
     left(fenced().with(|w| drop(w.topology().members.remove("db2"))));
     left(fenced().with(|w| w.view.ensemble.complete = false));
-    // It would be done, and is only said.
+    // `observe` mode only reports the action.
     left(fenced().with(|w| w.view.own.mode = Mode::Observe));
 }
 
@@ -265,7 +265,7 @@ fn a_start_under_way_is_waited_for_and_looked_at_anew() {
     assert!(!starts(&world.step()), "what was seen is older");
     later(&mut world, Duration::from_secs(2));
     assert!(starts(&world.step()), "it has failed again");
-    // Nothing was said for long.
+    // The unit state is stale.
     let mut world = patient(down(replica(), Hand::Fence), FIRST);
     world.now = world.now + Duration::from_secs(11);
     assert!(!starts(&world.step()));

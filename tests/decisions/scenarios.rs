@@ -1,4 +1,4 @@
-//! One line of what is special about a world, and what is to be decided in it.
+//! Named states and their expected decisions.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use support::world::{
     switch, unadopted, uuid, vacant, voted,
 };
 
-/// A world and its decision.
+/// A state and its expected decision.
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
     pub(crate) row: &'static str,
@@ -178,7 +178,7 @@ fn before_roles(case: Add<'_>) {
     case("S7", "stray_master", "DropStrayMaster", "a claim that landed late: no renewal has told", {
         claimed().with(|w| w.now = NOW + Duration::from_secs(4))
     });
-    // The keeper has let go of the lease, which was renewed a second ago.
+    // The lease keeper has dropped the local lease, which was renewed a second ago.
     let unanswered = || primary().with(exited).with(|w| w.view.held = None);
     case("S7", "stray_master", "", "its release has no answer: the next renewal tells what became of it", unanswered());
     case("S7", "stray_master", "DropStrayMaster", "the same, and no renewal has told", {
@@ -582,7 +582,7 @@ fn planned_switch(case: Add<'_>) {
     case("W1", "switchover_refused", "Progress", "to a server that was written to by hand", {
         written().with(|w| w.agent("db2").errant = format!("{}:1", uuid("db2")).parse().unwrap())
     });
-    // What its agent says as it points a server that has just come back at the primary, then with its IO thread still connecting.
+    // A returning server reports `Repointing`, and then `Following` while its IO thread connects.
     let returning = |reason| {
         move |w: &mut World| {
             w.topology().members.get_mut("db2").unwrap().state = MemberState::Na;
@@ -738,7 +738,7 @@ fn race(case: Add<'_>) {
             w.lease().released = false;
         }),
     );
-    // Its lease ended 2 s ago, 12 s after its last renewal was seen; what the last primary wrote stopped coming then.
+    // The lease was last renewed 12 s ago and expired 2 s ago. The last transaction arrived `last_growth` ago.
     let back = |last_growth: Duration| {
         vacant().with(|w| {
             w.view.server.facts.as_mut().unwrap().1 = NOW - last_growth - Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! A member whose agent is gone: by which accounts it connects, shutting it out, letting it in again.
+//! Eviction and readmission of a member without an agent, and the tracking of its replication accounts.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,6 @@ use support::world::{
 
 use super::scenarios::Add;
 
-/// All of them.
 pub(crate) fn scenarios(case: Add<'_>) {
     learning(case);
     shutting_out(case);
@@ -55,7 +54,7 @@ fn learning(case: Add<'_>) {
     });
 }
 
-/// db3 is retiring, and its agent has been gone for so long.
+/// db3 is retiring, and its agent has been gone for `since`.
 fn gone(since: Duration) -> World {
     primary().with(|w| {
         w.view.ensemble.agents.remove("db3");
@@ -71,7 +70,7 @@ fn long_gone() -> World {
     gone(T + ms(1))
 }
 
-/// That this primary locks is recorded.
+/// `topology` records that db1 evicts db3.
 fn recorded() -> World {
     long_gone().with(|w| w.topology().durability.shut_out = [("db3".into(), one("db1"))].into())
 }
@@ -80,13 +79,13 @@ fn shut_out(users: BTreeSet<String>) -> MysqlAction {
     MysqlAction::ShutOut { member: "db3".into(), users }
 }
 
-/// Asked for two seconds ago, begun and ended so many milliseconds ago.
+/// Records an account change that was requested 2 s ago. `begun` and `ended` are in ms before `NOW`.
 fn changed(w: &mut World, action: MysqlAction, begun: u64, ended: u64) {
     w.memory.shutting_out = Some(ShuttingOut { member: "db3".into(), epoch: 7, asked: NOW - ms(2_000) });
     w.view.server.accounts = Some(AccountChange { action, begun: NOW - ms(begun), ended: NOW - ms(ended) });
 }
 
-/// Shut out in this term, and a heartbeat was sent so many milliseconds ago.
+/// db3's account was locked in this epoch, and a heartbeat was sent `beat` ms ago.
 fn done(beat: u64) -> World {
     recorded().with(|w| {
         changed(w, shut_out(one(&account("db3"))), 1_000, 500);
@@ -134,7 +133,7 @@ fn shutting_out(case: Add<'_>) {
         recorded().with(|w| w.topology().durability.shut_out = [("db3".into(), one("db2"))].into())
     });
     case("P11", "primary", "", "it has failed just now", recorded().with(|w| failed(w, ms(5_001))));
-    // Neither ends the other's rest, whichever failed last.
+    // The two actions have independent retry delays.
     let both_fail = |kinds: [MysqlKind; 2]| {
         recorded().with(move |w| {
             w.memory.unfenced = Some("db3".into());
@@ -176,12 +175,12 @@ fn shutting_out(case: Add<'_>) {
     });
 }
 
-/// db1 has locked the account of db3, whose agent is here.
+/// db1 has locked db3's account, and db3's agent is back.
 fn back() -> World {
     primary().with(|w| w.topology().durability.shut_out = [("db3".into(), one("db1"))].into())
 }
 
-/// The same, and it is not in S.
+/// Like `back`, with db3 outside the sync set.
 fn back_outside(acknowledges: bool) -> World {
     back().with(|w| {
         w.topology().durability.sync.retain(|name| name != "db3");
@@ -237,7 +236,7 @@ fn letting_in(case: Add<'_>) {
     });
 }
 
-/// `topology` was made anew: db3 is no member, its account is locked here, and it is refused.
+/// `topology` was recreated without db3. Its account is still locked on db1, so it cannot connect.
 fn refused() -> World {
     back_outside(false).with(|w| {
         w.topology().durability.shut_out.clear();
@@ -250,7 +249,7 @@ fn refused() -> World {
     })
 }
 
-/// The same, looked up since.
+/// Like `refused`, after a lookup has found the accounts of `members` locked.
 fn found(members: &[&str]) -> World {
     refused().with(|w| {
         let members = members.iter().map(|name| (*name).to_owned()).collect();
@@ -310,7 +309,7 @@ fn used_as_recorded(case: Add<'_>) {
     });
 }
 
-/// The `topology` that a decision records, and all that is checked with it.
+/// Returns the `topology` that a decision writes, and the transaction's other operations.
 fn next(decision: &Decision) -> (Topology, Vec<Op>) {
     let ops = write(decision).ops.clone();
     let (set, checks): (Vec<Op>, Vec<Op>) = ops.into_iter().partition(|op| matches!(op, Op::Set(Path::Topology, ..)));
@@ -344,7 +343,7 @@ fn interleaving_06_who_was_shut_out_leaves_s_with_a_floor_and_stays_known() {
     assert_eq!(durability.accounts["db3"], one(&account("db3")), "the next primary has to lock it too");
 }
 
-/// It is locked on the server of the last primary alone.
+/// The account is locked only on the previous primary.
 #[test]
 fn interleaving_06_who_was_shut_out_by_the_last_primary_counts_for_the_next() {
     let claim = |change: fn(&mut World)| {

@@ -1,4 +1,4 @@
-//! The hooks that we ship, with the programs that they are for. `virtual-ip` is tried on whole clusters (`live/hooks.rs`).
+//! Runs the packaged hooks against real services. `live/hooks.rs` tests `virtual-ip` on a full cluster.
 
 use std::process::{Command, Output, Stdio};
 
@@ -13,7 +13,7 @@ fn hook(name: &str, words: &[&str], environment: &[(&str, &str)]) -> Output {
     command.stdin(Stdio::null()).output().unwrap()
 }
 
-/// The hook `dns-name` as it is run after a promotion.
+/// Runs `dns-name` as a `post_promote` hook.
 fn promoted(bind: &Bind, name: &str, address: &str) -> Output {
     let (key, port) = (bind.path("key").display().to_string(), bind.port.to_string());
     let environment = [("MYSQL_HA_EVENT", "post_promote"), ("MYSQL_HA_NEW_PRIMARY_ADDRESS", address)];
@@ -26,7 +26,7 @@ fn a_dns_name_follows_the_primary() {
     let bind = Bind::start();
     for (address, expected) in [
         ("192.0.2.1:3306", "192.0.2.1"),
-        // Of another type, and back: what stood there before is gone.
+        // Changing the record type must remove the previous record.
         ("ns.example.org:3306", "ns.example.org.\n127.0.0.1"),
         ("192.0.2.2:3306", "192.0.2.2"),
     ] {
@@ -34,7 +34,7 @@ fn a_dns_name_follows_the_primary() {
         assert!(output.status.success(), "{output:?}");
         assert_eq!(bind.address("db"), expected);
     }
-    // A name that the key may not change: the hook fails, and says what the server says.
+    // If the key may not update the name, the hook fails with the server's error.
     let refused = promoted(&bind, "ns.example.org", "192.0.2.3:3306");
     assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("REFUSED"), "{refused:?}");
     assert_eq!(bind.address("ns"), "127.0.0.1");

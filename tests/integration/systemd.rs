@@ -1,6 +1,6 @@
-//! What systemd sees of agent and guard, over a real notify socket: ready although neither ZooKeeper nor MySQL answers (an
-//! outage of theirs must not become a restart loop), a status in words, a watchdog that is fed, an orderly stop. And what
-//! their units say of each other.
+//! Tests the unit files, and the readiness, status, watchdog and stop notifications of the agent and the guard.
+//!
+//! Both must report ready without ZooKeeper or MySQL, so that an outage does not cause a restart loop.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -11,7 +11,7 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 const LIMIT: Duration = Duration::from_secs(30);
 
-/// A folder with an agent's file in it: neither ZooKeeper nor MySQL answers.
+/// Returns a directory with an `agent.yaml` whose ZooKeeper and MySQL are unreachable.
 fn configured(more: &str) -> tempfile::TempDir {
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().display();
@@ -24,7 +24,7 @@ fn configured(more: &str) -> tempfile::TempDir {
     folder
 }
 
-/// Ends the program with the test, however it ends.
+/// Kills the process on drop.
 struct Agent(Child);
 
 impl Drop for Agent {
@@ -34,14 +34,14 @@ impl Drop for Agent {
     }
 }
 
-/// What systemd is told.
+/// Collects the notifications sent to systemd.
 struct Told {
     socket: UnixDatagram,
     so_far: Vec<String>,
 }
 
 impl Told {
-    /// Waits for a datagram with `part` in it, or has had it.
+    /// Waits until any notification received so far contains `part`.
     fn expect(&mut self, part: &str) {
         let since = Instant::now();
         let mut buffer = [0; 4096];
@@ -95,7 +95,7 @@ fn no_unit_stops_with_the_other() {
         for tie in ["Requires=", "Requisite=", "BindsTo=", "PartOf=", "Conflicts=", "Upholds="] {
             assert!(!settings.iter().any(|line| line.starts_with(tie)), "{path}: {tie}");
         }
-        // The lease file must outlive a restart of either, which both do by themselves.
+        // Both restart automatically, and the lease file must survive that.
         for needed in
             ["Restart=always", "RuntimeDirectory=mysql-ha-agent", "RuntimeDirectoryPreserve=yes", "Type=notify"]
         {
@@ -105,7 +105,7 @@ fn no_unit_stops_with_the_other() {
     }
 }
 
-/// It acts when it is stopped, which at shutdown comes before anything that it needs is stopped.
+/// At shutdown, systemd stops a unit before those listed in its `After=`.
 #[test]
 fn the_handover_unit_acts_at_its_stop_and_before_what_it_needs_is_stopped() {
     let path = format!("{}/packaging/mysql-ha-handover.service", env!("CARGO_MANIFEST_DIR"));
@@ -124,7 +124,7 @@ fn the_handover_unit_acts_at_its_stop_and_before_what_it_needs_is_stopped() {
 
 const START: &str = "ExecStartPre=+/bin/sh -c '/usr/bin/mysql-ha-agent prestart; test $$? -ne 7'";
 
-/// Only the code that says so keeps mysqld down: neither another one nor a program that is not there.
+/// Only exit code 7 prevents mysqld from starting. Other codes and a missing program do not.
 #[test]
 fn prestart_keeps_mysqld_down_by_one_exit_code_alone() {
     let line = START.split('\'').nth(1).expect("a command in quotes").replace("$$", "$");
@@ -144,8 +144,7 @@ fn prestart_keeps_mysqld_down_by_one_exit_code_alone() {
     assert!(!starts("(exit 7)"));
 }
 
-/// As root and by a verb that there is; and a package that puts it where systemd reads it by itself has enabled it. Whatever the one
-/// before the start says, mysqld starts.
+/// Each drop-in runs an existing subcommand as root.
 #[test]
 fn the_drop_ins_of_mysqlds_unit_run_prestop_and_prestart() {
     for (file, line, verb) in [
@@ -162,14 +161,14 @@ fn the_drop_ins_of_mysqlds_unit_run_prestop_and_prestart() {
     }
 }
 
-/// Runs it by the file in `folder`; one that does not end by itself is ended (exit code 124).
+/// Runs `prestart` with the configuration in `folder`. A timeout gives exit code 124.
 fn prestart(folder: &Path) -> Output {
     let mut command = Command::new("timeout");
     command.args(["30", env!("CARGO_BIN_EXE_mysql-ha-agent"), "prestart", "--config"]).arg(folder.join("agent.yaml"));
     command.output().expect("the program runs")
 }
 
-/// Where it knows nothing it changes nothing and says why; switched off it does not even look.
+/// In both cases `prestart` changes nothing and prints the reason.
 #[test]
 fn prestart_without_a_note_or_switched_off_says_so() {
     for (rewind, part) in [("true", "has not recorded this server"), ("false", "rejoin.rewind is false")] {
@@ -181,7 +180,7 @@ fn prestart_without_a_note_or_switched_off_says_so() {
     }
 }
 
-/// A disk that hangs holds a start of mysqld up for seconds, and not for ever. The agent's note is a pipe here that nobody writes to.
+/// A hung disk may delay mysqld's start only by seconds. A FIFO without a writer simulates it.
 #[test]
 fn prestart_ends_also_where_the_disk_does_not_answer() {
     let folder = configured("failover: {durability: lossless}");

@@ -1,4 +1,4 @@
-//! Verbs where nothing else runs: what they say without a usable file, and without ZooKeeper and MySQL.
+//! Tests subcommands with an invalid configuration, or without ZooKeeper and MySQL.
 
 use std::fs::{Permissions, set_permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -19,7 +19,7 @@ failover: {durability: lossless}
 tags: {rack: '7'}
 ";
 
-/// A folder with this file in it.
+/// Writes `text` to `agent.yaml` in a temporary directory.
 fn folder(text: &str) -> (tempfile::TempDir, PathBuf) {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let file = folder.path().join("agent.yaml");
@@ -29,12 +29,12 @@ fn folder(text: &str) -> (tempfile::TempDir, PathBuf) {
     (folder, file)
 }
 
-/// One that does not end by itself, as an agent that should have refused to start, is ended after a minute (exit code 124).
+/// Runs a subcommand and returns its exit code, stdout and stderr. It times out after a minute with code 124.
 fn verb(file: &Path, words: &[&str]) -> (Option<i32>, String, String) {
     verb_by(&[], file, words)
 }
 
-/// The same, started by another program.
+/// Like `verb`, but runs under the wrapper command `by`.
 fn verb_by(by: &[&str], file: &Path, words: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new("timeout");
     command.arg("60").args(by).arg(env!("CARGO_BIN_EXE_mysql-ha-agent")).args(words).arg("--config").arg(file);
@@ -43,7 +43,7 @@ fn verb_by(by: &[&str], file: &Path, words: &[&str]) -> (Option<i32>, String, St
     (status.code(), text(&stdout), text(&stderr))
 }
 
-/// A monitor reads stdout and its own codes, also where the file is the fault.
+/// Nagios expects stdout and its own exit codes, even for a configuration error.
 #[test]
 fn a_monitor_is_told_of_an_unusable_file_in_one_line() {
     let faulty = "cluster: c\nnonsense: 1\n";
@@ -76,7 +76,6 @@ fn config_show_gives_json_where_that_is_asked_for() {
     assert!(yaml.starts_with("cluster: c"), "{yaml}");
 }
 
-/// Without ZooKeeper the lease file is all that is known.
 #[test]
 fn status_says_without_zookeeper_what_the_lease_file_tells() {
     use mysql_ha_agent::host::clock;
@@ -99,14 +98,14 @@ fn status_says_without_zookeeper_what_the_lease_file_tells() {
     assert!(stdout.contains("allows writes for another 5"), "{stdout}");
 }
 
-/// What asks ZooKeeper alone works from any host: nothing of a server has to stand in the file, and none is spoken of.
+/// These subcommands work from any host. They need no MySQL settings and do not mention a local server.
 #[test]
 fn two_keys_are_enough_for_what_asks_zookeeper_alone() {
     let (_folder, file) = folder("");
     std::fs::write(&file, "cluster: c\nzookeeper: {hosts: ['127.0.0.1:1']}\n").expect("the file can be written");
     let file = file.as_path();
     let verbs: [&[&str]; 5] = [&["status"], &["history"], &["promote", "--dry-run"], &["pause"], &["resume"]];
-    // All at once: each waits for ZooKeeper as long as the defaults let it.
+    // Run in parallel, because each waits for the default ZooKeeper timeout.
     std::thread::scope(|scope| {
         let asked = verbs.map(|words| (words, scope.spawn(move || verb(file, words))));
         for (words, ended) in asked {
@@ -134,7 +133,7 @@ fn check_warns_of_a_file_with_passwords_that_everyone_can_read() {
     }
 }
 
-/// What `check` finds without any server, each rule with its fault.
+/// Triggers the `check` rules that need no server.
 #[test]
 fn check_names_what_is_wrong_on_this_host() {
     let tls = "tls: {ca_file: /no/such}";
@@ -152,12 +151,12 @@ fn check_names_what_is_wrong_on_this_host() {
     }
 }
 
-/// systemd starts an agent again that has ended with 1, and none that has ended with 2: when the disk is back, so is the primary's agent.
-/// An upgrade does not even stop the one that runs.
+/// systemd restarts the agent after exit code 1 but not 2, so the agent recovers with the disk. The failing `config
+/// test` keeps an upgrade from stopping a running agent.
 #[test]
 fn an_agent_whose_disk_fails_is_to_be_started_again() {
     let (folder, file) = folder(FILE);
-    // As on such a disk the lock is there, and nobody can open it.
+    // Simulate a failing disk: the lock file exists but cannot be opened.
     let _lock = UnixListener::bind(folder.path().join("lock")).expect("a socket can be made");
     for (words, expected) in [(&["run"][..], 1), (&["config", "test"][..], 5)] {
         let (code, _, stderr) = verb(&file, words);
@@ -165,8 +164,8 @@ fn an_agent_whose_disk_fails_is_to_be_started_again() {
     }
 }
 
-/// So does a unit's `ProtectSystem=strict` show one that the unit does not name. With a lock in it the agent starts; this one then refuses to observe
-/// a primary.
+/// `ProtectSystem=strict` makes an unlisted `state_dir` read-only. The agent starts if the lock file exists. Here it
+/// then exits, because it refuses `observe` mode on a primary.
 #[test]
 #[ignore = "needs root"]
 fn a_state_dir_that_can_only_be_read_is_named_as_that() {
@@ -189,7 +188,7 @@ fn a_state_dir_that_can_only_be_read_is_named_as_that() {
     }
 }
 
-/// Another local user could put a lease there by which a server writes on: who goes by such a file does not start.
+/// Another local user could forge a lease file that keeps the server writable.
 #[test]
 fn agent_and_guard_do_not_start_where_others_can_write() {
     let (folder, file) = folder(FILE);

@@ -4,14 +4,14 @@ use std::fs;
 
 use support::doc_blocks::{block_in, blocks};
 
-/// The file below `tests` and the test there; or why there is none.
+/// The file under `tests` and the test's name, or the reason why no test exists.
 type RunBy = Result<(&'static str, &'static str), &'static str>;
 
 const BARE: RunBy = Ok(("live/readme", "bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it"));
 const RUNNING: RunBy = Ok(("live/readme", "a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it"));
 const PACKAGES: RunBy = Ok(("packaging/main", "installed_upgraded_under_writes_and_removed"));
 
-/// Each documented block of commands: the language, and the words by which the test asks for the block.
+/// Each documented block's language, the substrings that identify it, and its test.
 const PRINTED: &[(&str, &[&str], RunBy)] = &[
     ("sh", &["tests/demo"], Err("tests/run runs tests/demo, and this")),
     ("sh", &["packaging/build"], PACKAGES),

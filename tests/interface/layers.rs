@@ -3,14 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Folder of `src` and what it may name by `crate::`; its own modules always.
+/// Each directory of `src`, and the other modules that it may use through `crate::`.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("config", &["core"]),
     ("binlog", &["core"]),
     ("tls", &[]),
     ("zookeeper", &["core", "tls"]),
-    // The host's clock and the process behind the socket: the fence ends in a SIGKILL.
+    // Fencing needs `host` for the clock and for SIGKILL.
     ("mysql", &["core", "driver", "host", "tls"]),
     ("host", &["core"]),
     ("http", &["core"]),
@@ -18,7 +18,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("agent", &["binlog", "driver", "core", "config", "zookeeper", "mysql", "host", "http", "tls", "cli::exit"]),
     ("driver", &[]),
     ("datasource", &["core", "driver", "tls", "zookeeper"]),
-    // Never ZooKeeper: what can stop an agent must not stop the guard.
+    // No ZooKeeper: a failure that blocks the agent must not block the guard.
     (
         "guard",
         &[
@@ -33,7 +33,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "agent::watcher",
         ],
     ),
-    // Never MySQL: it forwards, and understands nothing.
+    // No MySQL: the router only forwards bytes.
     ("router", &["config", "datasource", "host", "http", "cli::exit"]),
     ("cli", &["binlog", "core", "config", "zookeeper", "mysql", "host", "http", "tls", "agent", "guard", "router"]),
 ];
@@ -42,7 +42,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 const ONLY_IN: &[(&str, &[&str])] =
     &[("zookeeper_client", &["zookeeper"]), ("mysql_async", &["mysql", "datasource", "driver"])];
 
-/// What would make a decision depend on anything but its arguments, or have an effect.
+/// Sources of side effects or nondeterminism.
 const NOT_IN_CORE: &[&str] = &[
     "std::time::Instant",
     "Instant::now",
@@ -71,7 +71,7 @@ const NOT_IN_CORE: &[&str] = &[
 /// Crates that core may use; `proptest` in its unit tests.
 const CORE_CRATES: &[&str] = &["std", "serde", "thiserror", "proptest", "crate", "super", "self"];
 
-/// What an application gets along with the client library (feature `datasource`): nothing of what the agent alone needs.
+/// The dependencies of the `datasource` feature. Crates that only the agent needs must not appear here.
 const CLIENT_CRATES: &[&str] = &[
     "deadpool",
     "jiff",
@@ -86,13 +86,13 @@ const CLIENT_CRATES: &[&str] = &[
     "zookeeper-client",
 ];
 
-/// The one reviewed module.
+/// The only module that may contain unsafe code.
 const UNSAFE_IN: &str = "host/memory.rs";
 
-/// The loops that feed systemd's watchdog, each by its own turns: a timer would go on feeding it while the loop hangs.
+/// The main loops, which ping systemd's watchdog themselves. A timer would keep pinging while a loop hangs.
 const FED_IN: &[&str] = &["agent/turn.rs", "guard/run.rs", "router/run.rs"];
 
-/// The faults of one file of the folder `layer`, each with its line.
+/// Returns the violations in one file of `layer`, with line numbers.
 fn faults(layer: &str, name: &str, source: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (number, line) in source.lines().enumerate() {

@@ -21,7 +21,7 @@ fn two_writers_are_seen() {
     assert!(probed(base, vec![yes(0), yes(10)], vec![yes(5)]).overlap().is_some(), "within a span");
     let meet = probed(base, vec![yes(0), yes(10), yes(20)], vec![yes(9), yes(19)]);
     assert!(meet.overlap().is_some(), "spans meet");
-    // From the later of the first answers to the earlier of the last questions.
+    // The overlap runs from the later first response to the earlier last query.
     assert_eq!(meet.overlapping(), Duration::from_millis(8));
 }
 
@@ -31,9 +31,9 @@ fn a_change_of_hands_is_no_alarm() {
     let yes = |asked| sample(base, asked, true, 1);
     let no = |asked| sample(base, asked, false, 2);
     assert_eq!(probed(base, vec![yes(0), yes(10), no(20)], vec![no(11), yes(21), yes(31)]).overlap(), None);
-    // Both answers may have been given one after the other, although the windows overlap.
+    // The query windows overlap, but the servers may have been writable one after the other.
     assert_eq!(probed(base, vec![yes(10), no(20)], vec![no(1), yes(11)]).overlap(), None);
-    // Between the two answers of "a" it was switched off and on again, and "b" had its turn.
+    // "a" was read-only between its two samples, so "b" may have been the only writer.
     let again = vec![yes(0), sample(base, 10, true, 3)];
     assert_eq!(probed(base, again, vec![yes(5)]).overlap(), None);
 }

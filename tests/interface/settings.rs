@@ -1,9 +1,9 @@
-//! The settings that the documentation prints, read as the router reads its file: it knows the same keys as the agent, and needs two of them alone.
+//! Checks the documented settings. The router's loader is used because it knows all keys but requires only two.
 
 use mysql_ha_agent::config::load_router;
 use support::doc_blocks::{block_in, blocks};
 
-/// Applications give the library types of `mysql_async`, and of no other version.
+/// Applications pass `mysql_async` types to the library, so the versions must match.
 #[test]
 fn the_printed_dependency_is_the_one_of_the_library() {
     let own = include_str!("../../Cargo.toml");
@@ -12,7 +12,7 @@ fn the_printed_dependency_is_the_one_of_the_library() {
     assert!(own.contains(&format!("\nmysql_async = {{ version = {version},")), "the documentation has {version}");
 }
 
-/// The example is tried on a real ensemble (`another_language_follows`), and what is printed is a method of it.
+/// The snippet must come from the example, which `another_language_follows` runs on a real ensemble.
 #[test]
 fn the_printed_python_is_that_of_the_example() {
     let printed = block_in("python", &["def take("]);
@@ -20,14 +20,14 @@ fn the_printed_python_is_that_of_the_example() {
     assert!(include_str!("../../examples/follow.py").contains(&method), "it is not there: {method}");
 }
 
-/// A key that is called otherwise by now, or a value that cannot work, is a fault of the file.
+/// Catches renamed keys and invalid values.
 #[test]
 fn printed_settings_are_read_as_they_stand() {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let [password, file] = ["password", "router.yaml"].map(|name| folder.path().join(name));
     std::fs::write(&password, "secret").expect("it can be written");
     let mut settings = blocks("yaml");
-    // Of Prometheus' own file.
+    // Skip the Prometheus configuration.
     settings.retain(|block| !block.starts_with("scrape_configs:"));
     assert!(settings.len() > 1, "the router's file, and TLS to ZooKeeper: {settings:?}");
     for block in settings {

@@ -1,4 +1,4 @@
-//! a2: the agent cannot talk to a MySQL that lives. Nothing of this changes a role.
+//! a2: the agent cannot connect to a running MySQL. No role may change.
 
 use std::time::Duration;
 
@@ -7,24 +7,24 @@ use mysql_async::prelude::Queryable;
 use support::scene::{LIMIT, Scene, epoch, lossless, nothing_happened, renewed, says};
 use support::{Cluster, Kind, run, wait_for};
 
-/// Ends every connection of the agent on this server, by one of root's.
+/// Kills all of the agent's connections to the server.
 pub(super) async fn kill_agents_connections(root: &mut Conn) {
     let theirs = "SELECT ID FROM performance_schema.processlist WHERE USER = 'agent'";
     let all: Vec<u64> = root.query(theirs).await.expect("root may look");
     for id in all {
-        // One that has ended meanwhile is none.
+        // The connection may already be gone.
         let _ = root.query_drop(format!("KILL {id}")).await;
     }
 }
 
-/// What its agent publishes against the server of `host`.
+/// Returns the eligibility problems that the agent of `host` publishes.
 async fn against(cluster: &Cluster, host: &str) -> Result<String, String> {
     let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("its agent is missing")?;
     Ok(agent["server"]["unfit"].to_string())
 }
 
-/// Waits until the agent of `host` publishes this among what speaks against its server. A verb that is run again and again until it says so
-/// would keep a core busy all the while.
+/// Waits until the agent of `host` publishes `why` as an eligibility problem. Polling a subcommand instead would occupy
+/// a core.
 pub(super) async fn publishes_against(cluster: &Cluster, host: &str, why: &str) {
     wait_for(&format!("the agent of {host} publishes: {why}"), LIMIT, async || {
         let against = against(cluster, host).await?;
@@ -33,7 +33,7 @@ pub(super) async fn publishes_against(cluster: &Cluster, host: &str, why: &str) 
     .await;
 }
 
-/// Its connections are killed again and again: they are simply opened again.
+/// The agent reconnects each time.
 #[test]
 #[ignore = "needs servers"]
 fn a2_connections_killed_again_and_again() {
@@ -48,7 +48,7 @@ fn a2_connections_killed_again_and_again() {
             for root in &mut roots {
                 kill_agents_connections(root).await;
             }
-            // The fault's rhythm: several times between two heartbeats.
+            // Kill several times per heartbeat interval.
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         renewed(&scene.cluster, 5).await;
@@ -56,7 +56,7 @@ fn a2_connections_killed_again_and_again() {
     });
 }
 
-/// Its password is changed: reported when its open connections are killed, and while they last. With the right password all is well again.
+/// The agent reports a changed password whether or not its connections survive, and recovers once it is restored.
 #[test]
 #[ignore = "needs servers"]
 fn a2_password_rotated() {
@@ -70,17 +70,17 @@ fn a2_password_rotated() {
         db1.execute(&[another]).await;
         kill_agents_connections(&mut root).await;
         says(&scene.cluster, "db1", "unhealthy").await;
-        // 6 s: twice as long as a server may not answer before it is given up.
+        // 6 s, twice the failure detection time.
         renewed(&scene.cluster, 20).await;
         db1.execute(&[right]).await;
         says(&scene.cluster, "db1", "primary").await;
-        // A try of the account may have fallen into that time; what it found stands until the next.
+        // A failed login check is reported until the next one runs.
         wait_for("nothing is said against its account any more", LIMIT, async || {
             let against = against(&scene.cluster, "db1").await?;
             if against.contains("refuses new connections") { Err(against) } else { Ok(()) }
         })
         .await;
-        // Now its connections last. The agent tries its account once in half a minute, part of which has gone by.
+        // This time the connections survive. The agent checks its login every 30 s.
         db1.execute(&[another]).await;
         publishes_against(&scene.cluster, "db1", "refuses new connections").await;
         wait_for("status tells of it", LIMIT, async || {
@@ -98,8 +98,8 @@ fn a2_password_rotated() {
     });
 }
 
-/// The replication account's password is changed: a replica that connects again is not let in, says what to do, and follows again
-/// once its agent's file has the new one.
+/// A reconnecting replica is denied access, and its agent reports the fix. Replication resumes once the agent has the
+/// new password.
 #[test]
 #[ignore = "needs servers"]
 fn a2_replication_password_rotated() {
@@ -110,7 +110,7 @@ fn a2_replication_password_rotated() {
         let db3 = scene.cluster.host("db3");
         let has_it = "SELECT COUNT(*) FROM performance_schema.replication_connection_status WHERE SERVICE_STATE = 'ON'";
         db3.execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
-        // Its agent may look between the two statements, and tells of a stopped thread first.
+        // The agent may first report the stopped IO thread.
         wait_for("db3 says why it is not let in", LIMIT, async || {
             let agent = scene.cluster.tree.get("agents/db3").await?.ok_or("its agent is missing")?;
             let detail = agent["detail"].to_string();
@@ -122,7 +122,7 @@ fn a2_replication_password_rotated() {
         db3.configure("mysql.replication.password", "another");
         db3.start(Kind::Agent);
         says(&scene.cluster, "db3", "following").await;
-        // Its agent says so as soon as the thread has been started, and that has yet to log in.
+        // The agent reports `following` before the IO thread has logged in.
         wait_for("it receives again", LIMIT, async || match db3.try_query::<(u32,)>(has_it).await?.first() {
             Some((1,)) => Ok(()),
             other => Err(format!("{other:?}")),
@@ -132,7 +132,7 @@ fn a2_replication_password_rotated() {
     });
 }
 
-/// All connections of the primary are taken, the agent's own are killed, and it is not let in again: reported.
+/// The agent cannot reconnect because the primary is at `max_connections`. It only reports the problem.
 #[test]
 #[ignore = "needs servers"]
 fn m1_all_connections_taken() {
@@ -156,7 +156,7 @@ fn m1_all_connections_taken() {
             if agent["reason"] == "unhealthy" { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
-        // 6 s: twice as long as a server may not answer before it is given up.
+        // 6 s, twice the failure detection time.
         renewed(&scene.cluster, 20).await;
         drop(taken);
         says(&scene.cluster, "db1", "primary").await;

@@ -1,5 +1,5 @@
-//! Backups that lock the primary for long (`LASTING=60`: for a minute): reported, and nothing happens. That is many times what a server that does
-//! not answer is given (`heartbeat`'s timeout, retries and all: 3 s here), and longer than missing acknowledgements are until the set degrades.
+//! Long backup locks are reported but change nothing. They outlast both failure detection (3 s here) and the time to
+//! degrade. `LASTING=60` holds them for a minute.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use support::{Cluster, WriterOptions, run};
 use super::accounts::publishes_against;
 use super::unfit::both_warn;
 
-/// Time passes, in which the lease is renewed and the set does not degrade.
+/// Asserts for `length` that the lease is renewed and the cluster does not degrade.
 async fn a_while_passes(scene: &Scene, length: Duration) {
     let began = Instant::now();
     while began.elapsed() < length {
@@ -24,16 +24,16 @@ async fn a_while_passes(scene: &Scene, length: Duration) {
 #[ignore = "needs servers"]
 fn a_backup_holds_the_global_read_lock() {
     run("backup_read_lock", async |stage| {
-        // A client that waits for as long as the backup takes.
+        // The client's timeout must outlast the backup.
         let client = WriterOptions { timeout: Duration::from_secs(180), ..WriterOptions::default() };
         let scene = Scene::with(Cluster::start(&stage, lossless().standalone()).await, client).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1");
-        // So short a period from the start on could delay the adoption.
+        // Set only now, because such a short period could delay adoption.
         db1.reload_with("degrade.check_period", "500ms");
         let lock = db1.hold("FLUSH TABLES WITH READ LOCK").await;
         says(&scene.cluster, "db1", "blocked").await;
-        // Twice as long as missing acknowledgements are until the set degrades (5 s there).
+        // Over twice the time to degrade (5 s here).
         a_while_passes(&scene, lasting(Duration::from_secs(12))).await;
         drop(lock);
         says(&scene.cluster, "db1", "primary").await;
@@ -41,8 +41,8 @@ fn a_backup_holds_the_global_read_lock() {
     });
 }
 
-/// `LOCK INSTANCE FOR BACKUP`: writes go on. On db2 a reader's lock holds the applier up all the while: both threads say Yes and nothing comes of
-/// it, which is told.
+/// `LOCK INSTANCE FOR BACKUP` does not block writes. A read lock also blocks db2's applier, which must be reported
+/// although both replication threads are running.
 #[test]
 #[ignore = "needs servers"]
 fn a_backup_holds_the_instance_lock() {

@@ -17,7 +17,7 @@ async fn ended(cluster: &Cluster, host: &str) -> (Option<i32>, String) {
     (status.code(), host.log_tail(Kind::Agent, 5))
 }
 
-/// Two writable servers at adoption: both agents leave and name both; nothing is changed.
+/// At adoption, both agents exit, name both servers and change nothing.
 #[test]
 #[ignore = "needs servers"]
 fn two_writable_servers_are_refused() {
@@ -44,7 +44,7 @@ fn two_writable_servers_are_refused() {
     });
 }
 
-/// A second agent of the same name on another host is refused; the first goes on.
+/// The second agent runs on another host. The first keeps running.
 #[test]
 #[ignore = "needs servers"]
 fn a_second_agent_of_the_same_name_is_refused() {
@@ -62,8 +62,8 @@ fn a_second_agent_of_the_same_name_is_refused() {
     });
 }
 
-/// A second agent for the same server on the same host, with directories of its own: the lock on `state_dir` does not keep it
-/// away, and it must not take the living one for its dead predecessor, nor fence the server that holds the lease.
+/// The second agent has separate directories, so the `state_dir` lock does not stop it. It must not mistake the running
+/// agent for a dead predecessor, or fence the lease holder.
 #[test]
 #[ignore = "needs servers"]
 fn a_second_agent_of_the_same_name_beside_the_primarys_is_refused() {
@@ -87,7 +87,7 @@ fn a_second_agent_of_the_same_name_beside_the_primarys_is_refused() {
     });
 }
 
-/// A `topology` that is no valid record, or of a newer format: roles stay, it is said, nothing is overwritten.
+/// An invalid or newer-format `topology` is reported. It is not overwritten, and no role changes.
 #[test]
 #[ignore = "needs servers"]
 fn an_unreadable_topology_changes_nothing() {
@@ -111,7 +111,7 @@ fn an_unreadable_topology_changes_nothing() {
     });
 }
 
-/// A wrong password, a server that is not there: the verb says which and leaves with 4; the agent changes no role.
+/// `check` exits with code 4 for a wrong password or a stopped server. No role changes.
 #[test]
 #[ignore = "needs servers"]
 fn a_wrong_password_is_reported_and_changes_nothing() {
@@ -170,12 +170,12 @@ fn check_finds_each_setting_that_breaks_a_promise() {
     });
 }
 
-/// Faults of accounts, of replication and of the agent's own file; the server is read-only afterwards.
+/// Triggers findings about accounts, replication and `agent.yaml`. Leaves the server read-only.
 async fn check_finds_what_no_option_brings_about(cluster: &Cluster) {
     let db1 = cluster.host("db1");
     db1.configure("heartbeat.timeout", "2s");
     db1.execute(&[
-        // Enough for `check` to read the server, and by no role.
+        // Grant just enough for `check` to read the server, without a role.
         "GRANT SELECT, PROCESS, REPLICATION CLIENT, REPLICATION SLAVE ON *.* TO agent",
         "SET DEFAULT ROLE NONE TO agent",
         r#"ALTER USER repl ACCOUNT LOCK ATTRIBUTE '{"mysql_ha_agent": {"shut_out": "db9"}}'"#,
@@ -203,7 +203,7 @@ async fn check_finds_what_no_option_brings_about(cluster: &Cluster) {
     }
 }
 
-/// A broken file: every fault at once, exit code 2.
+/// All errors are reported together, with exit code 2.
 #[test]
 #[ignore = "needs servers"]
 fn a_broken_configuration_stops_every_verb() {
@@ -219,7 +219,8 @@ fn a_broken_configuration_stops_every_verb() {
     });
 }
 
-/// libfaketime with this file as the clock's offset; none where it is not installed (`tests/servers` does it as root).
+/// Returns the environment that makes libfaketime read its offset from the file `offset`. Returns `None` if the library
+/// is missing (`tests/servers` installs it as root).
 fn false_clock(offset: &Path) -> Option<Vec<(String, String)>> {
     let libraries = std::fs::read_dir("/usr/lib").ok()?.flatten();
     let library =
@@ -233,7 +234,7 @@ fn false_clock(offset: &Path) -> Option<Vec<(String, String)>> {
     ])
 }
 
-/// The clock of every agent and guard is set back an hour while they run: no role changes, and the next failover is as any other.
+/// Setting back the wall clock of every agent and guard changes no role and does not affect the next failover.
 #[test]
 #[ignore = "needs root"]
 fn the_clock_is_set_back_an_hour() {
@@ -262,7 +263,7 @@ fn the_clock_is_set_back_an_hour() {
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         let primary = scene.failed_over_from("db1").await;
-        // The clock was a false one, indeed.
+        // Verify that the fake clock was in effect.
         let log = cluster.host(&primary).log_tail(Kind::Agent, 5);
         assert!(log.lines().any(is_an_hour_old), "{log}");
         scene.end().await;

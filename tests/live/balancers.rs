@@ -1,4 +1,4 @@
-//! A real HAProxy with the packaged configuration, real servers, and clients that know nothing but its two ports.
+//! Tests the packaged HAProxy configuration with real servers and clients that know only its two ports.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,12 +10,12 @@ use support::{Balancer, Cluster, ClusterOptions, Kind, Span, missing, run, wait_
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Beyond all ids of the scene's own writer.
+/// Above all ids that the scene's writer uses.
 const FIRST_ID: u64 = 1 << 40;
-/// How long a client waits for an answer before it gives its connection up.
+/// How long a client waits for a response before disconnecting.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// An answer that a client got: from whom and when.
+/// The origin and time of a response.
 #[derive(Debug, Clone, Copy)]
 struct Answer {
     /// `@@server_id`: the host's number.
@@ -23,15 +23,14 @@ struct Answer {
     at: Instant,
 }
 
-/// By the id of the row, or the number of the question.
+/// Responses by row id or query number.
 type Answers = Arc<Mutex<BTreeMap<u64, Answer>>>;
 
 fn locked(answers: &Answers) -> MutexGuard<'_, BTreeMap<u64, Answer>> {
     answers.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Two clients of the balancer: one writes one row after another over a connection that it keeps as long as it works, one
-/// reads over a new connection each time.
+/// Two HAProxy clients. The writer keeps its connection until it fails, and the reader reconnects for each query.
 struct Clients {
     written: Answers,
     read: Answers,
@@ -54,7 +53,7 @@ impl Clients {
         locked(answers).values().rev().take(count).copied().collect()
     }
 
-    /// Waits until the last 20 writes were all taken by the host of that name.
+    /// Waits until the last 20 writes all went to `host`.
     async fn write_to(&self, host: &str) {
         wait_for(&format!("writes go to {host}"), LIMIT, async || {
             let newest = Self::newest(&self.written, 20);
@@ -66,7 +65,7 @@ impl Clients {
         .await;
     }
 
-    /// Waits until the last 40 reads were answered by these hosts alone, and by each of them.
+    /// Waits until the last 40 reads went to exactly these hosts.
     async fn read_from(&self, hosts: &[&str]) {
         wait_for(&format!("reads are answered by {hosts:?}"), LIMIT, async || {
             let newest = Self::newest(&self.read, 40);
@@ -80,7 +79,7 @@ impl Clients {
         .await;
     }
 
-    /// When this host took each of the writes.
+    /// Returns the times at which `host` acknowledged writes.
     fn writes_of(&self, host: &str) -> Vec<Instant> {
         let answers = locked(&self.written);
         answers.values().filter(|answer| answer.server == number(host)).map(|answer| answer.at).collect()
@@ -91,15 +90,15 @@ impl Clients {
         times.min().expect("the new primary has taken a write")
     }
 
-    /// How many reads were answered in the three seconds before `new` took its first write after `since`.
+    /// Counts the reads in the three seconds before the first write on `new` after `since`.
     fn read_before(&self, since: Instant, new: &str) -> usize {
         let first = self.first_write(since, new);
         let before = first - Duration::from_secs(3)..first;
         locked(&self.read).values().filter(|answer| before.contains(&answer.at)).count()
     }
 
-    /// The time from the last write that `old` took to the first of `new`, the answers between `since` and now. Panics where `old`
-    /// took one after `new` had.
+    /// Returns the time between the last write on `old` and the first on `new` after `since`. Panics if `old` accepted
+    /// a later write.
     fn gap(&self, since: Instant, old: &str, new: &str) -> Duration {
         let first = self.first_write(since, new);
         let last = self.writes_of(old).into_iter().max().expect("the old primary has taken writes");
@@ -120,7 +119,7 @@ fn number(host: &str) -> u32 {
     host.trim_start_matches("db").parse().expect("hosts are numbered")
 }
 
-/// `None` where no answer came in time, or an error.
+/// Returns `None` on a timeout or an error.
 async fn soon<T>(answer: impl Future<Output = mysql_async::Result<T>>) -> Option<T> {
     tokio::time::timeout(PATIENCE, answer).await.ok()?.ok()
 }
@@ -159,7 +158,7 @@ fn others<'a>(cluster: &'a Cluster, primary: &str) -> Vec<&'a str> {
     cluster.hosts.iter().map(|host| host.name.as_str()).filter(|name| *name != primary).collect()
 }
 
-/// The times that hold where a file names none: what an operator of the packaged configuration has.
+/// Returns the default timing, which users of the packaged configuration have.
 fn as_shipped() -> ClusterOptions {
     [
         ("zookeeper.session_timeout", "10s"),
@@ -173,8 +172,8 @@ fn as_shipped() -> ClusterOptions {
     .fold(lossless().standalone(), |options, (key, value)| options.set("*", key, value))
 }
 
-/// mysqld killed, host frozen and thawed, planned switch: writes land on the new primary only and none that was acknowledged is
-/// lost; reads are answered by replicas, also while there is no primary, and by none that lags.
+/// Covers a mysqld crash, a suspended host and a switchover. Writes go only to the new primary, and no acknowledged
+/// write is lost. Reads go to replicas that do not lag, even while there is no primary.
 #[test]
 #[ignore = "needs root"]
 fn haproxy_leads_writes_to_the_primary_and_reads_to_replicas() {
@@ -186,7 +185,6 @@ fn haproxy_leads_writes_to_the_primary_and_reads_to_replicas() {
         clients.write_to("db1").await;
         clients.read_from(&["db2", "db3"]).await;
 
-        // mysqld of the primary is killed.
         let since = Instant::now();
         scene.cluster.host("db1").kill(Kind::Mysqld);
         let second = scene.failed_over_from("db1").await;
@@ -194,19 +192,19 @@ fn haproxy_leads_writes_to_the_primary_and_reads_to_replicas() {
         eprintln!("mysqld killed: gap {:?}", clients.gap(since, "db1", &second));
         scene.returns("db1", &second).await;
 
-        // The primary's host stands still, and goes on once another has its role.
+        // Suspend the primary's host and resume it after the failover.
         let since = Instant::now();
         scene.cluster.freeze_host(&second);
         let third = scene.failed_over_from(&second).await;
         clients.write_to(&third).await;
-        // The replicas' lag grows all the while: nobody writes a heartbeat.
+        // Without heartbeats the replicas' lag keeps growing.
         assert!(clients.read_before(since, &third) > 0, "no replica could be read from while there was no primary");
         let thawed = Instant::now();
         scene.cluster.thaw_host(&second);
         scene.forgive(&second, Span { from: thawed, to: Instant::now() + Duration::from_secs(1) });
         scene.returns(&second, &third).await;
         eprintln!("host frozen: gap {:?}", clients.gap(since, &second, &third));
-        // Both have caught up: a planned switch waits for its target.
+        // Let both replicas catch up, because a switchover waits for its target.
         clients.read_from(&others(&scene.cluster, &third)).await;
 
         let target = others(&scene.cluster, &third)[0].to_owned();
@@ -217,7 +215,7 @@ fn haproxy_leads_writes_to_the_primary_and_reads_to_replicas() {
         eprintln!("planned switch: gap {:?}", clients.gap(since, &third, &target));
         clients.read_from(&others(&scene.cluster, &target)).await;
 
-        // One replica's applier runs and gets no further: it lags, and is read from no more, until it has caught up.
+        // A replica with a blocked applier gets no reads until it has caught up.
         let replicas = others(&scene.cluster, &target);
         let (lagging, other) = (replicas[0], replicas[1]);
         let lock = scene.cluster.host(lagging).hold("LOCK TABLES app.t READ").await;

@@ -3,18 +3,18 @@
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless};
 use support::{Cluster, Kind, next_heartbeat, run, wait_for};
 
-/// What an operator once wrote for the primary: it takes writes, and its commits wait for an acknowledgement without end. A replica's would, too.
+/// An option file meant for a primary. It would make a replica writable and block its commits on semi-sync forever.
 const OF_A_PRIMARY: &str = "[mysqld]\nread_only=OFF\nsuper_read_only=OFF\nrpl_semi_sync_source_enabled=ON\n\
                             rpl_semi_sync_source_timeout=4294967295\nrpl_semi_sync_source_wait_no_replica=ON\n";
 
-/// The events that run on a host.
+/// Returns the enabled scheduled events on `host`.
 async fn running_events(cluster: &Cluster, host: &str) -> Result<Vec<String>, String> {
     let sql = "SELECT EVENT_NAME FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'";
     Ok(cluster.host(host).try_query::<(String,)>(sql).await?.into_iter().map(|(name,)| name).collect())
 }
 
-/// m1: mysqld of the primary is killed. Its restart comes up read-only and follows, whatever its own file says. The primary's event runs on
-/// the new one, and there alone; the one that was disabled nowhere.
+/// m1: the primary's mysqld is killed. It restarts as a read-only replica regardless of its option file. The enabled
+/// event runs only on the new primary, and the disabled one stays disabled.
 #[test]
 #[ignore = "needs servers"]
 fn m1_mysqld_killed_and_back_as_a_replica() {
@@ -23,8 +23,8 @@ fn m1_mysqld_killed_and_back_as_a_replica() {
         std::fs::write(&own_file, "").expect("it can be written");
         options.environment.push(("MYSQLD_OPTION_FILE".into(), own_file.display().to_string()));
         let scene = Scene::start(&stage, options).await;
-        // Disabled from the start: an event runs as soon as it is made, and mysqld (9.7) notes when it did over an ALTER EVENT … DISABLE that
-        // comes in between, so that it is enabled again (190 of 4,000, on a busy machine).
+        // Create the event disabled. A new event runs at once, and when mysqld 9.7 records that run it can undo a
+        // concurrent ALTER EVENT … DISABLE (190 of 4,000 times on a busy machine).
         let [nightly, purge] = [("nightly", "ENABLE"), ("purge", "DISABLE")].map(|(name, state)| {
             format!("CREATE EVENT app.{name} ON SCHEDULE EVERY 1 DAY {state} DO DELETE FROM app.t WHERE id = 0")
         });
@@ -39,14 +39,13 @@ fn m1_mysqld_killed_and_back_as_a_replica() {
             })
             .await;
         }
-        // With a tag, as some number their batches: it is received, voted with and counted like any other.
+        // Replication and the election must treat a tagged GTID like any other.
         let tagged = ["SET gtid_next='AUTOMATIC:nightly'", "INSERT INTO app.t (id) VALUES (1000000000)"];
         let has_tags = !scene.cluster.host("db1").is_mysql_8_0().await;
         if has_tags {
             scene.cluster.host("db1").execute(&tagged).await;
         }
-        // Between two commits, of the client and of the agent: one in flight may come back as a transaction of the old
-        // primary's own, and then it rightly stays out.
+        // Kill between client commits and heartbeats. A commit in flight could become errant and prevent the rejoin.
         next_heartbeat(scene.cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
         let said = |host: &str| scene.cluster.host(host).log_tail(Kind::Agent, usize::MAX);
@@ -56,7 +55,7 @@ fn m1_mysqld_killed_and_back_as_a_replica() {
         let primary = scene.failed_over_from("db1").await;
         let before = if primary == "db2" { &before[0] } else { &before[1] };
         tells_its_story(&scene.cluster, &primary, before).await;
-        // Beside all else, and a second later where ZooKeeper stood still at that moment.
+        // History is written in the background, and retried after a second if ZooKeeper stalls.
         let history = wait_for("history is written", LIMIT, async || {
             scene.cluster.tree.get("history/2").await?.ok_or_else(|| "not yet".to_owned())
         })
@@ -94,7 +93,7 @@ fn m1_mysqld_killed_and_back_as_a_replica() {
     });
 }
 
-/// At `info` the new primary's log says in about ten lines what it decided and why, from the loss until it was named.
+/// Asserts that the new primary's `info` log explains the failover in about ten lines.
 async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
     let story = wait_for("the new primary's log says so", LIMIT, async || {
         let log = cluster.host(primary).log_tail(Kind::Agent, usize::MAX);
@@ -106,10 +105,9 @@ async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
     })
     .await;
     println!("{} lines:\n{}", story.len(), story.join("\n"));
-    // By the decision table seven, rows R7, R8, R10, R14 and P7 to P9; and with all that may have to be waited for twelve: R9, R12, R13, and
-    // R10 and R14 for a second reason.
-    // A ZooKeeper that stands still for a moment on a busy machine has a story of its own, which ends with the new connection. And where it takes
-    // long to name the primary, the scheduled events are enabled before that.
+    // Rules R7, R8, R10, R14 and P7 to P9 log seven lines. Waits add up to five: R9, R12, R13, and a second reason for
+    // R10 and R14. A ZooKeeper stall adds more, so count per connection. Scheduled events may also be logged if
+    // publishing the primary is slow.
     let parts = story.split(|line| line.contains("event=\"connected\""));
     let beside = |line: &&String| ["slowly", "event=\"scheduled_events\""].iter().any(|part| line.contains(part));
     let told = parts.map(|part| part.iter().filter(|line| !beside(line)).count()).max().unwrap_or(0);
@@ -124,7 +122,7 @@ async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
     }
 }
 
-/// m1: mysqld of the primary is frozen. It is killed before another takes writes.
+/// m1: the primary's mysqld is paused. It is killed before another server becomes writable.
 #[test]
 #[ignore = "needs servers"]
 fn m1_mysqld_frozen() {
@@ -143,7 +141,7 @@ fn m1_mysqld_frozen() {
     });
 }
 
-/// a4, m2: the host of the primary loses its power, its ZooKeeper member included.
+/// a4, m2: the primary's host loses power, along with its ZooKeeper member.
 #[test]
 #[ignore = "needs servers"]
 fn a4_m2_host_killed() {
@@ -157,7 +155,8 @@ fn a4_m2_host_killed() {
     });
 }
 
-/// The primary dies, and `behind` votes first, which lacks what was acknowledged last: `ahead` has it, and its agent stands still.
+/// Kills the primary and makes `behind` vote first without the latest acknowledged writes. `ahead` has them, and its
+/// agent is left paused.
 pub(super) async fn votes_first_with_less(scene: &Scene, primary: &str, behind: &str, ahead: &str) {
     let cluster = &scene.cluster;
     let paused = scene.writer.pause_between_writes().await;
@@ -182,7 +181,7 @@ pub(super) async fn votes(cluster: &Cluster, host: &str) {
     .await;
 }
 
-/// A lower lock that has received less fetches the rest from an ineligible voter before it promotes.
+/// The election leader fetches missing transactions from an ineligible voter before it promotes.
 #[test]
 #[ignore = "needs servers"]
 fn a_lower_lock_that_has_received_less_fetches_the_rest() {
@@ -195,7 +194,7 @@ fn a_lower_lock_that_has_received_less_fetches_the_rest() {
     });
 }
 
-/// The leader's applier has one long transaction before it: after `failover.catch_up_timeout` another takes over that has less to do.
+/// The leader is applying a long transaction. After `failover.catch_up_timeout` it yields to a faster candidate.
 #[test]
 #[ignore = "needs servers"]
 fn a_leader_that_does_not_catch_up_in_time_gives_way() {
@@ -204,7 +203,7 @@ fn a_leader_that_does_not_catch_up_in_time_gives_way() {
             lossless().standalone().set("*", "failover.catch_up_timeout", "1s").set("db2", "failover.priority", 200);
         let scene = Scene::start(&stage, options).await;
         let cluster = &scene.cluster;
-        // As a statement, which takes long on db2 alone: six times what it is given.
+        // With statement-based replication this is slow only on db2, where it takes six times the timeout.
         let slow = "INSERT INTO app.late SELECT IF(@@server_id = 2, SLEEP(6), 0)";
         let make = "CREATE TABLE app.late (n INT)";
         cluster.host("db1").execute(&[make, "SET SESSION binlog_format = STATEMENT", slow]).await;

@@ -1,4 +1,4 @@
-//! The sync set, degrading and restoring. The agents alone switch semi-sync here.
+//! Tests the sync set, degrading and restoring, with the agents in control of semi-sync.
 
 use std::time::Duration;
 
@@ -27,12 +27,12 @@ async fn writes_go_on(scene: &Scene) {
     scene.writer.wait_for_acknowledged(50).await;
 }
 
-/// The servers of both replicas start again, side by side.
+/// Starts both replicas in parallel.
 async fn replicas_start(cluster: &Cluster) {
     tokio::join!(cluster.start_mysqld("db2"), cluster.start_mysqld("db3"));
 }
 
-/// No replica acknowledges: recorded as degraded, writes go on, and all is restored by itself.
+/// Without acknowledgements the cluster degrades and writes continue. Semi-sync is later restored automatically.
 #[test]
 #[ignore = "needs servers"]
 fn degrades_while_nobody_acknowledges_and_is_restored() {
@@ -52,8 +52,8 @@ fn degrades_while_nobody_acknowledges_and_is_restored() {
     });
 }
 
-/// The primary is lost while degraded: what it has acknowledged since may be nowhere else. Nobody takes over, and `status` says why, until
-/// it is back.
+/// A degraded primary may hold the only copy of acknowledged writes. No replica is promoted until it returns, and
+/// `status` says why.
 #[test]
 #[ignore = "needs root"]
 fn who_is_lost_while_degraded_is_waited_for() {
@@ -77,7 +77,7 @@ fn who_is_lost_while_degraded_is_waited_for() {
         assert_eq!(epoch(&scene.cluster).await, before, "somebody took over");
         scene.cluster.heal("db1");
         scene.cluster.start_mysqld("db1").await;
-        // It may be any of them now: whoever leads fetches from db1 what it lacks.
+        // Any server may win, because the leader can fetch missing transactions from db1.
         let opened = |topology: &Value| topology["primary"].is_string();
         let topology = scene.cluster.wait_for_topology("somebody takes writes", LIMIT, opened).await;
         at_rest(&scene.cluster, topology["primary"].as_str().expect("a name")).await;
@@ -85,7 +85,7 @@ fn who_is_lost_while_degraded_is_waited_for() {
     });
 }
 
-/// Waits until db3 has all that waits on db1, the client's write and a heartbeat: db1 itself does not show them yet.
+/// Waits until db3 has the client write and the heartbeat that are still blocked, and thus invisible, on db1.
 async fn db3_has_all_that_waits(cluster: &Cluster) {
     const NEWEST: &str = "SELECT (SELECT MAX(id) FROM app.t), (SELECT MAX(sequence) FROM mysql_ha.heartbeat)";
     wait_for("db3 has all that waits on db1", LIMIT, async || {
@@ -99,14 +99,14 @@ async fn db3_has_all_that_waits(cluster: &Cluster) {
     .await;
 }
 
-/// `degrade.allow_times: 0`: blocks. A replica that acknowledges again ends it, though it has received all that waits before: that it never
-/// acknowledges by itself, so the primary's agent commits one more.
+/// With `degrade.allow_times: 0`, commits block until a replica acknowledges again. A replica does not acknowledge what
+/// it received earlier, so the primary's agent commits a marker.
 #[test]
 #[ignore = "needs servers"]
 fn interleaving_16_blocks_without_degrading_and_goes_on_when_a_replica_is_back() {
     run("block", async |stage| {
         let cluster = Cluster::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
-        // It never gives its one write up: the next would be acknowledged, and with it all before.
+        // The client must not time out, because its next write would do the marker's job.
         let patient = WriterOptions { rate: Some(100), timeout: Duration::from_secs(600), ..WriterOptions::default() };
         let scene = Scene::with(cluster, patient).await;
         let db3 = scene.cluster.host("db3");
@@ -121,7 +121,7 @@ fn interleaving_16_blocks_without_degrading_and_goes_on_when_a_replica_is_back()
         scene.cluster.host("db2").kill(Kind::Mysqld);
         commits_wait(&scene).await;
         db3_has_all_that_waits(&scene.cluster).await;
-        // Else db1 might never learn that db3 did not acknowledge for a while.
+        // Otherwise db1 might not notice that db3 stopped acknowledging.
         let gone = |topology: &Value| topology["members"]["db3"]["state"] == "NA";
         scene.cluster.wait_for_topology("db1 has seen that the agent of db3 is gone", LIMIT, gone).await;
         db3.start(Kind::Agent);
@@ -134,9 +134,9 @@ fn interleaving_16_blocks_without_degrading_and_goes_on_when_a_replica_is_back()
     });
 }
 
-/// An account statement waits for its acknowledgement like a commit, with the server's lock on accounts in its hand: nobody can log
-/// in. The agent, whose role is active in its open sessions, takes that for what it is: commits that wait. They are let go by
-/// degrading; mysqld, epoch and every write stay.
+/// An account statement holds the ACL cache lock while it awaits its acknowledgement, which blocks all logins. The
+/// agent's sessions have an active role, so it still recognizes a semi-sync wait. Degrading ends the wait without a
+/// restart, failover or lost write.
 #[test]
 #[ignore = "needs servers"]
 fn interleaving_16_an_account_statement_without_acknowledgement_is_no_silent_server() {
@@ -157,7 +157,7 @@ fn interleaving_16_an_account_statement_without_acknowledgement_is_no_silent_ser
         })
         .await;
         assert!(db1.connect(true).await.is_err(), "the server lets somebody in: this test shows nothing");
-        // For 6 s: a server that does not answer would have been given up twice.
+        // 6 s, twice the failure detection time.
         renewed(&scene.cluster, 20).await;
         assert!(!statement.is_finished());
         db1.reload_with("degrade.allow_times", 5);
@@ -175,8 +175,7 @@ fn interleaving_16_an_account_statement_without_acknowledgement_is_no_silent_ser
     });
 }
 
-/// Commits that wait for ever (`degrade.allow_times: 0`) are let go by a SIGHUP that allows degrading, and a file that cannot work
-/// changes nothing.
+/// A SIGHUP that enables degrading releases blocked commits. An invalid configuration changes nothing.
 #[test]
 #[ignore = "needs servers"]
 fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
@@ -207,7 +206,7 @@ fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
     });
 }
 
-/// A replica whose server is down leaves the sync set, so that the other alone is a quorum; it joins again by itself.
+/// A stopped replica leaves the sync set, so the other one is a quorum. It later rejoins automatically.
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_that_is_down_leaves_the_sync_set_and_the_other_alone_can_take_over() {

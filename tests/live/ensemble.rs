@@ -1,10 +1,11 @@
-//! Members of the ensemble: one that moves, and one that holds other data than the others (ZOOKEEPER-4712 and its like; five hosts under chaos met one).
+//! Tests a ZooKeeper member that moves, and one whose data has diverged (as in ZOOKEEPER-4712, and once seen in a
+//! five-host chaos run).
 
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed};
 use support::{ALONE_PORT, Cluster, Kind, ZOOKEEPER_PORT, run, wait_for};
 
-/// A follower loses all ephemeral nodes, and catches up with everything that came later: killed, it runs by itself until the sessions
-/// that it knows have expired there, while the ensemble commits more than that.
+/// Makes a follower lose its ephemeral nodes, and returns its name. It runs standalone until its sessions expire. The
+/// ensemble commits more transactions meanwhile, so on rejoining it receives only the later ones.
 async fn diverges(cluster: &Cluster) -> String {
     let leader = cluster.zookeeper_leader().await;
     let member = cluster.hosts.iter().find(|host| host.name != leader.name).expect("three hosts");
@@ -29,7 +30,7 @@ async fn diverges(cluster: &Cluster) -> String {
     name.clone()
 }
 
-/// The agent loses the other members, until it has read from `member` and does not believe it; then it has them again.
+/// Cuts `agent` off from the other ZooKeeper members until it detects that `member` has diverged.
 async fn reads_from(cluster: &Cluster, agent: &str, member: &str) {
     for other in cluster.hosts.iter().filter(|host| host.name != member) {
         cluster.silence_member(agent, &other.name);
@@ -44,8 +45,8 @@ async fn reads_from(cluster: &Cluster, agent: &str, member: &str) {
     cluster.heal(agent);
 }
 
-/// Neither the primary, who finds its own node gone, nor a replica that finds no primary acts on it: each uses another member, in
-/// the same session. `check` names the member; emptied as it says, it is one like the others.
+/// Neither the primary nor a replica acts on the missing `master` node. Each moves its session to another member.
+/// `check` names the diverged member, and wiping its data repairs it.
 #[test]
 #[ignore = "needs root"]
 fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
@@ -64,7 +65,7 @@ fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
         };
         let address = format!("{}:{ZOOKEEPER_PORT} reports primary none", scene.cluster.host(&member).address);
         let parts = [address.as_str(), "majority reports primary db1"];
-        // One of the two others may be late with its answer: of what is left none is in the majority.
+        // `check` finds no majority if a healthy member responds late.
         wait_for("check names the member", LIMIT, async || match rule().await {
             said if said["verdict"] == "fail" && parts.iter().all(|part| said.to_string().contains(part)) => Ok(()),
             said => Err(said.to_string()),
@@ -82,7 +83,7 @@ fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
     });
 }
 
-/// As the documentation has it. Here a member moves to other ports of its host, with nothing of the old one's data.
+/// Follows the documented procedure. The member moves to new ports on the same host, with an empty data directory.
 #[test]
 #[ignore = "needs servers"]
 fn a_zookeeper_member_moves_and_nothing_happens() {

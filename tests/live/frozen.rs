@@ -1,4 +1,4 @@
-//! Hosts and agents that stand still and go on.
+//! Tests hosts and agents that are suspended and resumed.
 
 use std::time::{Duration, Instant};
 
@@ -8,15 +8,15 @@ use support::{Follow, Kind, Span, Writer, WriterOptions, run};
 /// How long a suspended host may stay writable after it resumes (`docs/protocol.md#guarantees`).
 pub(super) const THAWED: Duration = Duration::from_secs(1);
 
-/// The primary's host stands still until another takes writes, and goes on: within a second it is closed, and it acknowledges nothing at all that
-/// the new primary does not have. (In `async` it could: `losses` has that.)
+/// The primary's host resumes after a failover. It is fenced within a second, and acknowledges no write that the new
+/// primary lacks. `losses` covers `async` mode, where it could.
 #[test]
 #[ignore = "needs root"]
 fn primary_host_frozen_and_thawed() {
     run("host_frozen", async |stage| {
         stage.require_namespaces();
         let mut scene = Scene::start(&stage, lossless()).await;
-        // A client that knows nothing of any change: its connections outlive the frost.
+        // This client ignores role changes, and its connections survive the suspension.
         let stubborn = WriterOptions { workers: 4, follow: Follow::Fixed("db1".into()), ..WriterOptions::default() };
         let stubborn = Writer::start(&scene.cluster, stubborn);
         stubborn.wait_for_acknowledged(50).await;
@@ -33,7 +33,7 @@ fn primary_host_frozen_and_thawed() {
     });
 }
 
-/// a1: the primary's agent stands still and goes on. Another takes over; the server is read-only before, by the winner's hand.
+/// a1: the primary's agent is paused. The winner fences the old primary remotely before it enables writes.
 #[test]
 #[ignore = "needs servers"]
 fn a1_agent_frozen_and_thawed() {
@@ -47,8 +47,8 @@ fn a1_agent_frozen_and_thawed() {
     });
 }
 
-/// a1: the primary's agent is killed and kept down. Another takes over and makes its server read-only over the network; the
-/// agent, started much later, follows.
+/// a1: the primary's agent stays down, so the winner fences its server remotely. The server rejoins once the agent is
+/// back.
 #[test]
 #[ignore = "needs servers"]
 fn a1_agent_killed_and_kept_down() {

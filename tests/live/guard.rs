@@ -1,4 +1,4 @@
-//! a1: agents that are killed, hang or are never started again, and the guard that fences in their place.
+//! a1: the guard fences when the agent is killed, hangs or never restarts.
 
 use std::time::Duration;
 
@@ -12,18 +12,18 @@ use support::{Cluster, ClusterOptions, Host, Kind, Stage, assert_nothing_lost, r
 /// `fencing.budget` of [`in_time`].
 const BUDGET: Duration = Duration::from_secs(1);
 
-/// For tests in which a fence has to be in time: on a busy machine agent and guard may get no processor for most of a second, at the lease's end
-/// of all moments.
+/// Raises the budget for tests that assert on fencing deadlines. A busy machine can starve the agent and the guard of
+/// CPU for almost a second, just as the lease expires.
 pub(super) fn in_time(options: ClusterOptions) -> ClusterOptions {
     options.set("*", "fencing.budget", "1s")
 }
 
-/// The same for a guard, whose lease has room for it.
+/// Like `in_time`, with a lease long enough for that budget.
 fn guard_in_time() -> ClusterOptions {
     in_time(lossless().standalone().set("*", "zookeeper.session_timeout", "4s"))
 }
 
-/// A cluster under agents and guards, each seen by the other.
+/// Starts a cluster with agents and guards, and waits until each agent sees its guard.
 pub(crate) async fn guarded(stage: &Stage, options: ClusterOptions) -> Scene {
     let scene = Scene::start(stage, options).await;
     for host in &scene.cluster.hosts {
@@ -44,7 +44,7 @@ async fn sees_guard(cluster: &Cluster, host: &str, runs: bool) {
     .await;
 }
 
-/// The lease's end as the guard reads it.
+/// Returns the lease deadline from the file that the guard reads.
 pub(crate) fn lease_of(cluster: &Cluster, host: &Host) -> Moment {
     let path =
         host.log(Kind::Guard).with_file_name("run").join(format!("{}-{}.lease", cluster.options.name, host.name));
@@ -53,8 +53,8 @@ pub(crate) fn lease_of(cluster: &Cluster, host: &Host) -> Moment {
     state.until.expect("the primary holds a lease")
 }
 
-/// Waits until the server of `host` takes no writes; when it was asked last with the answer "it does", and when it said that
-/// it does not (or was gone).
+/// Waits until the server is read-only or dead. Returns when the last query that found it writable was sent, and when
+/// it was first seen fenced.
 pub(crate) async fn closes(host: &Host) -> (Moment, Moment) {
     let mut last_open = Moment(0);
     let closed = wait_for(&format!("the server of {} is read-only", host.name), LIMIT, async || {
@@ -66,7 +66,7 @@ pub(crate) async fn closes(host: &Host) -> (Moment, Moment) {
             }
             Ok(_) => Ok(now()),
             Err(_) if !host.is_running(Kind::Mysqld) => Ok(now()),
-            // It may be fenced and let nobody in; read-only has to be seen.
+            // A fence can block logins, but that does not prove read-only.
             Err(failure) => Err(failure),
         }
     })
@@ -74,7 +74,7 @@ pub(crate) async fn closes(host: &Host) -> (Moment, Moment) {
     (last_open, closed)
 }
 
-/// Waits until the guard has said so: the variable reads ON while its statement still waits.
+/// Waits until the guard logs its fence. `super_read_only` already reads ON while the statement is blocked.
 async fn guard_fenced(host: &Host) {
     wait_for(&format!("the guard of {} says that it has fenced", host.name), LIMIT, async || {
         let log = host.log_tail(Kind::Guard, 30);
@@ -83,8 +83,8 @@ async fn guard_fenced(host: &Host) {
     .await;
 }
 
-/// Waits until this verb on `host` ends with 0 and prints what it is to. Asked once it may meet a heartbeat that takes half a second on a busy
-/// machine, which is told as a write that does not finish.
+/// Waits until the subcommand exits with 0 and its output satisfies `told`. On a busy machine, a single run may report
+/// a heartbeat that takes half a second as a blocked write.
 pub(super) async fn all_is_well(cluster: &Cluster, host: &str, verb: &str, told: impl Fn(&str) -> bool) {
     wait_for(&format!("'{verb}' on {host} finds nothing wrong and prints what it is to"), LIMIT, async || {
         let end = cluster.verb(host, &verb.split(' ').collect::<Vec<_>>()).await;
@@ -93,7 +93,7 @@ pub(super) async fn all_is_well(cluster: &Cluster, host: &str, verb: &str, told:
     .await;
 }
 
-/// The agent is killed and kept down: the guard fences within the lease's last `fencing.budget`, before another opens.
+/// The guard fences within the last `fencing.budget` of the lease, before another server becomes writable.
 #[test]
 #[ignore = "needs servers"]
 fn a1_agent_killed_and_kept_down() {
@@ -107,14 +107,14 @@ fn a1_agent_killed_and_kept_down() {
         assert!(last_open <= until, "open {:?} after its lease", last_open.since(until));
         guard_fenced(db1).await;
         let primary = scene.failed_over_from("db1").await;
-        // The agent comes back in the end, and its server follows. Nobody calls its read-only one set by hand.
+        // The restarted agent must not mistake the guard's fence for a manual read-only.
         db1.start(Kind::Agent);
         at_rest(&scene.cluster, &primary).await;
         scene.end().await;
     });
 }
 
-/// The same on a host that nobody else reaches: the winner of the race cannot fence it over the network, the guard alone does.
+/// The host is partitioned, so a remote fence is impossible and only the guard can act.
 #[test]
 #[ignore = "needs root"]
 fn a1_agent_killed_on_a_host_that_is_cut_off() {
@@ -134,7 +134,7 @@ fn a1_agent_killed_on_a_host_that_is_cut_off() {
     });
 }
 
-/// The agent hangs with a valid lease: fenced by the guard; thawed, it takes its server into the new primary's fold.
+/// The guard fences for a hung agent. Once resumed, the agent rejoins its server as a replica.
 #[test]
 #[ignore = "needs servers"]
 fn a1_agent_frozen() {
@@ -153,15 +153,15 @@ fn a1_agent_frozen() {
     });
 }
 
-/// The agent hangs until just before its lease's end, and thaws when the guard has fenced and nobody has taken over yet:
-/// its lease may still be renewed. Either it opens its server again or another takes over; nobody calls it set by hand.
+/// The agent resumes after the guard's fence but before a takeover, so it may still renew its lease. Either it enables
+/// writes again or another server is promoted. The fence must not be mistaken for a manual read-only.
 #[test]
 #[ignore = "needs servers"]
 fn a1_agent_frozen_and_back_before_another_takes_over() {
     run("a1_agent_back_late", async |stage| {
         let scene = guarded(&stage, lossless().standalone()).await;
         let db1 = scene.cluster.host("db1");
-        // A commit that waits when replicas have frozen would rightly cost db1 its mysqld.
+        // A commit left waiting after the replicas stop their IO threads would force a SIGKILL.
         let paused = scene.writer.pause_between_writes().await;
         db1.pause(Kind::Agent);
         closes(db1).await;
@@ -177,8 +177,8 @@ fn a1_agent_frozen_and_back_before_another_takes_over() {
     });
 }
 
-/// Agent *and* guard frozen, on a host that nobody reaches: the server stays open (and can acknowledge nothing), and is closed
-/// within a second of their thawing.
+/// The agent *and* the guard are paused on a partitioned host. The server stays writable but cannot acknowledge
+/// commits. It is fenced within a second after they resume.
 #[test]
 #[ignore = "needs root"]
 fn a1_agent_and_guard_frozen_and_thawed() {
@@ -186,7 +186,7 @@ fn a1_agent_and_guard_frozen_and_thawed() {
         stage.require_namespaces();
         let scene = guarded(&stage, lossless().standalone()).await;
         let db1 = scene.cluster.host("db1");
-        // No commit may wait when the host is cut off: it would rightly come back as one of db1's own.
+        // A commit in flight during the partition would become errant.
         let paused = scene.writer.pause_between_writes().await;
         db1.pause(Kind::Agent);
         db1.pause(Kind::Guard);
@@ -204,15 +204,15 @@ fn a1_agent_and_guard_frozen_and_thawed() {
             .cluster
             .wait_for_topology("the roles stay", LIMIT, |topology| topology["primary"] == primary.as_str())
             .await;
-        // Not `end`: db1 was open beside the new primary, without a lease and without acknowledging anything.
+        // Skip the single-writer check in `end`: db1 stayed writable, though it acknowledged nothing.
         let written = scene.writer.stop().await;
         scene.probe.stop().await;
         assert_nothing_lost(&scene.cluster, &written).await;
     });
 }
 
-/// Paused, and ZooKeeper out of reach for longer than any session lasts: neither agent nor guard fences, not when the
-/// guard is restarted meanwhile, and not when the agent is killed for as long again and comes back.
+/// During a pause, a ZooKeeper outage longer than the session timeout causes no fence. Nor does a guard restart or an
+/// equally long absence of the agent.
 #[test]
 #[ignore = "needs root"]
 fn paused_neither_agent_nor_guard_fences() {
@@ -222,7 +222,7 @@ fn paused_neither_agent_nor_guard_fences() {
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         cluster.verb("db2", &["pause"]).await.expect_code(0);
-        // ZooKeeper may tell the verb of the paused lease before it answers the primary, which, cut off then, would count on the one before.
+        // `pause` may see the extended lease before the primary does. Cut off then, the primary would use the old one.
         renewed(cluster, 1).await;
         for host in &cluster.hosts {
             cluster.cut_zookeeper(&host.name);
@@ -251,7 +251,7 @@ fn paused_neither_agent_nor_guard_fences() {
     });
 }
 
-/// The guard alone is killed: nothing happens, and it is shown; a new one is seen; a second one is refused.
+/// A missing guard is only reported. Its replacement is detected, and a second guard is refused.
 #[test]
 #[ignore = "needs servers"]
 fn guard_alone_killed() {
@@ -284,8 +284,8 @@ fn guard_alone_killed() {
     });
 }
 
-/// The host crashes and comes up with its server writable (somebody has undone what keeps it read-only) and without an agent:
-/// the guard closes it, again whenever somebody opens it by hand.
+/// A crashed host returns without an agent, and writable because its persisted read-only was reset. The guard fences
+/// it, and does so again after writes are enabled manually.
 #[test]
 #[ignore = "needs servers"]
 fn a1_agent_never_started_after_a_crash() {
@@ -298,23 +298,23 @@ fn a1_agent_never_started_after_a_crash() {
         db1.execute(&["RESET PERSIST super_read_only", "RESET PERSIST IF EXISTS read_only"]).await;
         scene.cluster.kill_host("db1");
         scene.failed_over_from("db1").await;
-        // Still cut off: the new primary's agent would close it over the network before the guard has looked.
+        // Keep the host partitioned, or a remote fence would preempt the guard.
         scene.cluster.start_mysqld("db1").await;
         db1.start(Kind::Guard);
         closes(db1).await;
-        // A fence under way cuts also whoever logs in.
+        // A fence in progress would also kill the next login.
         guard_fenced(db1).await;
         db1.execute(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
         closes(db1).await;
         guard_fenced(db1).await;
-        // Not `end`: db1 was open beside the new primary, by hand.
+        // Skip the single-writer check in `end`: db1 was made writable on purpose.
         let written = scene.writer.stop().await;
         scene.probe.stop().await;
         assert_nothing_lost(&scene.cluster, &written).await;
     });
 }
 
-/// An agent that is restarted in time, with its guard watching: nothing happens.
+/// A prompt agent restart does not trigger the guard.
 #[test]
 #[ignore = "needs servers"]
 fn a1_agent_restarted_in_time_under_the_guard() {

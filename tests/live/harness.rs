@@ -1,5 +1,4 @@
-//! The harness of the live tests, tried on real servers without any agent: what it offers has to work before anything is
-//! judged by it.
+//! Tests the live harness itself, on real servers without agents.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -26,7 +25,7 @@ fn replication_and_semi_sync_work() {
         let writer = Writer::start(&cluster, fixed("db1"));
         writer.wait_for_acknowledged(200).await;
 
-        // A commit waits for one acknowledgement: with one replica left it goes on, with none it hangs.
+        // Commits need one acknowledgement: they succeed with one replica and block with none.
         cluster.host("db2").kill(Kind::Mysqld);
         writer.wait_for_acknowledged(50).await;
         cluster.host("db3").pause(Kind::Mysqld);
@@ -49,8 +48,7 @@ fn replication_and_semi_sync_work() {
         assert_eq!(cluster.replicas_of("db1").await.len(), 2);
         let probed = probe.stop().await;
         assert!(!probed.writable_spans("db1").is_empty() && probed.writable_spans("db3").is_empty());
-        // db2 has come back without read-only, as nothing on its command line says so and no agent has persisted it.
-        // Which of the two is named first depends on whose answer happened to lie within the other's stretch.
+        // db2 restarted writable, because no option or agent set read-only. The order of the names depends on timing.
         let (one, other, _) = probed.overlap().expect("two writable servers are seen");
         assert_eq!(
             [&one, &other].iter().map(|name| name.as_str()).collect::<std::collections::BTreeSet<_>>(),
@@ -79,7 +77,7 @@ fn a_paused_writer_has_nothing_in_flight() {
     });
 }
 
-/// What the agents will do, by hand: the old primary freezes with a write in flight, another is opened and published.
+/// Performs a manual failover: pauses the primary with a write in flight, then promotes and publishes a replica.
 #[test]
 #[ignore = "needs servers"]
 fn the_writer_follows_the_topology() {
@@ -112,7 +110,7 @@ fn the_writer_follows_the_topology() {
         let frozen = Instant::now();
         cluster.host("db1").pause(Kind::Mysqld);
         wait_for("a write hangs", LIMIT, async || {
-            // Also one that was sent just before: with one worker none is sent while it hangs.
+            // Include writes sent before the pause, because the blocked worker sends no more.
             let hangs = |write: &support::Write| {
                 write.outcome == Outcome::Unknown && write.sent.elapsed() > Duration::from_millis(200)
             };
@@ -125,7 +123,7 @@ fn the_writer_follows_the_topology() {
         let received = "SELECT RECEIVED_TRANSACTION_SET FROM performance_schema.replication_connection_status";
         let (two, three): (String, String) =
             (cluster.host("db2").value(received).await, cluster.host("db3").value(received).await);
-        // An acknowledged write is on one of the two at least, so on the one that has received more.
+        // The replica that has received more has every acknowledged write.
         let behind = format!("SELECT GTID_SUBSET('{two}', '{three}')");
         let new = if cluster.host("db2").value::<bool>(&behind).await { "db3" } else { "db2" };
         let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{}', 30)", if new == "db2" { &two } else { &three });
@@ -146,12 +144,12 @@ fn the_writer_follows_the_topology() {
         let gap = written.longest_gap_since(frozen);
         assert!(written.writes.values().any(|write| write.host == new) && gap.to > frozen);
         assert!(cluster.tree.get("topology").await.expect("ZooKeeper answers").is_some_and(|t| t["primary"] == new));
-        // The thawed server is to be found by the probe: nobody has made it read-only.
+        // The probe must detect the resumed server, which is still writable.
         cluster.host("db1").resume(Kind::Mysqld);
         wait_for("the thawed server lets somebody in", LIMIT, async || cluster.host("db1").is_writable().await).await;
         writer.wait_for_acknowledged(100).await;
         assert!(probe.stop().await.overlap().is_some(), "two writable servers are seen");
-        // It cannot be made read-only now: a commit there waits for an acknowledgement that will not come, and SET would too.
+        // Setting read-only would block behind the unacknowledged commit.
         cluster.host("db1").kill(Kind::Mysqld);
         assert_nothing_lost(&cluster, &writer.stop().await).await;
     });
@@ -187,7 +185,7 @@ fn partitions_cut_what_they_say() {
         assert!(!reach("db2", "db3", support::ZOOKEEPER_PORT) && reach("db2", "db1", support::ZOOKEEPER_PORT));
         cluster.heal("db2");
 
-        // A host without its cable gets nothing, and catches up afterwards.
+        // A partitioned host receives nothing, and catches up afterwards.
         cluster.cut_host("db2");
         cluster.host("db1").execute(&["INSERT INTO app.cut VALUES (1)"]).await;
         assert!(!reach("db2", "db1", support::MYSQL_PORT));
@@ -201,7 +199,7 @@ fn partitions_cut_what_they_say() {
         })
         .await;
 
-        // The leader's host dies; the ensemble goes on, and the host comes back.
+        // The ensemble survives the loss and return of its leader's host.
         let leader = cluster.zookeeper_leader().await.name.clone();
         cluster.kill_host(&leader);
         assert_ne!(cluster.zookeeper_leader().await.name, leader);
@@ -211,7 +209,7 @@ fn partitions_cut_what_they_say() {
     });
 }
 
-/// Everything that mentions the stage's folder or sockets: processes and files.
+/// Returns the stage's remaining directories, and the processes whose command line mentions `folder`.
 fn leftovers(folder: &std::path::Path, sockets: &std::path::Path) -> Vec<String> {
     let mut all: Vec<String> =
         [folder, sockets].iter().filter(|path| path.exists()).map(|path| path.display().to_string()).collect();

@@ -1,13 +1,13 @@
-//! Hooks on whole clusters: a virtual IP that moves with the primary, what hooks are told, and a `pre_promote` that says no.
+//! Tests hooks on a cluster: a virtual IP, the hook environment, and a `pre_promote` veto.
 
 use serde_json::json;
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless};
 use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, next_heartbeat, repository, run, wait_for};
 
-/// Nobody's of the test's hosts.
+/// An address that no test host uses.
 const VIRTUAL: &str = "10.77.0.100";
 
-/// `packaging/hooks/virtual-ip` for every event that it knows. mysqld listens on all addresses of its host.
+/// Configures `packaging/hooks/virtual-ip` for all its events, and makes mysqld listen on all addresses.
 fn with_virtual_ip() -> ClusterOptions {
     let hook = json!([repository().join("packaging/hooks/virtual-ip"), format!("{VIRTUAL}/24"), "eth0"]);
     let tools = repository().join("target/servers/bin");
@@ -22,7 +22,7 @@ fn with_virtual_ip() -> ClusterOptions {
     }
 }
 
-/// Which hosts have the address.
+/// Returns the hosts that have the virtual IP.
 fn holders(cluster: &Cluster) -> Vec<String> {
     let has = |words: String| words.contains(VIRTUAL);
     let hosts =
@@ -30,8 +30,8 @@ fn holders(cluster: &Cluster) -> Vec<String> {
     hosts.map(|host| host.name.clone()).collect()
 }
 
-/// Waits until `host` alone has the address, and a client that had talked to another host before has learnt so *without asking*: nobody but the
-/// hook's announcement can have told it.
+/// Waits until only `host` has the address and the client's ARP cache points to it. The client sends nothing meanwhile,
+/// so only the hook's gratuitous ARP can update the cache.
 async fn moves_to(cluster: &Cluster, host: &str) {
     let card = cluster.host(host).run(&["ip", "-oneline", "link", "show", "dev", "eth0"]);
     let mac = card.split_whitespace().skip_while(|word| *word != "link/ether").nth(1).expect("a card has an address");
@@ -45,13 +45,13 @@ async fn moves_to(cluster: &Cluster, host: &str) {
     .await;
 }
 
-/// What the client's host believes; it lives in the hub, as this thread does.
+/// Returns the client's ARP entry. The client and this thread are both in the hub's network namespace.
 fn neighbour() -> String {
     let output = std::process::Command::new("ip").args(["neighbour", "show", VIRTUAL]).output().expect("ip runs");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// A client that connects to the address reaches the server of `host`.
+/// Asserts that the virtual IP leads to the server on `host`.
 async fn reaches(cluster: &Cluster, host: &str) {
     let uuid: String = cluster.host(host).value("SELECT @@server_uuid").await;
     let options = mysql_async::OptsBuilder::default().ip_or_hostname(VIRTUAL).tcp_port(MYSQL_PORT);
@@ -85,7 +85,7 @@ fn a_virtual_ip_moves_with_the_primary() {
         reaches(cluster, "db2").await;
         at_rest(cluster, "db2").await;
 
-        // Its agent is gone for good: the guard fences, and its hook takes the address away there.
+        // Without an agent, the guard fences and its hook removes the address.
         next_heartbeat(cluster.host("db2")).await;
         cluster.host("db2").kill(Kind::Agent);
         let next = scene.failed_over_from("db2").await;
@@ -95,7 +95,7 @@ fn a_virtual_ip_moves_with_the_primary() {
     });
 }
 
-/// Writes a line for each event into a file of the host, and prints one; `pre_promote` does what the file `verdict` says.
+/// A hook that logs each event to stdout and to `events`. `pre_promote` exits with the code in the file `verdict`.
 const TELLS: &str = r#"echo "hears of $MYSQL_HA_EVENT"
 echo "$MYSQL_HA_EVENT epoch=$MYSQL_HA_EPOCH reason=$MYSQL_HA_REASON old=$MYSQL_HA_OLD_PRIMARY new=$MYSQL_HA_NEW_PRIMARY" >> "$0/events"
 if [ "$MYSQL_HA_EVENT" = pre_promote ]; then exit "$(cat "$0/verdict")"; fi"#;
@@ -115,7 +115,7 @@ async fn is_told(cluster: &Cluster, host: &str, line: &str) {
 
 const RELOADED: &str = r#"event="reloaded""#;
 
-/// Waits until one line of the agent's log has all of this.
+/// Waits until one line of the agent's log contains all of `parts`.
 async fn has_logged(cluster: &Cluster, host: &str, parts: &[&str]) {
     wait_for(&format!("the agent of {host} logs {parts:?}"), LIMIT, async || {
         let log = cluster.host(host).log_tail(Kind::Agent, usize::MAX);
@@ -125,7 +125,7 @@ async fn has_logged(cluster: &Cluster, host: &str, parts: &[&str]) {
     .await;
 }
 
-/// A refusal keeps a planned switch from touching anything, and in a race the next candidate goes on.
+/// A veto aborts a switchover before any change. In an election, the next candidate takes over.
 #[test]
 #[ignore = "needs servers"]
 fn a_hook_refuses_and_the_others_are_told() {
@@ -152,7 +152,7 @@ fn a_hook_refuses_and_the_others_are_told() {
         assert_eq!(epoch(cluster).await, 1);
         assert_eq!(events(cluster, "db2"), ["pre_promote epoch=2 reason=switchover old=db1 new=db2"]);
 
-        // Another command without a restart.
+        // A reload changes the command.
         cluster.host("db2").reload_with("hooks.pre_promote", json!(["sh", "-c", "exit 3"]));
         has_logged(cluster, "db2", &[RELOADED]).await;
         let refused = cluster.verb("db1", &["promote", "db2"]).await.expect_code(5);
@@ -168,7 +168,7 @@ fn a_hook_refuses_and_the_others_are_told() {
         is_told(cluster, "db3", "post_promote epoch=2 reason=mysql_down old=db1 new=db3").await;
         scene.returns("db1", "db3").await;
 
-        // Nobody else may: that is said, and once db3 is back all is as it was.
+        // If every candidate vetoes, `status` says so, and db3 regains its role when it returns.
         std::fs::write(cluster.host("db1").folder.join("verdict"), "1").expect("a verdict can be written");
         let paused = scene.writer.pause_between_writes().await;
         cluster.host("db3").kill(Kind::Mysqld);
@@ -183,7 +183,7 @@ fn a_hook_refuses_and_the_others_are_told() {
         at_rest(cluster, "db3").await;
         assert!(cluster.tree.children("election").await.expect("ZooKeeper answers").is_empty(), "a lock is left");
 
-        // One that cannot be run holds nothing up, and is told to those who do not read that host's log.
+        // A hook that cannot be run blocks nothing, and is recorded as an incident.
         std::fs::write(cluster.host("db1").folder.join("verdict"), "0").expect("a verdict can be written");
         cluster.host("db3").reload_with("hooks.post_demote", json!(["/no/such/hook"]));
         has_logged(cluster, "db3", &[RELOADED]).await;

@@ -1,4 +1,4 @@
-//! Hosts come and go by an operator's verbs.
+//! Tests the subcommands that add and remove hosts.
 
 use serde_json::json;
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, says};
@@ -6,7 +6,7 @@ use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
 use super::rejoin::KeptRunning;
 
-/// Nothing replicates yet: `bootstrap` makes one server the primary, and only where nobody else could be meant. The others join as they
+/// `bootstrap` creates the first primary, provided that the choice is unambiguous. Other servers join once they
 /// replicate from it.
 #[test]
 #[ignore = "needs servers"]
@@ -20,7 +20,7 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
         assert!(without_agent.stderr.contains("agent is not running"), "{without_agent:?}");
         cluster.start_agents();
         says(&cluster, "db1", "nothing_follows").await;
-        // `bootstrap` asks all agents that are there what they have seen of their servers.
+        // `bootstrap` needs an observation from every running agent.
         for host in ["db2", "db3"] {
             says(&cluster, host, "waiting_for_adoption").await;
         }
@@ -39,8 +39,8 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
     });
 }
 
-/// The node `topology` is gone. While the primary lives it is made anew from what the agents see. Where all have come back read-only
-/// (a power cut), `bootstrap` says who is the primary: also a server whose data was replaced, and not while it lacks what others have.
+/// The agents rebuild a deleted `topology` while the primary runs. If all servers restart read-only, `bootstrap`
+/// chooses the primary. It accepts a server whose data was replaced, unless that server lacks transactions.
 #[test]
 #[ignore = "needs servers"]
 fn a_lost_topology_is_made_anew() {
@@ -91,14 +91,14 @@ fn a_lost_topology_is_made_anew() {
     });
 }
 
-/// Hosts that are gone for good are removed where nobody could count on them: in `lossless` after their accounts were dropped as well. Neither
-/// could be asked about the other, so both go at once.
+/// In `lossless` mode, dead hosts can be removed only after their accounts are dropped. Both must be removed together,
+/// because neither can be queried about the other.
 #[test]
 #[ignore = "needs servers"]
 fn dead_hosts_are_removed_where_nobody_counts_on_them() {
     run("remove", async |stage| {
         let options = ClusterOptions { hosts: 4, own_accounts: true, ..lossless().standalone() };
-        // In the end db2 takes writes with nobody there to acknowledge them, and degrades: after 5 s, and not after 20.
+        // db2 ends up without replicas. Let it degrade after 5 s instead of 20 s.
         let scene = Scene::start(&stage, options.set("db2", "degrade.check_period", "500ms")).await;
         let cluster = &scene.cluster;
         let recorded = json!({"db2": ["repl_db2"], "db3": ["repl_db3"], "db4": ["repl_db4"]});
@@ -120,7 +120,7 @@ fn dead_hosts_are_removed_where_nobody_counts_on_them() {
         cluster.host("db1").execute(&["DROP USER 'repl_db3', 'repl_db4'"]).await;
         wait_for("db2 has executed it", LIMIT, async || {
             let removed = cluster.verb("db2", &["remove", "db3", "db4"]).await;
-            // Where ZooKeeper's answer was lost (exit code 6) the next try finds that it was done.
+            // If ZooKeeper's response was lost (exit code 6), the next attempt finds the removal done.
             let done = removed.code == 0 || removed.stderr.contains("db3 is not a member");
             if done { Ok(()) } else { Err(format!("{removed:?}")) }
         })
@@ -129,14 +129,14 @@ fn dead_hosts_are_removed_where_nobody_counts_on_them() {
         cluster.wait_for_topology("both are gone", LIMIT, gone).await;
         scene.writer.wait_for_acknowledged(50).await;
         assert_eq!(epoch(cluster).await, before);
-        // Whoever is promoted does not wait for its vote.
+        // The election must not wait for the removed members.
         cluster.host("db1").kill(Kind::Mysqld);
         assert_eq!(scene.failed_over_from("db1").await, "db2");
         scene.end().await;
     });
 }
 
-/// Before its host goes down the primary hands over; a replica has nothing to hand over.
+/// `handover` switches over on the primary and does nothing on a replica.
 #[test]
 #[ignore = "needs servers"]
 fn handover_switches_only_where_the_primary_is() {
@@ -157,7 +157,7 @@ fn handover_switches_only_where_the_primary_is() {
     });
 }
 
-/// A dead host's place is taken by a new machine of the same name: it counts for nothing until it has a copy, and then it is one like all others.
+/// A new machine with a dead host's name becomes a member only after a clone.
 #[test]
 #[ignore = "needs root"]
 fn a_dead_host_is_replaced_under_its_name() {

@@ -1,4 +1,4 @@
-//! The endpoints on real servers: what each host says through role changes, and that no flood of requests delays the agent.
+//! Tests the HTTP endpoints on real servers, through role changes and under a flood of requests.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,12 +9,12 @@ use support::schema::assert_is_status;
 use support::{Cluster, ClusterOptions, Host, Kind, Said, ask, open_connection, run, wait_for};
 use tokio::io::AsyncWriteExt;
 
-/// A session so long that a busy machine changes no role by itself.
+/// Uses a session timeout long enough that a busy machine causes no failover.
 fn patient() -> ClusterOptions {
     lossless().standalone().set("*", "zookeeper.session_timeout", "10s").set("*", "zookeeper.op_timeout", "1200ms")
 }
 
-/// Waits until every host says what its role is to say.
+/// Waits until every host returns the status codes for its role.
 async fn codes_fit(cluster: &Cluster, primary: &str) {
     for host in &cluster.hosts {
         let leads = host.name == primary;
@@ -46,13 +46,13 @@ async fn codes_fit(cluster: &Cluster, primary: &str) {
     }
 }
 
-/// Asks every host all the while whether it takes writes.
+/// Continuously polls `/primary` on every host.
 struct Askers {
     stop: tokio::sync::watch::Sender<bool>,
     tasks: Vec<tokio::task::JoinHandle<Vec<Yes>>>,
 }
 
-/// A host has said "write here": the question was sent then, the answer was there then.
+/// A 200 from `/primary`, with its request and response times.
 #[derive(Debug, Clone)]
 struct Yes {
     host: String,
@@ -80,7 +80,7 @@ impl Askers {
         Self { stop, tasks: cluster.hosts.iter().map(asks).collect() }
     }
 
-    /// All that were said, by when they came; whoever has said it once after another said it no more for the one before.
+    /// Stops polling and returns the sequence of hosts that reported being primary, without consecutive duplicates.
     async fn assert_one_at_a_time(self) -> Vec<String> {
         self.stop.send_replace(true);
         let mut all = Vec::new();
@@ -90,7 +90,7 @@ impl Askers {
         all.sort_by_key(|yes| yes.came);
         let mut order: Vec<Yes> = Vec::new();
         for yes in all {
-            // A question that was on its way when the other answered may have been answered before.
+            // Overlapping requests have no known order.
             let ambiguous = order.last().is_some_and(|last| last.host != yes.host && yes.sent < last.came);
             match order.last_mut() {
                 _ if ambiguous => {}
@@ -102,7 +102,7 @@ impl Askers {
     }
 }
 
-/// Through a planned switch and a failover; the JSON is that of the verbs, and the metrics count what happened.
+/// Through a switchover and a failover, the JSON matches the subcommands and the metrics count each change.
 #[test]
 #[ignore = "needs servers"]
 fn http_follows_the_roles() {
@@ -140,7 +140,7 @@ fn http_follows_the_roles() {
         let order = askers.assert_one_at_a_time().await;
         assert_eq!(order, ["db1", "db2", &primary], "each said it in its time, and never again");
 
-        // A reload ends it, and nothing else.
+        // A reload disables the listener without other effects.
         cluster.host("db2").reload_with("http.listen", "off");
         wait_for("nobody listens on db2", LIMIT, async || match open_connection(cluster.host("db2")).await {
             Ok(_) => Err("it does".to_owned()),
@@ -158,8 +158,8 @@ async fn metrics(cluster: &Cluster, host: &str) -> String {
     said.body
 }
 
-/// Asked for until both say the same: between the two questions the primary may record something still (by which account the old one
-/// replicates), and a commit may wait for a moment, which is a problem in one answer and none in the other.
+/// Polls until HTTP and the subcommands agree. Between two queries the primary may still record the old primary's
+/// replication account, or a commit may block briefly.
 async fn same_as_the_verbs(cluster: &Cluster, host: &str) {
     let of_host = cluster.host(host);
     wait_for("topology over HTTP is what stands in ZooKeeper", LIMIT, async || {
@@ -194,7 +194,7 @@ async fn same_as_the_verbs(cluster: &Cluster, host: &str) {
     assert_eq!(keys(&status), keys(&of_verb));
 }
 
-/// A question that reached a frozen agent is answered when it thaws, by what is true then.
+/// A request queued at a paused agent is answered with the state after it resumes.
 #[test]
 #[ignore = "needs servers"]
 fn a_thawed_agent_offers_no_writes() {
@@ -204,7 +204,7 @@ fn a_thawed_agent_offers_no_writes() {
         codes_fit(&scene.cluster, "db1").await;
         db1.pause(Kind::Agent);
         stands_still(db1).await;
-        // The kernel takes the connections: they wait for the agent.
+        // The kernel queues the connections for the agent.
         let mut waiting = Vec::new();
         for _ in 0..20 {
             let mut stream = open_connection(db1).await.expect("the kernel accepts");
@@ -230,7 +230,7 @@ fn a_thawed_agent_offers_no_writes() {
     });
 }
 
-/// SIGSTOP takes effect when the thread that got it runs next, which on a busy machine takes a while; until then the others go on.
+/// Waits until all agent threads have stopped. SIGSTOP only takes effect once the receiving thread is scheduled.
 async fn stands_still(host: &Host) {
     let pid = host.pid(Kind::Agent).expect("the agent runs");
     wait_for("every thread of the agent stands still", LIMIT, async || {
@@ -247,8 +247,8 @@ async fn stands_still(host: &Host) {
     .await;
 }
 
-/// A thousand connections, slow ones, garbage and large bodies: leases are renewed, roles stay, nobody's memory grows without
-/// bound, and whoever asks in earnest is answered.
+/// Under 1,000 idle connections, slow clients, garbage and large bodies, the agent renews its lease, bounds its memory
+/// and answers valid requests.
 #[test]
 #[ignore = "needs servers"]
 fn a_flood_of_requests_delays_nothing() {
@@ -298,7 +298,7 @@ fn resident_kb(host: &Host) -> u64 {
     line.trim().trim_end_matches(" kB").parse().expect("it is a number")
 }
 
-/// Opens connections that say this and stay; at the most 200 at once. How many there were.
+/// Sends `bytes` on new connections, keeping up to 200 open. Returns the total number opened.
 async fn flood(host: Arc<Host>, bytes: Vec<u8>, stopped: tokio::sync::watch::Receiver<bool>) -> usize {
     let mut open = std::collections::VecDeque::new();
     let mut count = 0;

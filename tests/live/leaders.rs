@@ -1,4 +1,4 @@
-//! The leader of a race dies, at each of its steps: what it leaves is a state from which the next one goes on.
+//! Kills the election leader at each step, and checks that the next leader can continue.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -11,20 +11,20 @@ use support::{Cluster, Kind, run};
 use super::crashes::votes_first_with_less;
 use super::guard::{all_is_well, guarded};
 
-/// How the primary is lost, so that whoever leads meets the step.
+/// The primary failure that makes the leader reach a given step.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Loss {
-    /// Its mysqld dies.
+    /// mysqld dies.
     Mysqld,
-    /// The same, and the others have received what they have not applied.
+    /// mysqld dies while the replicas have unapplied transactions.
     Unapplied,
-    /// Its agent, too: nobody gives the lease up.
+    /// mysqld and the agent die, so the lease is not released.
     AgentToo,
-    /// Guard and agent alone: its server lives and takes writes until another closes it.
+    /// Only the guard and the agent die. The server stays writable until it is fenced remotely.
     Unwatched,
 }
 
-/// What its log says right after the step, at `debug`.
+/// Each step, the `debug` log text that follows it, and the failure that leads to it.
 const STEPS: [(&str, &str, Loss); 9] = [
     ("its IO thread is stopped", "event=\"done\" action=StopIo", Loss::Mysqld),
     ("it has voted", "event=\"written\" purpose=Vote", Loss::Mysqld),
@@ -36,13 +36,12 @@ const STEPS: [(&str, &str, Loss); 9] = [
     ("it has made its server writable", "event=\"done\" action=Open", Loss::Mysqld),
     ("it is named", "event=\"written\" purpose=Publish", Loss::Mysqld),
 ];
-/// At this step the dead agent stays down until another has won. Earlier nobody could without it: of the two votes that are needed one
-/// is its own.
+/// The step at which the killed agent stays down until another wins. At earlier steps the quorum needs its vote.
 const STAYS_DOWN: &str = "it is named";
-/// Between the end of a service and its next start by systemd.
+/// Simulates systemd's restart delay.
 const RESTART: Duration = Duration::from_millis(500);
 
-/// What a log has got since it was `from` bytes long. No more than that is read: it is asked for all the while, of logs that grow long.
+/// Returns the log from byte offset `from`. Seeks because callers poll long logs.
 fn logged_since(log: &Path, from: u64) -> String {
     let mut new = Vec::new();
     let read = File::open(log).and_then(|mut file| {
@@ -53,7 +52,7 @@ fn logged_since(log: &Path, from: u64) -> String {
     String::from_utf8_lossy(&new).into_owned()
 }
 
-/// Kills the first agent of `among` whose log says `what` from now on; its name.
+/// Kills the first agent in `among` that logs `what` from now on, and returns its name.
 async fn kill_at(cluster: &Cluster, among: &[&str], what: &str) -> String {
     let length = |name: &str| std::fs::metadata(cluster.host(name).log(Kind::Agent)).map_or(0, |file| file.len());
     let from: Vec<u64> = among.iter().map(|name| length(name)).collect();
@@ -93,8 +92,8 @@ async fn lose(scene: &Scene, primary: &str, others: &[&str], how: Loss) {
     primary.kill(Kind::Mysqld);
 }
 
-/// One of `others` takes writes, and all is at rest; its name. `dead` is started again as its service does it, or, where it is none of them,
-/// once another has won.
+/// Waits until one of `others` is the primary of a settled cluster, and returns its name. `dead` restarts promptly if
+/// it is in `others`, and otherwise after the promotion.
 async fn goes_on(scene: &Scene, others: &[&str], before: u64, dead: &str, step: &str) -> String {
     let cluster = &scene.cluster;
     eprintln!("{dead} dies where {step}");
@@ -109,7 +108,7 @@ async fn goes_on(scene: &Scene, others: &[&str], before: u64, dead: &str, step: 
     };
     let topology = cluster.wait_for_topology(&what, LIMIT, taken).await;
     let next = topology["primary"].as_str().expect("a name").to_owned();
-    // First the dead one: what the old primary had in flight is taken back only once it is known that all others follow the new one.
+    // Restart `dead` first: the old primary is rewound only once all others are known to replicate from the new one.
     for back in [dead, "db1", "db2", "db3"].into_iter().filter(|name| *name != next) {
         for kind in [Kind::Guard, Kind::Agent] {
             cluster.host(back).start_if_ended(kind);
@@ -125,7 +124,7 @@ async fn goes_on(scene: &Scene, others: &[&str], before: u64, dead: &str, step: 
 #[ignore = "needs servers"]
 fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
     run("leader_dies", async |stage| {
-        // Ten times an old primary comes back: it is trusted at its first answer, not a second later.
+        // `recover_after: 1` saves a second on each of the ten rejoins.
         let options = lossless().standalone().set("*", "log.level", "debug").set("*", "heartbeat.recover_after", 1);
         let scene = guarded(&stage, options).await;
         let cluster = &scene.cluster;
@@ -145,7 +144,7 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
         let yields = kill_at(cluster, &others[..1], "row=\"R11\"");
         let (dead, ()) = tokio::join!(yields, async { cluster.host(others[1]).resume(Kind::Agent) });
         goes_on(&scene, &others, before, &dead, "it yields to a voter with more").await;
-        // Nothing wrong, and nothing to be mended.
+        // No problems or warnings remain.
         let clean = |status: &str| {
             !status.lines().any(|line| line.starts_with(['!', '~'])) && status.contains("failover ready")
         };

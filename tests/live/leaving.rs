@@ -1,4 +1,4 @@
-//! Servers that leave the product's care.
+//! Tests the `leave` subcommand.
 
 use support::scene::{LIMIT, Scene, at_rest, lossless};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
@@ -8,13 +8,12 @@ use super::guard::all_is_well;
 const PERSISTED: &str = "SELECT COUNT(*) FROM performance_schema.persisted_variables";
 const ACKNOWLEDGES: &str = "SELECT @@global.rpl_semi_sync_replica_enabled";
 
-/// A replica of two leaves under load: it acknowledges nothing any more, and the other alone is enough for a promotion in
-/// which nothing is lost.
+/// One of two replicas leaves under load and stops acknowledging. The other then suffices for a lossless failover.
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
     run("leave_replica", async |stage| {
-        // The primary's agent is away for as long as a verb takes: twice a second's standstill, and a lease of 3 s would be over.
+        // The primary's agent is down while a subcommand runs. Two one-second stalls would expire a 3 s lease.
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
         let scene = Scene::start(&stage, options).await;
         let cluster = &scene.cluster;
@@ -24,8 +23,8 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         cluster.host("db1").start(Kind::Agent);
         at_rest(cluster, "db1").await;
 
-        // db2 is not there to acknowledge: undone, and db3 goes on acknowledging. The agent of db2 stands still first: if it told of that, db2
-        // might be asked to leave the sync set while the record of db3's agent still stands, and then db3 could not leave.
+        // Without acknowledgements from db2, `leave` rolls back and db3 keeps acknowledging. Pause db2's agent first:
+        // its report could get db2 retired while db3's record still exists, and db3 could then not leave.
         cluster.host("db3").stop(Kind::Agent).await;
         cluster.host("db2").pause(Kind::Agent);
         cluster.host("db2").execute(&["STOP REPLICA IO_THREAD"]).await;
@@ -43,7 +42,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         .await;
 
         let db3 = cluster.host("db3");
-        // What a `leave` that was interrupted leaves behind: the next one has it receive again.
+        // Simulate an interrupted `leave`. The next one restarts the IO thread.
         db3.execute(&["STOP REPLICA IO_THREAD"]).await;
         cluster.verb("db3", &["leave"]).await.expect_code(0);
         cluster.wait_for_replica("db3", "db1").await;
@@ -52,7 +51,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         assert_eq!(topology["durability"]["sync"], serde_json::json!(["db2"]), "{topology}");
         assert_eq!(db3.value::<u64>(PERSISTED).await, 0);
         assert!(!db3.value::<bool>(ACKNOWLEDGES).await);
-        // No member, and acknowledging all the same: nobody counts on that, and leaving again ends it.
+        // Repeating `leave` disables semi-sync on a server that is no longer a member.
         let anew = ["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"];
         db3.execute(&anew).await;
         let again = cluster.verb("db3", &["leave"]).await.expect_code(0);
@@ -64,14 +63,13 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         let paused = scene.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        // db2 is the only member left that could acknowledge: writes wait until the old primary is back.
+        // db2 has no semi-sync replica, so writes block until db1 returns.
         cluster.wait_for_topology("db2 is named", LIMIT, |topology| topology["primary"] == "db2").await;
         cluster.start_mysqld("db1").await;
         scene.end().await;
     });
 }
 
-/// The last server leaves, and nothing is left of the cluster.
 #[test]
 #[ignore = "needs servers"]
 fn the_last_server_leaves_nothing_behind() {

@@ -1,4 +1,4 @@
-//! `async`: what a promotion costs is bounded by `failover.max_lag`, and reported. And there is one writer all the same.
+//! In `async` mode, losses are bounded by `failover.max_lag` and reported. There is still only one writer.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ fn asynchronous() -> ClusterOptions {
     ClusterOptions { semi_sync: false, ..ClusterOptions::default() }.standalone()
 }
 
-/// Both replicas stand still while clients write on.
+/// Stops replication on both replicas while clients keep writing.
 async fn fall_behind(scene: &Scene) {
     for host in ["db2", "db3"] {
         scene.cluster.host(host).execute(&["STOP REPLICA"]).await;
@@ -23,8 +23,8 @@ async fn fall_behind(scene: &Scene) {
     renewed(&scene.cluster, 3).await;
 }
 
-/// No replica has what the primary wrote last: the best is promoted all the same, and what is lost is named as a GTID set, in
-/// `history`, as an incident, in `status`, and once the old primary is back by its agent.
+/// The best replica is promoted although it lacks the latest writes. The lost GTIDs appear in `history`, an incident
+/// and `status`, and as errant on the returning primary.
 #[test]
 #[ignore = "needs servers"]
 fn what_a_promotion_loses_is_named() {
@@ -47,7 +47,7 @@ fn what_a_promotion_loses_is_named() {
         assert!(server.value::<bool>(&none_here).await, "{primary} has some of {lost}");
         let known = format!("SELECT GTID_SUBSET(GTID_SUBTRACT('{watermark}', @@global.gtid_executed), '{lost}')");
         assert!(server.value::<bool>(&known).await, "of {watermark} more is missing than {lost}");
-        // Written by itself, after the history.
+        // The incident is written separately, after the history.
         wait_for("an incident names it", LIMIT, async || {
             let incidents = cluster.tree.children("incidents").await?;
             let mut of_loss = incidents.values().filter(|incident| incident["kind"] == "transactions_lost");
@@ -55,7 +55,7 @@ fn what_a_promotion_loses_is_named() {
             if named { Ok(()) } else { Err(format!("{incidents:?}")) }
         })
         .await;
-        // The verb does without the history where ZooKeeper stands still for half a second.
+        // `status` omits the history if ZooKeeper stalls for half a second.
         wait_for("status names it", LIMIT, async || {
             let status = cluster.verb("db2", &["--json", "status"]).await.json();
             if status["lost"] == lost.as_str() { Ok(()) } else { Err(status.to_string()) }
@@ -76,8 +76,8 @@ fn what_a_promotion_loses_is_named() {
     });
 }
 
-/// All replicas are older than `failover.max_lag`: nobody is promoted, and `status` says why. When the old primary returns, whoever
-/// leads goes on with all that it has.
+/// If all replicas exceed `failover.max_lag`, none is promoted and `status` says why. The election completes without
+/// loss once the old primary returns.
 #[test]
 #[ignore = "needs servers"]
 fn nobody_older_than_max_lag_is_promoted() {
@@ -103,20 +103,20 @@ fn nobody_older_than_max_lag_is_promoted() {
             if says { Ok(()) } else { Err(format!("{agents:?}")) }
         })
         .await;
-        // For good: where the other votes late, and with more, the leader has said it too early, and fetches that first.
+        // Wait for the final verdict: after a late vote with more transactions, the leader first fetches those.
         status_says(cluster, "db2", &["no server is writable", "failover.max_lag"]).await;
         assert_eq!(epoch(cluster).await, before, "one was promoted");
         cluster.start_mysqld("db1").await;
-        // Whoever leads fetches from db1 what it lacks.
+        // The leader can fetch missing transactions from db1.
         let again = |topology: &Value| topology["primary"].is_string() && topology["epoch"].as_u64() > Some(before);
         let topology = cluster.wait_for_topology("a server takes writes again", LIMIT, again).await;
         let primary = topology["primary"].as_str().expect("a name").to_owned();
-        // What was stopped by hand is started by hand.
+        // Undo the manual STOP REPLICA.
         for host in ["db2", "db3"].into_iter().filter(|host| *host != primary) {
             cluster.host(host).execute(&["START REPLICA"]).await;
         }
         if primary != "db1" {
-            // `async`: what it wrote in its last moment may be there alone.
+            // In `async` mode, db1's last writes may be errant.
             cluster.takes_back("db1", &primary, LIMIT).await;
         }
         at_rest(cluster, &primary).await;
@@ -124,8 +124,8 @@ fn nobody_older_than_max_lag_is_promoted() {
     });
 }
 
-/// No commit waits for a replica here, so that an old primary that stays open acknowledges on. One whose agent has lost ZooKeeper is closed before its
-/// lease ends; one whose host stood still until another took writes, within a second of going on.
+/// Without semi-sync, an unfenced old primary keeps acknowledging writes. It must be fenced before its lease expires if
+/// it loses ZooKeeper, and within a second if its host resumes after a failover.
 #[test]
 #[ignore = "needs root"]
 fn an_old_primary_that_waits_for_nobody_is_closed_in_time() {
@@ -135,11 +135,11 @@ fn an_old_primary_that_waits_for_nobody_is_closed_in_time() {
         let cluster = &scene.cluster;
         let db1 = cluster.host("db1");
         cluster.cut_zookeeper("db1");
-        // The others wait for the lease's end: by then its own agent has closed it. That it was in time, the probe says.
+        // Its own agent fences it while the others wait for the lease. The probe verifies the timing.
         closes(db1).await;
         let next = scene.failed_over_from("db1").await;
         cluster.heal("db1");
-        // What an old primary wrote in its last moment may be there alone.
+        // The old primary's last writes may be errant.
         cluster.takes_back("db1", &next, LIMIT).await;
         at_rest(cluster, &next).await;
 
@@ -148,7 +148,8 @@ fn an_old_primary_that_waits_for_nobody_is_closed_in_time() {
         let from = Instant::now();
         cluster.thaw_host(&next);
         let to = Instant::now() + THAWED;
-        // A client that knows nothing of any change. It comes anew: what older connections had sent into the frost, TCP repeats seconds later.
+        // This client ignores role changes. It starts only now, because older connections would spend seconds in TCP
+        // retransmission backoff.
         let follow = Follow::Fixed(next.clone());
         let stubborn = Writer::start(cluster, WriterOptions { follow, ..WriterOptions::default() });
         cluster.takes_back(&next, &last, LIMIT).await;

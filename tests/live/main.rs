@@ -1,7 +1,7 @@
-//! The agent on real servers: each test one of the conditions that the product exists for, with a client writing all
-//! the while and both servers' `super_read_only` probed every 10 ms.
+//! Tests the agent on real servers, one failure condition per test. A client writes throughout, and a probe reads each
+//! server's `super_read_only` every 10 ms.
 //!
-//! In `lossless` the agents switch semi-sync on; a test begins when every replica acknowledges.
+//! In `lossless` mode the agents enable semi-sync, and a test begins once every replica acknowledges.
 
 mod accounts;
 mod backups;

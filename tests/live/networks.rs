@@ -1,4 +1,4 @@
-//! Networks that fail in part, or one way only.
+//! Tests partial and one-way network failures.
 
 use std::time::Duration;
 
@@ -7,14 +7,14 @@ use support::{Kind, Way, run, wait_for};
 
 use super::crashes::votes_first_with_less;
 
-/// The primary's requests to ZooKeeper are lost; the answers would come through.
+/// Only the primary's requests to ZooKeeper are dropped.
 #[test]
 #[ignore = "needs root"]
 fn a3_requests_to_zookeeper_lost() {
     one_way("a3_requests_lost", Way::Out);
 }
 
-/// Its requests arrive, and are obeyed, and no answer comes back: what it takes for lost has landed.
+/// Only ZooKeeper's responses are dropped, so writes that time out have been committed.
 #[test]
 #[ignore = "needs root"]
 fn a3_answers_of_zookeeper_lost() {
@@ -33,19 +33,19 @@ fn one_way(name: &str, way: Way) {
     });
 }
 
-/// a3: the primary's network to ZooKeeper comes and goes, never for as long as its lease: nothing changes, no write fails.
+/// a3: the primary repeatedly loses ZooKeeper for less than its lease TTL. No role changes and no write fails.
 #[test]
 #[ignore = "needs root"]
 fn a3_zookeeper_intermittent() {
     run("a3_intermittent", async |stage| {
         stage.require_namespaces();
-        // Longer than the shortest, for a network that is lost for a second at a time.
+        // The lease must survive one-second outages.
         let options = lossless().set("*", "zookeeper.session_timeout", "6s");
         let scene = Scene::start(&stage, options).await;
         let before = epoch(&scene.cluster).await;
         for _ in 0..4 {
             scene.cluster.cut_zookeeper("db1");
-            // The fault's length.
+            // The duration of the outage.
             tokio::time::sleep(Duration::from_secs(1)).await;
             scene.cluster.heal("db1");
             renewed(&scene.cluster, 1).await;
@@ -54,7 +54,7 @@ fn a3_zookeeper_intermittent() {
     });
 }
 
-/// The primary and one of its two replicas cannot reach each other; both reach everything else. The other acknowledges.
+/// Only the link between the primary and one replica fails. The other replica acknowledges.
 #[test]
 #[ignore = "needs root"]
 fn primary_and_one_replica_apart() {
@@ -71,8 +71,8 @@ fn primary_and_one_replica_apart() {
     });
 }
 
-/// The primary is lost, and its two replicas cannot reach each other, but ZooKeeper. The one that leads the race lacks what the other has
-/// received and cannot fetch it: the other takes over.
+/// The primary fails while the replicas can reach ZooKeeper but not each other. The election leader is behind and
+/// cannot fetch, so the other replica takes over.
 #[test]
 #[ignore = "needs root"]
 fn replicas_apart_and_the_leader_lacks_something() {
@@ -84,21 +84,20 @@ fn replicas_apart_and_the_leader_lacks_something() {
         votes_first_with_less(&scene, "db1", "db2", "db3").await;
         cluster.host("db3").resume(Kind::Agent);
         cluster.wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3").await;
-        // Its commits wait for db2.
+        // db3 needs acknowledgements from db2.
         cluster.heal("db2");
         scene.end().await;
     });
 }
 
-/// The primary and all its replicas cannot reach each other, but ZooKeeper: commits wait, no role changes. A missing
-/// acknowledgement is no dead primary.
+/// The primary reaches ZooKeeper but no replica. Commits block, which must not cause a failover.
 #[test]
 #[ignore = "needs root"]
 fn primary_and_all_replicas_apart() {
     apart("all_replicas_apart", &Way::BOTH);
 }
 
-/// The same one way: the primary sends to its replicas, and their acknowledgements are lost.
+/// The one-way variant: the replicas receive events, but their acknowledgements are dropped.
 #[test]
 #[ignore = "needs root"]
 fn acknowledgements_lost() {

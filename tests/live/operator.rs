@@ -1,4 +1,4 @@
-//! What an operator does: modes, cooldown, pauses, fences, promotions by hand after a loss.
+//! Tests operator controls: modes, cooldown, pauses, fences and manual promotions.
 
 use serde_json::Value;
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, two_leases_pass};
@@ -8,7 +8,7 @@ use support::{
 
 use super::switches::{idle_client, sees_its_end};
 
-/// Waits until `status` on a host says all of `parts`, and that something is wrong.
+/// Waits until `status` on `host` exits with 1 and prints all of `parts`.
 pub(super) async fn status_says(cluster: &Cluster, host: &str, parts: &[&str]) {
     wait_for(&format!("status on {host} says {parts:?}"), LIMIT, async || {
         let status = cluster.verb(host, &["status", "--json"]).await;
@@ -24,7 +24,7 @@ async fn agent(cluster: &Cluster, host: &str) -> Result<Value, String> {
     cluster.tree.get(&format!("agents/{host}")).await?.ok_or_else(|| format!("the agent of {host} is not there"))
 }
 
-/// Waits until ZooKeeper has given up the agent of a host that is lost.
+/// Waits until the ZooKeeper session of the agent on `host` has expired.
 async fn session_ends(cluster: &Cluster, host: &str) {
     let node = format!("agents/{host}");
     wait_for(&format!("the session of {host} is over"), LIMIT, async || match cluster.tree.get(&node).await? {
@@ -34,7 +34,7 @@ async fn session_ends(cluster: &Cluster, host: &str) {
     .await;
 }
 
-/// The role change that began this epoch, as soon as it is written down.
+/// Waits for the history record of `epoch` and returns it.
 pub(super) async fn history(cluster: &Cluster, epoch: u64) -> Value {
     wait_for("the history is written", LIMIT, async || {
         cluster.tree.get(&format!("history/{epoch}")).await?.ok_or_else(|| "not yet".to_owned())
@@ -55,7 +55,7 @@ async fn check_says(cluster: &Cluster, host: &str, rule: &str, verdict: &str) {
     .await;
 }
 
-/// What runs when a host goes down: here the role is to stay, why is said, and `handover && reboot` goes no further.
+/// Asserts that `handover` fails with the reason `why`, which also stops `handover && reboot`.
 async fn keeps_its_role(cluster: &Cluster, host: &str, why: &str) {
     let asked = cluster.verb(host, &["handover"]).await.expect_code(5);
     assert!(asked.stderr.contains(why), "{asked:?}");
@@ -72,7 +72,7 @@ async fn io_runs(cluster: &Cluster, host: &str) -> bool {
     state != "OFF"
 }
 
-/// `manual`: a restarted mysqld gets its role back, a lost one keeps it until `promote NAME`, which needs the votes.
+/// In `manual` mode a restarted mysqld regains its role. Replacing a lost one takes `promote NAME` and a quorum.
 #[test]
 #[ignore = "needs servers"]
 fn manual_promotes_only_when_told() {
@@ -80,7 +80,7 @@ fn manual_promotes_only_when_told() {
         let scene = Scene::start(&stage, lossless().standalone().set("*", "failover.mode", "manual")).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
-        // A mode that was chosen is no warning: a monitor would have it for ever.
+        // A deliberately chosen mode must not cause a permanent warning.
         check_says(cluster, "db2", "failover-ready", "pass").await;
         next_heartbeat(cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
@@ -97,7 +97,7 @@ fn manual_promotes_only_when_told() {
         let paused = scene.writer.pause_between_writes().await;
         cluster.kill_host("db1");
         drop(paused);
-        // Nobody races, nobody freezes: long after the lease is over.
+        // Even after the lease expires, no replica votes or stops its IO thread.
         wait_for("db2 waits to be told", LIMIT, async || match agent(cluster, "db2").await? {
             agent if agent["reason"] == "not_automatic" => Ok(()),
             agent => Err(agent.to_string()),
@@ -114,7 +114,8 @@ fn manual_promotes_only_when_told() {
     });
 }
 
-/// Waits until agent and guard have used both connections of their fences three times. A guard that rehearses its fence has done so by then.
+/// Waits until the agent and the guard have pinged both their fence connections three times. Any fence rehearsal by the
+/// guard would have run by then.
 async fn both_watch(host: &Host) {
     let sql = "SELECT COUNT(*) FROM (SELECT thread_id FROM mysql.general_log WHERE argument = 'DO 1' \
                GROUP BY thread_id HAVING COUNT(*) > 2) AS kept_open";
@@ -127,7 +128,7 @@ async fn both_watch(host: &Host) {
     .await;
 }
 
-/// By the server's general log, its agent and its guard have sent questions and nothing that changes anything.
+/// Asserts from the general log that the agent and the guard have changed nothing.
 async fn only_asked(host: &Host) {
     let sql = "SELECT CONVERT(argument USING utf8mb4) FROM mysql.general_log WHERE user_host LIKE 'agent%' \
                AND command_type IN ('Query', 'Execute') \
@@ -138,13 +139,13 @@ async fn only_asked(host: &Host) {
     assert!(seen > 0, "{}: the log does not show the agent at all", host.name);
 }
 
-/// `observe`: agents and guards on a running replica set send no statement that changes anything, write nothing but the agents' own
-/// nodes, and the agents say what they would do when the primary is lost.
+/// In `observe` mode, agents and guards change nothing in MySQL and write only `agents/*` in ZooKeeper. When the
+/// primary fails, the agents report what they would do.
 #[test]
 #[ignore = "needs servers"]
 fn observers_change_nothing() {
     run("observe", async |stage| {
-        // Semi-sync as a careful operator has it: there is nothing that an agent would want to change.
+        // Semi-sync is already set up correctly, so the agents have nothing to propose.
         let options = ClusterOptions { semi_sync: true, ..lossless().standalone() };
         let cluster = Cluster::start(&stage, options.set("*", "failover.mode", "observe")).await;
         let mut before = Vec::new();
@@ -184,7 +185,8 @@ fn observers_change_nothing() {
     });
 }
 
-/// `failover.cooldown`: the second failover waits, unfrozen, says how long, and goes on by itself.
+/// During `failover.cooldown`, the IO threads keep running and `status` shows the remaining time. The failover then
+/// proceeds automatically.
 #[test]
 #[ignore = "needs servers"]
 fn cooldown_delays_the_second_failover() {
@@ -195,7 +197,7 @@ fn cooldown_delays_the_second_failover() {
         let paused = scene.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        // Nothing is waited for: no failover has been seen.
+        // The first failover has no cooldown.
         let second = scene.failed_over_from("db1").await;
         cluster.start_mysqld("db1").await;
         at_rest(cluster, &second).await;
@@ -213,8 +215,8 @@ fn cooldown_delays_the_second_failover() {
     });
 }
 
-/// `pause`: ZooKeeper is away for longer than any session lasts, the agent and mysqld are restarted: no role changes, no write fails for
-/// want of ZooKeeper. Afterwards failover is automatic again.
+/// During a pause, a long ZooKeeper outage fails no write, and neither it nor agent and mysqld restarts change a role.
+/// `resume` restores automatic failover.
 #[test]
 #[ignore = "needs servers"]
 fn paused_nothing_changes_and_resumed_everything_is_as_before() {
@@ -240,7 +242,7 @@ fn paused_nothing_changes_and_resumed_everything_is_as_before() {
         drop(between);
         assert_eq!((failed, unknown), (0, 0), "writes failed during the pause");
 
-        // Its host goes down and comes back: agent and server are restarted.
+        // Simulate a reboot by restarting the agent and mysqld.
         keeps_its_role(cluster, "db1", "paused").await;
         cluster.host("db1").kill(Kind::Agent);
         cluster.host("db1").start(Kind::Agent);
@@ -276,7 +278,7 @@ fn interleaving_12_resume_after_a_partition_has_one_writer() {
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         cluster.verb("db2", &["pause"]).await.expect_code(0);
-        // The verb may know of the paused lease before the primary has its answer; cut off then, that one would count on the lease before.
+        // `pause` may see the extended lease before the primary does. Cut off then, the primary would use the old one.
         renewed(cluster, 1).await;
         cluster.cut_zookeeper("db1");
         wait_for("the session of db1 expires", LIMIT, async || match cluster.tree.get("master").await? {
@@ -287,10 +289,10 @@ fn interleaving_12_resume_after_a_partition_has_one_writer() {
         let resumed = cluster.verb("db2", &["resume"]).await.expect_code(1);
         assert!(resumed.stderr.contains("failover is blocked"), "{}", resumed.stderr);
         status_says(cluster, "db2", &["has not renewed its lease since"]).await;
-        // It still takes writes, and nobody else does: `resume` alone has waited for 4 s, longer than a lease without a pause lasts.
+        // db1 is still the only writer, although `resume` waited 4 s, longer than a normal lease.
         scene.writer.wait_for_acknowledged(100).await;
         assert_eq!(epoch(cluster).await, before);
-        // By hand: its server is proven read-only first.
+        // A manual promotion first proves that db1 is read-only.
         cluster.verb("db2", &["promote", "db2"]).await.expect_code(0);
         assert_eq!(scene.failed_over_from("db1").await, "db2");
         cluster.heal("db1");
@@ -299,7 +301,7 @@ fn interleaving_12_resume_after_a_partition_has_one_writer() {
     });
 }
 
-/// A pause that nobody can acknowledge is taken back, and says so.
+/// A pause that the primary does not confirm is rolled back and reported.
 #[test]
 #[ignore = "needs servers"]
 fn a_pause_that_is_not_acknowledged_is_not_in_force() {
@@ -312,7 +314,7 @@ fn a_pause_that_is_not_acknowledged_is_not_in_force() {
         assert_eq!(cluster.tree.get("control/pause").await.expect("ZooKeeper answers"), None);
         cluster.host("db1").resume(Kind::Agent);
         at_rest(cluster, "db1").await;
-        // Nor does it end the one before.
+        // A failed pause leaves an earlier one in effect.
         cluster.verb("db2", &["pause", "--reason", "disk swap"]).await.expect_code(0);
         cluster.host("db1").pause(Kind::Agent);
         let answer = cluster.verb("db3", &["pause"]).await.expect_code(1);
@@ -325,7 +327,8 @@ fn a_pause_that_is_not_acknowledged_is_not_in_force() {
     });
 }
 
-/// `fence` on the primary: read-only at once, another takes over, it follows and is no candidate until `unfence`.
+/// `fence` makes the primary read-only at once and triggers a failover. The server then replicates, but is ineligible
+/// until `unfence`.
 #[test]
 #[ignore = "needs servers"]
 fn fenced_by_hand_another_takes_over() {
@@ -348,10 +351,10 @@ fn fenced_by_hand_another_takes_over() {
         sees_its_end(client).await;
         status_says(cluster, "db2", &["db1: manually fenced"]).await;
         cluster.verb("db2", &["promote", "db1"]).await.expect_code(5);
-        // Killed while it points its server at the new primary, it would leave an applier that seems to have been stopped by hand: the next
-        // agent starts that after 30 s.
+        // Killing the agent during the source change would leave an applier that looks manually stopped. The next agent
+        // would only start it after 30 s.
         at_rest(cluster, &primary).await;
-        // A restarted agent knows.
+        // The fence survives an agent restart.
         let killed = agent(cluster, "db1").await.expect("it is there")["instance"].clone();
         cluster.host("db1").kill(Kind::Agent);
         cluster.host("db1").start(Kind::Agent);
@@ -374,7 +377,7 @@ fn fenced_by_hand_another_takes_over() {
     });
 }
 
-/// Neither an agent nor ZooKeeper is needed. Nothing holds read-only up, and clients have to go all the same.
+/// `fence` needs neither an agent nor ZooKeeper. It disconnects clients even if nothing blocks read-only.
 #[test]
 #[ignore = "needs servers"]
 fn fence_works_alone() {
@@ -395,7 +398,7 @@ fn fence_works_alone() {
     });
 }
 
-/// Two of three hosts are gone: refused without loss, forced with what is lost named; the epoch is marked.
+/// With two of three hosts lost, only a forced promotion succeeds. It reports the risk and marks the epoch.
 #[test]
 #[ignore = "needs servers"]
 fn a_disaster_is_answered_by_allow_data_loss_alone() {
@@ -407,7 +410,7 @@ fn a_disaster_is_answered_by_allow_data_loss_alone() {
         let probe = ReadOnlyProbe::start(&cluster);
         writer.wait_for_acknowledged(50).await;
         cluster.verb("db3", &["promote", "db3", "--allow-data-loss"]).await.expect_code(5);
-        // ZooKeeper stays: the servers and agents of two hosts are what is lost.
+        // ZooKeeper keeps running.
         for host in ["db1", "db2"] {
             cluster.host(host).kill(Kind::Agent);
             cluster.host(host).kill(Kind::Mysqld);
@@ -429,12 +432,12 @@ fn a_disaster_is_answered_by_allow_data_loss_alone() {
         assert_eq!(history(&cluster, 2).await["cause"], "forced");
         assert!(cluster.host("db3").is_writable().await.expect("db3 answers"));
         probe.stop().await.assert_one_writer();
-        // The client is not waited for: nobody is left who could acknowledge its last write.
+        // Do not wait for the client: no replica is left to acknowledge its last write.
     });
 }
 
-/// The primary's host is lost during a pause. Its server may take writes for as long as that lasts, and nobody can prove that it does not: an
-/// operator has to say that it is off.
+/// A primary lost during a pause may stay writable until the pause ends. The agents cannot rule that out, so an
+/// operator must force the promotion.
 #[test]
 #[ignore = "needs root"]
 fn a_host_that_is_lost_during_a_pause_is_given_up_by_hand() {

@@ -10,41 +10,41 @@ use super::guard::{closes, guarded, in_time, lease_of};
 use super::operator::history;
 use super::readme::printed_sql;
 
-/// Longer than in most tests, and so is a heartbeat's limit: P is 4.9 s then, which a machine that is busy with everybody's tests needs.
+/// A longer session timeout than usual. With the longer heartbeat timeout it allows a failsafe window of 4.9 s, which a
+/// busy test machine needs.
 const T: Duration = Duration::from_secs(7);
 
 fn options() -> ClusterOptions {
     lossless().set("*", "zookeeper.session_timeout", "7s").set("*", "heartbeat.timeout", "1900ms")
 }
 
-/// The session timeout of [`without_failsafe`]: no P has to fit into it.
+/// The session timeout of [`without_failsafe`], which need not cover a failsafe window.
 const SHORT: Duration = Duration::from_secs(4);
 
 fn without_failsafe() -> ClusterOptions {
     in_time(lossless().standalone().set("*", "zookeeper.session_timeout", "4s")).set("*", "failover.failsafe", false)
 }
 
-/// Every member dies.
 fn kill_ensemble(cluster: &Cluster) {
     for member in &cluster.members {
         member.kill(Kind::Zookeeper);
     }
 }
 
-/// And starts again, with what it had written.
+/// Restarts every ZooKeeper member with its existing data.
 fn start_ensemble(cluster: &Cluster) {
     for member in &cluster.members {
         member.start(Kind::Zookeeper);
     }
 }
 
-/// The ensemble is lost for longer than any session lasts and comes back: no write fails, no role changes.
+/// Asserts that a ZooKeeper outage longer than the session timeout fails no write and changes no role.
 async fn is_none_of_mysql(scene: Scene, lost: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
     let before = epoch(&scene.cluster).await;
     lost(&scene.cluster);
-    // Twice as long as session and lease last, and longer than the 10 s after which agents try less often to reach it.
+    // Twice the lease TTL, and past the 10 s after which the agents slow their reconnects.
     tokio::time::sleep(lasting(T * 2)).await;
-    // Still then, without ZooKeeper.
+    // Writes still succeed without ZooKeeper.
     scene.writer.wait_for_acknowledged(100).await;
     let check = scene.cluster.verb("db1", &["check", "--json"]).await;
     assert!(check.stdout.contains("lease allows writes"), "{}", check.stdout);
@@ -54,7 +54,7 @@ async fn is_none_of_mysql(scene: Scene, lost: impl Fn(&Cluster), back: impl Fn(&
     nothing_happened(scene, before).await;
 }
 
-/// Every member is killed, and started again: the sessions live on in what they wrote, whoever is elected.
+/// ZooKeeper restores the sessions from disk, whichever member becomes its leader.
 #[test]
 #[ignore = "needs servers"]
 fn the_whole_ensemble_killed_and_started_again() {
@@ -64,7 +64,7 @@ fn the_whole_ensemble_killed_and_started_again() {
     });
 }
 
-/// Every member stands still (a storage that hangs): what was connected stays connected.
+/// Every member stalls, as on hung storage. TCP connections stay open.
 #[test]
 #[ignore = "needs servers"]
 fn the_whole_ensemble_frozen() {
@@ -76,8 +76,8 @@ fn the_whole_ensemble_frozen() {
     });
 }
 
-/// In the midst of it the replicas lose the way to the primary for a moment, just when they would stop receiving from a dead one:
-/// whoever has stopped goes on as soon as it answers, without ZooKeeper.
+/// The replicas briefly lose the primary just when they would stop their IO threads for a dead one. They must resume
+/// without ZooKeeper as soon as it responds.
 #[test]
 #[ignore = "needs root"]
 fn a_moment_without_the_primary_in_an_outage_of_the_ensemble() {
@@ -86,15 +86,15 @@ fn a_moment_without_the_primary_in_an_outage_of_the_ensemble() {
         let scene = guarded(&stage, options().standalone()).await;
         let before = epoch(&scene.cluster).await;
         kill_ensemble(&scene.cluster);
-        // Into the stretch from T − P to T after the last renewal.
+        // Reach the interval from T − P to T after the last renewal.
         tokio::time::sleep(T * 4 / 10).await;
         for replica in ["db2", "db3"] {
             scene.cluster.cut_mysql("db1", replica, &[Way::In, Way::Out]);
         }
-        // The fault's length: two looks that find nobody, and two heartbeats that do not come.
+        // Long enough for two failed connection checks and two missed heartbeats.
         tokio::time::sleep(Duration::from_millis(1500)).await;
         scene.cluster.heal("db1");
-        // At a hundred a second they last beyond the lease's end: nobody begins to stop after that.
+        // At 100 writes per second this outlasts the lease, after which no replica stops its IO thread.
         scene.writer.wait_for_acknowledged(500).await;
         start_ensemble(&scene.cluster);
         renewed(&scene.cluster, 10).await;
@@ -103,7 +103,7 @@ fn a_moment_without_the_primary_in_an_outage_of_the_ensemble() {
     });
 }
 
-/// The ensemble lives and nobody reaches it: every session expires, and `master` with them.
+/// The ensemble runs but is unreachable, so every session expires and `master` disappears.
 #[test]
 #[ignore = "needs root"]
 fn the_whole_ensemble_cut_off_from_all() {
@@ -116,8 +116,8 @@ fn the_whole_ensemble_cut_off_from_all() {
     });
 }
 
-/// a3: the primary alone. The others close its server while they acknowledge: it is read-only before another opens (the probe),
-/// its mysqld lives, and it comes back without a transaction of its own.
+/// a3: only the primary loses ZooKeeper. The others fence it while they still acknowledge, and before they promote. Its
+/// mysqld survives and rejoins without errant transactions.
 #[test]
 #[ignore = "needs root"]
 fn a3_the_primary_alone_is_closed_by_the_others() {
@@ -138,8 +138,8 @@ fn a3_the_primary_alone_is_closed_by_the_others() {
     });
 }
 
-/// a4: a dead host has its quorum frozen before its session ends, so that nothing is waited for on top of that; the others found
-/// that nobody is there.
+/// a4: the replicas find the primary's host dead and stop their IO threads before its session expires. The failsafe
+/// window then adds no delay.
 #[test]
 #[ignore = "needs root"]
 fn a4_a_dead_host_is_frozen_for_early() {
@@ -158,7 +158,6 @@ fn a4_a_dead_host_is_frozen_for_early() {
     });
 }
 
-/// Ensemble *and* replicas gone: read-only within the session timeout.
 #[test]
 #[ignore = "needs root"]
 fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
@@ -167,7 +166,7 @@ fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
         let scene = guarded(&stage, in_time(options().standalone())).await;
         let db1 = scene.cluster.host("db1");
         kill_ensemble(&scene.cluster);
-        // Beyond the lease's end, T after its last renewal, it writes on acknowledgements alone; then those end too.
+        // Past the lease TTL, only the failsafe keeps db1 writable. Then cut off its acknowledgements too.
         tokio::time::sleep(T * 5 / 4).await;
         scene.writer.wait_for_acknowledged(100).await;
         scene.cluster.cut_host("db1");
@@ -178,7 +177,7 @@ fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
         assert!(last_open <= until, "open {:?} after that", last_open.since(until));
         start_ensemble(&scene.cluster);
         scene.cluster.heal("db1");
-        // Until then `topology` may be that of before the outage.
+        // Until writes resume, `topology` may predate the outage.
         scene.writer.wait_for_acknowledged(20).await;
         let topology = scene
             .cluster
@@ -194,7 +193,7 @@ fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
     });
 }
 
-/// ZooKeeper stays away, and an operator needs writes: what the documentation has for that. Nothing of what was written meanwhile is lost.
+/// Runs the documented procedure for enabling writes during a long ZooKeeper outage. No write is lost.
 #[test]
 #[ignore = "needs servers"]
 fn writes_by_hand_without_zookeeper() {
@@ -221,7 +220,7 @@ fn writes_by_hand_without_zookeeper() {
     });
 }
 
-/// `failover.failsafe: false`, or `async`: as without it, read-only at the end of the lease.
+/// With `failover.failsafe: false`, as in `async` mode, the primary is read-only when its lease expires.
 #[test]
 #[ignore = "needs servers"]
 fn without_the_failsafe_an_outage_of_the_ensemble_closes_the_primary() {

@@ -1,9 +1,9 @@
-//! Networks that fail. All need namespaces; with loopback addresses they say so and pass over.
+//! Tests network partitions, which need network namespaces, and the loss of a ZooKeeper member.
 
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed};
 use support::{Kind, next_heartbeat, run, wait_for};
 
-/// a3: the primary's agent loses ZooKeeper. Its server is read-only before another takes writes, and follows later.
+/// a3: the primary's agent loses ZooKeeper. Its server is read-only before another is writable, and later rejoins.
 #[test]
 #[ignore = "needs root"]
 fn a3_zookeeper_traffic_of_the_primary_dropped() {
@@ -18,8 +18,8 @@ fn a3_zookeeper_traffic_of_the_primary_dropped() {
     });
 }
 
-/// m3: the primary's host is cut off from everything. Its agent's heartbeat waits for an acknowledgement when the fence comes, so that mysqld is
-/// killed, and commits it as it starts again. It is back by itself all the same.
+/// m3: the primary's host is isolated. An unacknowledged heartbeat forces the fence to kill mysqld, and crash recovery
+/// commits that heartbeat. The server still rejoins automatically.
 #[test]
 #[ignore = "needs root"]
 fn m3_host_cut_off() {
@@ -32,8 +32,8 @@ fn m3_host_cut_off() {
     });
 }
 
-/// The same where db1 is the only replica that the new primary could have, and commits wait without end for one (`degrade.allow_times: 0`): the
-/// heartbeat that db1 alone holds waits among them, and db1 follows all the same.
+/// Here db1 is the only possible replica and the cluster may not degrade. Committing the errant heartbeat's GTID on the
+/// new primary therefore blocks, but db1 must still rejoin.
 #[test]
 #[ignore = "needs root"]
 fn m3_host_cut_off_whose_server_is_the_only_replica() {
@@ -51,14 +51,15 @@ fn m3_host_cut_off_whose_server_is_the_only_replica() {
     });
 }
 
-/// Its host is cut off until another takes writes, and back. Its server was started again without `prestart`, and holds a heartbeat of its own.
+/// Isolates db1 until a failover, and restarts it without `prestart` so that it has an errant heartbeat. Returns the
+/// new primary.
 async fn db1_dies_with_a_heartbeat(scene: &Scene) -> String {
     let cluster = &scene.cluster;
     let db1 = cluster.host("db1");
-    // What a client has in flight keeps the server out, and rightly so.
+    // A client commit in flight would become errant and prevent the rejoin.
     let paused = scene.writer.pause_between_writes().await;
-    // The next one is half a second away then. One of which the cut loses no more than the acknowledgement would be on the next primary, too, and
-    // db1 would hold none of its own: no other is sent while one waits.
+    // Cut half a second before the next heartbeat. One that loses only its acknowledgement would not be errant, and
+    // would block all later ones.
     next_heartbeat(db1).await;
     cluster.cut_host("db1");
     wait_for("the fence has killed mysqld", LIMIT, async || match db1.is_running(Kind::Mysqld) {
@@ -89,25 +90,25 @@ fn silent_zookeeper_member() {
         for member in scene.cluster.members_used_by("db1").await {
             scene.cluster.silence_member("db1", &member);
         }
-        // For 6 s: two leases.
+        // 6 s, twice the lease TTL.
         renewed(&scene.cluster, 20).await;
         nothing_happened(scene, before).await;
     });
 }
 
-/// The ensemble's leader is killed: no role changes, no write fails, and `check` tells that a member is missing.
+/// The ZooKeeper leader is killed. No role changes, no write fails, and `check` reports the missing member.
 #[test]
 #[ignore = "needs servers"]
 fn zookeeper_leader_killed() {
     run("leader_killed", async |stage| {
-        // Longer than an election takes, as it has to be in production.
+        // As in production, the session must outlast a ZooKeeper election.
         let options = lossless().set("*", "zookeeper.session_timeout", "8s").set("*", "zookeeper.op_timeout", "900ms");
         let scene = Scene::start(&stage, options).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.zookeeper_leader().await.kill(Kind::Zookeeper);
-        // Another has been elected.
+        // Renewals show that a new leader was elected.
         renewed(&scene.cluster, 3).await;
-        // For 9 s: longer than the lease that the primary had. `check` gives the dead member some of them to answer.
+        // 9 s outlasts the previous lease. `check` spends part of that waiting for the dead member.
         let (check, ()) = tokio::join!(scene.cluster.verb("db1", &["check", "--json"]), renewed(&scene.cluster, 30));
         assert!(check.has_finding("zookeeper-members", "warn"), "{check:?}");
         nothing_happened(scene, before).await;

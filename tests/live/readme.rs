@@ -1,4 +1,4 @@
-//! What the documentation prints, run as it stands there. Which test runs which of its blocks stands in `tests/interface/conditions.rs`.
+//! Runs the documented commands verbatim. `tests/interface/conditions.rs` maps each block to its test.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -15,25 +15,25 @@ use tokio::time::timeout;
 
 use super::rejoin::KeptRunning;
 
-/// The statements of the documentation's block of SQL in which this stands.
+/// Returns the statements of the documented SQL block that contains `part`.
 pub(super) fn printed_sql(part: &str) -> Vec<String> {
     let block = block_in("sql", &[part]);
     block.split(';').map(|statement| statement.trim().to_owned()).filter(|statement| !statement.is_empty()).collect()
 }
 
-/// Executes them on a host. `values`: the words for which a reader puts something else, and what.
+/// Executes that SQL block on `host`, replacing each placeholder in `values`.
 pub(super) async fn execute_printed(host: &Host, part: &str, values: &[(&str, &str)]) {
     let filled = |statement: String| values.iter().fold(statement, |text, (word, value)| text.replace(*word, value));
     let statements: Vec<String> = printed_sql(part).into_iter().map(filled).collect();
     host.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>()).await;
 }
 
-/// The shell block of the documentation in which all of this stands, wherever it is.
+/// Returns the documented shell block that contains all of `parts`.
 fn block_with(parts: &[&str]) -> String {
     block_in("sh", parts)
 }
 
-/// What `systemctl` does on the hosts of the tests; false where that is nothing.
+/// Emulates `systemctl` on a test host. Returns false for an unsupported command.
 async fn systemctl(host: &Host, words: &str) -> bool {
     match words {
         "enable --now mysql-ha-guard mysql-ha-agent" => {
@@ -49,8 +49,8 @@ async fn systemctl(host: &Host, words: &str) -> bool {
     true
 }
 
-/// Runs lines of the documentation on a host; each has to succeed. The host's files stand in its folder, and for what else a machine has and the hosts of
-/// the tests have not there are stand-ins: `mysql` finds the host's server, `mysql-ha-agent` its file, and `systemctl` asks us.
+/// Runs documented shell lines in the host's directory, and requires each to succeed. Wrappers point `mysql` and
+/// `mysql-ha-agent` at the host's server and configuration, and forward `systemctl` to this test.
 async fn as_printed(host: &Arc<Host>, lines: &str) {
     let (programs, asked) = (host.folder.join("programs"), host.folder.join("systemctl"));
     std::fs::create_dir_all(&programs).expect("it can be made");
@@ -79,13 +79,13 @@ async fn as_printed(host: &Arc<Host>, lines: &str) {
         }
         let Ok(words) = std::fs::read_to_string(&asked) else { continue };
         let known = systemctl(host, words.trim()).await;
-        // Also where nothing was done: the shell waits for that, and this test for the shell.
+        // Release the shell before asserting, or it and the test would wait for each other.
         std::fs::remove_file(&asked).expect("it was there");
         assert!(known, "nobody here does `systemctl {}`", words.trim());
     }
 }
 
-/// The agents' files name the accounts that the documentation makes.
+/// Configures the agents with the accounts that the documentation creates.
 fn with_printed_accounts(mut options: ClusterOptions) -> ClusterOptions {
     for host in ["db1", "db2", "db3", "db4"] {
         options = options.set(host, "mysql.replication.user", format!("repl_{host}"));
@@ -93,7 +93,7 @@ fn with_printed_accounts(mut options: ClusterOptions) -> ClusterOptions {
     options.set("*", "mysql.password", "secret-a").set("*", "mysql.replication.password", "secret-r")
 }
 
-/// Waits until replication has carried there what was done about these accounts on the primary: so many are left.
+/// Waits until exactly `count` of the accounts in `users` exist on `host`.
 async fn has_accounts(host: &Host, users: &str, count: u8) {
     let carried = format!("SELECT COUNT(*) FROM mysql.user WHERE user IN ({users})");
     wait_for(&format!("{} has {count} of the accounts {users}", host.name), LIMIT, async || {
@@ -105,12 +105,12 @@ async fn has_accounts(host: &Host, users: &str, count: u8) {
     .await;
 }
 
-/// A replica set that runs without us, and under writes, is taken over as it stands, looked at and switched; and in the end there is a disaster.
+/// Adopts a replica set under load, runs the routine commands, and ends with a forced promotion.
 #[test]
 #[ignore = "needs servers"]
 fn a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it() {
     run("readme_running", async |stage| {
-        // Nothing has loaded semi-sync's plugins there, and no mysqld is restarted for them.
+        // The semi-sync plugins must be loaded without restarting mysqld.
         let mysqld = vec!["--plugin-load=clone=mysql_clone.so".to_owned()];
         let options = ClusterOptions { mysqld, ..with_printed_accounts(lossless().standalone().default_timing()) };
         let cluster = Cluster::start(&stage, options).await;
@@ -144,10 +144,10 @@ fn a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it() {
     });
 }
 
-/// All that is typed while nothing is wrong, on any host. The role passes from db1 to db3 and on to db2.
+/// Runs the routine commands. The primary moves from db1 to db3 and then to db2.
 async fn a_calm_day(cluster: &Cluster) {
     let db3 = cluster.host("db3");
-    // 1: a test's server lacks some of `mysql-ha.cnf`, of which a monitor is warned.
+    // Exit code 1 is a warning that the test server lacks some settings of `mysql-ha.cnf`.
     let looks = block_with(&["check --nagios"]).replace("--nagios ", "--nagios || test $? = 1 ");
     as_printed(db3, &looks).await;
     let looks_twice = "timeout 60 mysql-ha-agent status --watch | grep --max-count=2 --count '^cluster '";
@@ -159,7 +159,7 @@ async fn a_calm_day(cluster: &Cluster) {
     at_rest(cluster, "db2").await;
 }
 
-/// What asks ZooKeeper alone, from a host without a server.
+/// Runs the subcommands that need only ZooKeeper, as from a host without MySQL.
 async fn two_keys_are_enough(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     let file = db3.folder.join("two-keys.yaml");
@@ -176,7 +176,7 @@ async fn two_keys_are_enough(cluster: &Cluster) {
     at_rest(cluster, "db3").await;
 }
 
-/// The two others are gone for good. What was written last db3 has received and would apply in an hour.
+/// Kills db1 and db2 after db3 has received all writes, the last ones behind a one-hour delay.
 async fn db3_alone_is_left(cluster: &Cluster, writer: Writer) -> Written {
     let db3 = cluster.host("db3");
     let delay = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600";
@@ -202,7 +202,7 @@ async fn db3_alone_is_left(cluster: &Cluster, writer: Writer) -> Written {
     written
 }
 
-/// Its delay is taken from it by hand, without a loss of what it has received, and then it is promoted without the votes of the others.
+/// Removes db3's delay without losing its relay log, then promotes it without a quorum.
 async fn db3_is_promoted_all_the_same(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     db3.stop(Kind::Agent).await;
@@ -223,13 +223,13 @@ async fn db3_is_promoted_all_the_same(cluster: &Cluster) {
     as_printed(db3, &block_with(&["--allow-data-loss"])).await;
 }
 
-/// Servers that know nothing of each other, nor of any account of ours. Three become a lossless cluster; then hosts come and go.
+/// Builds a lossless cluster from three unconfigured servers, then adds and removes hosts.
 #[test]
 #[ignore = "needs servers"]
 fn bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it() {
     run("readme_bare", async |stage| {
         let options = ClusterOptions { hosts: 4, replicate: false, ..lossless().standalone().default_timing() };
-        // The set is degraded until the first copy has acknowledged for ten of these periods: 5 s, and not 20.
+        // The cluster is degraded until the first clone has acknowledged for ten periods: 5 s instead of 20 s.
         let options = options.set("db1", "degrade.check_period", "500ms");
         let cluster = Cluster::start(&stage, with_printed_accounts(options)).await;
         for host in &cluster.hosts {
@@ -246,7 +246,7 @@ fn bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it() {
         let probe = ReadOnlyProbe::start(&cluster);
         let mut writer = None;
         for line in joins.lines() {
-            // `# on db2, then on db3`
+            // The line's comment names its hosts, as in `# on db2, then on db3`.
             for host in cluster.hosts.iter().filter(|host| line.contains(&host.name)) {
                 copied_as_printed(host, line).await;
             }
@@ -264,17 +264,17 @@ fn bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it() {
     });
 }
 
-/// Steps 2 to 4a of the set-up. `hosts`: for which there are accounts.
+/// Runs the documented configuration and account setup. `hosts` lists the hosts that get replication accounts.
 async fn is_set_up(host: &Arc<Host>, hosts: &str) {
     host.execute(&["SET sql_log_bin=0", "DROP USER agent, repl", "DROP ROLE mysql_ha_agent"]).await;
-    // The smallest file is one that works; the agents of the tests need some keys more.
+    // Only validate the minimal file, because the test agents need more keys.
     let file = block_with(&["agent.yaml <<END"]);
     as_printed(host, &format!("{file}\n{} config show --config printed-agent.yaml", binary().display())).await;
     as_printed(host, &block_with(&["> accounts.sql"]).replace("db1 db2 db3", hosts)).await;
     as_printed(host, &block_with(&["sql_log_bin=0"])).await;
 }
 
-/// With something that starts mysqld again when its data is another's.
+/// Runs `line` with a supervisor that restarts mysqld after a clone.
 async fn copied_as_printed(host: &Arc<Host>, line: &str) {
     let kept = KeptRunning::start(host);
     as_printed(host, line).await;
@@ -289,7 +289,7 @@ async fn db4_is_added(cluster: &Cluster) {
     at_rest(cluster, "db1").await;
 }
 
-/// Its server replicates all the while, so that its agent alone makes it a member again.
+/// db4 keeps replicating, so restarting its agent makes it a member again.
 async fn db4_leaves_and_is_back(cluster: &Cluster) {
     let db4 = cluster.host("db4");
     as_printed(db4, &block_with(&["mysql-ha-agent leave"])).await;

@@ -1,4 +1,4 @@
-//! Servers that are brought back, or built from nothing, with the CLONE plugin (`rejoin`, `rejoin.policy`).
+//! Tests `rejoin` and `rejoin.policy`, including rebuilds with the CLONE plugin.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::rewinds::{beyond, nothing_beyond};
 
-/// What a service manager does: mysqld is started again whenever it ends, until this is dropped.
+/// Restarts mysqld whenever it exits, like a service manager, until dropped.
 pub(crate) struct KeptRunning(JoinHandle<()>);
 
 impl KeptRunning {
@@ -37,14 +37,14 @@ async fn agent(cluster: &Cluster, host: &str) -> Result<Value, String> {
     cluster.tree.get(&format!("agents/{host}")).await?.ok_or_else(|| format!("{host} has no agent"))
 }
 
-/// When the last copy to this server began, by its own words; empty where there was none.
+/// Returns the start time of the server's last clone, or an empty string if it had none.
 async fn last_copy(host: &Host) -> String {
     let all: Vec<(String,)> =
         host.query("SELECT IFNULL(CAST(BEGIN_TIME AS CHAR), '') FROM performance_schema.clone_status").await;
     all.into_iter().next().map(|row| row.0).unwrap_or_default()
 }
 
-/// A `PATH` with what the test starts an agent by and nothing else: no `mysqlbinlog`.
+/// Returns a `PATH` that suffices to start an agent but has no `mysqlbinlog`.
 fn bare_path(host: &Host) -> (String, String) {
     let folder = host.folder.join("bin").display().to_string();
     let link = format!("mkdir '{folder}' && ln -s \"$(command -v setpriv)\" \"$(command -v nsenter)\" '{folder}'");
@@ -52,7 +52,7 @@ fn bare_path(host: &Host) -> (String, String) {
     ("PATH".into(), folder)
 }
 
-/// Where nothing can decode it, what db1 alone holds is kept as it stands in the binary log.
+/// Asserts that db1's errant transactions are saved as a raw binlog when they cannot be decoded.
 async fn keeps_a_copy(cluster: &Cluster) {
     let told = wait_for("a copy is told of", LIMIT, async || {
         let told = agent(cluster, "db1").await?["server"]["divergence"].clone();
@@ -66,7 +66,7 @@ async fn keeps_a_copy(cluster: &Cluster) {
     assert!(files.lines().count() == 1 && files.contains("/binlog."), "{files}");
 }
 
-/// The old primary db1 comes back with a transaction of its own. Who is primary now.
+/// Fails over, restarts db1 with an errant transaction, and returns the new primary.
 async fn db1_is_apart(scene: &Scene) -> String {
     let cluster = &scene.cluster;
     let db1 = cluster.host("db1");
@@ -94,7 +94,7 @@ async fn is_as_the_primary(cluster: &Cluster, primary: &str) {
     assert_eq!(own, 0, "what it had of its own is there still");
 }
 
-/// By hand: refused where it may not be, then the old primary comes back, from a replica, and acknowledges again.
+/// Invalid `rejoin` requests are refused. The old primary is then cloned from a replica and acknowledges again.
 #[test]
 #[ignore = "needs servers"]
 fn a_diverged_old_primary_is_rebuilt_by_hand() {
@@ -106,7 +106,7 @@ fn a_diverged_old_primary_is_rebuilt_by_hand() {
         let primary = db1_is_apart(&scene).await;
         says(cluster, "db1", "diverged").await;
         keeps_a_copy(cluster).await;
-        // That its data is complete says nothing of what it has more.
+        // `--data-complete` does not excuse errant transactions.
         for words in [&["rejoin"][..], &["rejoin", "--data-complete"]] {
             let plain = cluster.verb("db1", words).await.expect_code(5);
             assert!(plain.stderr.contains("rejoin --clone"), "{plain:?}");
@@ -126,7 +126,7 @@ fn a_diverged_old_primary_is_rebuilt_by_hand() {
         cluster.verb("db1", &["promote", "db1"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
         scene.writer.wait_for_acknowledged(50).await;
-        // A server that was away and has received them would take new ones of these numbers for them.
+        // An absent server may still hold the discarded GTIDs, and would skip new transactions that reused them.
         let db1 = cluster.host("db1");
         let again: String = db1.value(&format!("SELECT GTID_SUBTRACT('{extra}', @@global.gtid_executed)")).await;
         assert_eq!(again, extra, "numbers of what was thrown away are given again");
@@ -137,7 +137,7 @@ fn a_diverged_old_primary_is_rebuilt_by_hand() {
     });
 }
 
-/// By `rejoin.policy: clone` nobody has to ask.
+/// `rejoin.policy: clone` rebuilds the server automatically.
 #[test]
 #[ignore = "needs servers"]
 fn a_diverged_old_primary_is_rebuilt_by_policy() {
@@ -153,8 +153,8 @@ fn a_diverged_old_primary_is_rebuilt_by_policy() {
     });
 }
 
-/// A healthy member of the sync set is rebuilt: it is out of the set before anything is dropped. Its agent is killed in the midst, its
-/// donor too, and then its own mysqld; each is said, and it is tried again, from the other server where there is one.
+/// A healthy replica leaves the sync set before a clone drops its data. Its agent, the donor and its mysqld are then
+/// killed in turn. Each failed clone is reported and retried, from another donor if possible.
 #[test]
 #[ignore = "needs servers"]
 fn a_copy_that_breaks_is_tried_again() {
@@ -175,7 +175,7 @@ fn a_copy_that_breaks_is_tried_again() {
                 })
                 .await;
             };
-            // So little data is copied in two seconds: its donor stands still as soon as it has begun.
+            // The clone takes only two seconds, so pause the donor as soon as it starts.
             let mut looks = db3.connect(false).await.expect("it lets us in");
             let begun = "SELECT COUNT(*) FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
             wait_for("the copy has begun", LIMIT, async || match looks.query_first::<u64, _>(begun).await {
@@ -187,7 +187,7 @@ fn a_copy_that_breaks_is_tried_again() {
             copies("db2").await;
             let topology = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("it is there");
             assert_eq!(topology["durability"]["sync"], serde_json::json!(["db2"]), "counted on while its data goes");
-            // The note says so to the next process, and the copy goes on without one.
+            // The clone continues without an agent. The next one learns of it from the state file.
             db3.kill(Kind::Agent);
             db3.start(Kind::Agent);
             copies("db2").await;
@@ -238,7 +238,7 @@ fn manual_waits_for_rejoin() {
         assert!(done.stdout.contains("replicating from db1"), "{done:?}");
         at_rest(cluster, "db1").await;
         assert_eq!(last_copy(db3).await, "", "it was copied");
-        // The old primary of a planned switch has not been away.
+        // After a switchover, the old primary needs no `rejoin`.
         cluster.verb("db2", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         scene.end().await;

@@ -1,4 +1,4 @@
-//! What a replica's agent mends by itself, and a primary that somebody has made read-only by hand.
+//! Tests automatic replication repairs, and a primary that was manually set read-only.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use support::{Cluster, run, wait_for};
 
 use super::operator::status_says;
 
-/// Longer than an applier that was stopped cleanly is left alone.
+/// Longer than the grace period for a cleanly stopped applier.
 const MENDED: Duration = Duration::from_secs(90);
 
-/// Incidents that tell of a repair of `host`.
+/// Returns the details of the repair incidents for `host`.
 async fn repairs(cluster: &Cluster, host: &str) -> Vec<String> {
     let incidents = cluster.tree.children("incidents").await.expect("ZooKeeper answers");
     let of_host = incidents.values().filter(|incident| incident["kind"] == "repaired" && incident["subject"] == host);
     of_host.filter_map(|incident| incident["detail"].as_str().map(str::to_owned)).collect()
 }
 
-/// Waits until the replica does its work again, and an incident of it says `part`.
+/// Waits until `host` replicates from `source` and a repair incident contains `part`.
 async fn mended(cluster: &Cluster, host: &str, source: &str, part: &str) {
     let threads = "SELECT CONCAT((SELECT SERVICE_STATE FROM performance_schema.replication_connection_status WHERE CHANNEL_NAME=''), \
          (SELECT SERVICE_STATE FROM performance_schema.replication_applier_status WHERE CHANNEL_NAME=''), \
@@ -48,17 +48,18 @@ fn a_stopped_thread_is_started_and_a_wrong_source_is_put_right() {
         for host in ["db2", "db3"] {
             assert_eq!(repairs(cluster, host).await, Vec::<String>::new());
         }
-        // An applier that was stopped cleanly is left alone for half a minute. Meanwhile all else is mended on the other replica, and commits wait.
+        // A cleanly stopped applier is left alone for 30 s. Test the other repairs on db3 meanwhile, even though that
+        // blocks commits.
         let applier = async {
             cluster.host("db2").execute(&["STOP REPLICA"]).await;
             mended(cluster, "db2", &right, "the applier stopped (without an error)").await;
         };
         let receiver = async {
             let db3 = cluster.host("db3");
-            // Where both have stopped the applier alone is told of.
+            // If both threads were stopped, only the applier would be reported.
             db3.execute(&["STOP REPLICA IO_THREAD"]).await;
             mended(cluster, "db3", &right, "the IO thread stopped").await;
-            // By a client's hand it follows nobody of this cluster; what it has received stays.
+            // Change the source to a host outside the cluster, keeping the relay log.
             let wrong = "CHANGE REPLICATION SOURCE TO SOURCE_HOST='192.0.2.1'";
             db3.execute(&["STOP REPLICA IO_THREAD", wrong, "START REPLICA"]).await;
             mended(cluster, "db3", &right, "instead of").await;
@@ -78,7 +79,7 @@ fn a_primary_that_is_read_only_by_hand_stays_so_and_another_can_be_promoted() {
         cluster.host("db1").execute(&["SET GLOBAL super_read_only=ON"]).await;
         let named = |topology: &Value| topology["primary"].is_null() && topology["reason"] == "read_only_by_hand";
         cluster.wait_for_topology("nobody is named", LIMIT, named).await;
-        // In the words of its agent, whose record is another write than that of `topology`.
+        // This text comes from the agent's record, which is written separately from `topology`.
         status_says(cluster, "db3", &["primary was manually set read-only"]).await;
         assert_eq!(cluster.host("db1").value::<u64>("SELECT @@global.super_read_only").await, 1);
         cluster.verb("db3", &["promote", "db2"]).await.expect_code(0);

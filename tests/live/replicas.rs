@@ -8,13 +8,13 @@ use super::accounts::kill_agents_connections;
 use super::readme::execute_printed;
 use super::unfit::both_tell;
 
-/// For tests at whose end db3 takes writes with nobody there to acknowledge them: it degrades after 5 s, and not after 20.
+/// Makes db3 degrade after 5 s instead of 20 s, for tests that leave it as a primary without replicas.
 fn db3_degrades_soon() -> ClusterOptions {
     lossless().standalone().set("db3", "degrade.check_period", "500ms")
 }
 
-/// A replica that stopped long ago is not promoted, although it is the last one alive; `status` says why. Once one that
-/// holds what was acknowledged since is back, the cluster goes on.
+/// A stale replica is not promoted even as the last survivor, and `status` says why. The failover completes once a
+/// server with the acknowledged writes returns.
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_that_stopped_long_ago_is_not_promoted() {
@@ -43,8 +43,7 @@ fn a_replica_that_stopped_long_ago_is_not_promoted() {
     });
 }
 
-/// db2 has been rotated often: its binary log has a far larger file number than anybody's. By name, too, it would come first. It has received less all
-/// the same, and GTID sets alone decide.
+/// db2 has the highest binlog file number and sorts first by name, but has received less. Only GTID sets may count.
 #[test]
 #[ignore = "needs root"]
 fn a_larger_file_number_wins_nothing() {
@@ -61,7 +60,7 @@ fn a_larger_file_number_wins_nothing() {
             [cluster.host("db2").value(file).await, cluster.host("db3").value(file).await];
         assert!(of_db2 > of_db3, "{of_db2} and {of_db3}");
         cluster.host("db1").kill(Kind::Mysqld);
-        // As a rule db3; on a busy machine db2 may vote first, and then fetches what it lacks before it leads. Nothing may be missing.
+        // db3 usually wins. On a busy machine db2 may vote first, but no write may be lost either way.
         let primary = scene.failed_over_from("db1").await;
         cluster.heal("db1");
         scene.returns("db1", &primary).await;
@@ -69,8 +68,8 @@ fn a_larger_file_number_wins_nothing() {
     });
 }
 
-/// The new primary dies as soon as it takes writes, before anything is at rest. When both servers are back, one of
-/// the three is the primary and has everything.
+/// The new primary dies right after its promotion. Once both failed servers return, the next primary has every
+/// acknowledged write.
 #[test]
 #[ignore = "needs servers"]
 fn the_new_primary_is_killed_at_once() {
@@ -95,8 +94,8 @@ fn the_new_primary_is_killed_at_once() {
             })
             .await;
         let third = topology["primary"].as_str().unwrap_or_default().to_owned();
-        // Both were started before there was a primary that could be asked what it lacks, so what was in flight there was committed, and may be there
-        // alone.
+        // Both restarted without a primary to compare with, so recovery committed their transactions in flight. Those
+        // may be errant.
         for host in ["db1", "db2", "db3"].into_iter().filter(|host| *host != third) {
             cluster.takes_back(host, &third, LIMIT).await;
         }
@@ -105,7 +104,7 @@ fn the_new_primary_is_killed_at_once() {
     });
 }
 
-/// A replica that has received everything and applies nothing is no obstacle, and none that loses anything.
+/// A stopped applier neither blocks the failover nor loses received transactions.
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_whose_applier_was_stopped() {
@@ -113,7 +112,7 @@ fn a_replica_whose_applier_was_stopped() {
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD"]).await;
-        // db3 acknowledges nothing: all that is acknowledged from here on is in relay logs of db2 alone.
+        // From here on, db2's relay log has the only replicated copy of acknowledged writes.
         cluster.host("db3").pause(Kind::Agent);
         cluster.host("db3").execute(&["STOP REPLICA IO_THREAD"]).await;
         scene.writer.wait_for_acknowledged(100).await;
@@ -127,8 +126,8 @@ fn a_replica_whose_applier_was_stopped() {
     });
 }
 
-/// db2 lacks a row that the others have: its applier stops at the next change of it (error 1032), while its IO thread goes on receiving and
-/// acknowledging.
+/// Starts a cluster in which db2 lacks a row. Updating it stops db2's applier with error 1032, while the IO thread
+/// keeps acknowledging.
 async fn db2_lacks_a_row(stage: &Stage) -> Scene {
     let cluster = Cluster::start(stage, db3_degrades_soon().set("db2", "failover.priority", 200)).await;
     let made = ["CREATE TABLE app.missing (id INT PRIMARY KEY, n INT)", "INSERT INTO app.missing VALUES (1, 1)"];
@@ -142,7 +141,7 @@ async fn db2_lacks_a_row(stage: &Stage) -> Scene {
     Scene::of(cluster).await
 }
 
-/// By an operator's hand on a replica, without a trace in its binary log.
+/// Runs `statement` on a replica without writing to its binlog.
 async fn without_replicating(cluster: &Cluster, host: &str, statement: &str) {
     let (open, close) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
     cluster.host(host).execute(&[open, "SET sql_log_bin=0", statement, close]).await;
@@ -158,7 +157,7 @@ async fn names_the_table(cluster: &Cluster, host: &str) {
     .await;
 }
 
-/// It is named with the applier's own words, gives way to another, and what it has received is counted.
+/// The replica reports the applier's error and yields. Its received transactions still count.
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_whose_applier_is_broken_is_not_promoted() {
@@ -170,7 +169,7 @@ fn a_replica_whose_applier_is_broken_is_not_promoted() {
         names_the_table(cluster, "db2").await;
         both_tell(cluster, "db2", "app.missing").await;
         let paused = scene.writer.pause_between_writes().await;
-        // A heartbeat that db2 alone had received would be waited for, as in the test after this one. None is on its way when its agent stands still.
+        // Pause the agent between heartbeats. One that only db2 received would block the election, as in the next test.
         next_heartbeat(cluster.host("db1")).await;
         cluster.host("db1").pause(Kind::Agent);
         has_all_of(cluster, "db3", "db1").await;
@@ -193,7 +192,7 @@ async fn has_all_of(cluster: &Cluster, replica: &str, primary: &str) {
     .await;
 }
 
-/// db1 dies, and what it acknowledged last, this change and what the client wrote after it, is in the relay logs of db2 alone.
+/// Kills db1 after only db2 has received `change` and the client's later writes.
 async fn db2_alone_receives(scene: &Scene, change: &str) {
     let cluster = &scene.cluster;
     cluster.host("db3").pause(Kind::Agent);
@@ -206,8 +205,8 @@ async fn db2_alone_receives(scene: &Scene, change: &str) {
     cluster.host("db3").resume(Kind::Agent);
 }
 
-/// What was acknowledged last is in the relay logs of such a replica alone. Nobody is promoted without it, and it is not thrown away: once
-/// the row is there again it is applied, and the cluster goes on.
+/// Acknowledged writes exist only in the broken replica's relay log. The election waits and preserves them, and
+/// completes once the missing row is restored.
 #[test]
 #[ignore = "needs servers"]
 fn what_a_broken_applier_alone_has_received_is_waited_for() {
@@ -220,7 +219,7 @@ fn what_a_broken_applier_alone_has_received_is_waited_for() {
         let status = cluster.verb("db3", &["status"]).await;
         assert!(status.code == 1 && status.stdout.contains("app.missing"), "{}", status.stdout);
         assert_eq!(epoch(cluster).await, before, "somebody was promoted without it");
-        // Its agent would fence a server that it sees without `super_read_only`, in the midst of this.
+        // The agent would fence the server while `super_read_only` is off.
         cluster.host("db2").pause(Kind::Agent);
         without_replicating(cluster, "db2", "INSERT INTO app.missing VALUES (1, 1)").await;
         cluster.host("db2").resume(Kind::Agent);
@@ -230,7 +229,7 @@ fn what_a_broken_applier_alone_has_received_is_waited_for() {
     });
 }
 
-/// The same behind a delay of an hour: what it has received is applied at once, and another takes over.
+/// Writes held only behind a one-hour replication delay are applied at once, and another replica is promoted.
 #[test]
 #[ignore = "needs servers"]
 fn what_a_delayed_replica_alone_has_received_is_not_waited_for() {
@@ -244,8 +243,8 @@ fn what_a_delayed_replica_alone_has_received_is_not_waited_for() {
     });
 }
 
-/// Changes what the agents may do on this server alone. An open session keeps what it had, so theirs are ended; and its own agent stands still,
-/// which would fence a server that it sees without `super_read_only`.
+/// Changes the agents' privileges on one server, and kills their sessions so that it takes effect. The local agent is
+/// paused, because it would fence the server while `super_read_only` is off.
 async fn change_privileges(cluster: &Cluster, host: &str, statement: &str) {
     let server = cluster.host(host);
     server.pause(Kind::Agent);
@@ -254,13 +253,13 @@ async fn change_privileges(cluster: &Cluster, host: &str, statement: &str) {
     server.resume(Kind::Agent);
 }
 
-/// db2 wins the race and cannot be made writable: its agent has lost a privilege that it needs for nothing else by then. It gives the role up,
-/// and db3 goes on (row P7). In between db3's agent stands still, so that the moment can be looked at.
+/// db2 wins the election but lacks the privilege to enable writes. It gives up the role and db3 takes over (rule P7).
+/// db3's agent is paused in between, so that the test can inspect that state.
 #[test]
 #[ignore = "needs servers"]
 fn a_failover_that_cannot_finish_is_undone_and_the_next_candidate_goes_on() {
     run("cannot_open", async |stage| {
-        // Its session outlives that: nobody gives up a role that no other could take.
+        // db3's session must outlast the pause, because db2 only yields if another candidate exists.
         let options = lossless().standalone().set("db3", "zookeeper.session_timeout", "30s");
         let scene = Scene::start(&stage, options).await;
         let cluster = &scene.cluster;
@@ -269,19 +268,19 @@ fn a_failover_that_cannot_finish_is_undone_and_the_next_candidate_goes_on() {
         cluster.host("db3").pause(Kind::Agent);
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        // Its IO thread is stopped by then, which takes the same privilege.
+        // Wait for the vote, because stopping the IO thread for it needs the same privilege.
         says(cluster, "db2", "no_quorum").await;
         change_privileges(cluster, "db2", "REVOKE SYSTEM_VARIABLES_ADMIN ON *.* FROM mysql_ha_agent").await;
-        // It still leads: on a slow machine its session, and its vote with it, may have ended meanwhile.
+        // Confirm that db2 still leads. On a slow machine its session and vote may have expired.
         says(cluster, "db2", "no_quorum").await;
         cluster.host("db3").resume(Kind::Agent);
-        // Its vote is gone as soon as it has counted.
+        // Watch the epoch, because db3's vote is deleted as soon as it has been counted.
         cluster.wait_for_topology("db2 has claimed with its vote", LIMIT, |topology| topology["epoch"] == 2).await;
         cluster.host("db3").pause(Kind::Agent);
         cluster.wait_for_topology("db2 gives the role up", LIMIT, |topology| topology["reason"] == "cannot_open").await;
         let status = cluster.verb("db3", &["status", "--json"]).await;
         assert!(status.code == 1 && status.stdout.contains("no server is writable (cannot_open)"), "{status:?}");
-        // Ahead of db3's opening: its first commit waits for db2, which acknowledges by the same privilege.
+        // Grant first: db2 needs the privilege to enable semi-sync and acknowledge db3's first commit.
         change_privileges(cluster, "db2", "GRANT SYSTEM_VARIABLES_ADMIN ON *.* TO mysql_ha_agent").await;
         cluster.host("db3").resume(Kind::Agent);
         assert_eq!(scene.failed_over_from("db1").await, "db3");
@@ -290,8 +289,8 @@ fn a_failover_that_cannot_finish_is_undone_and_the_next_candidate_goes_on() {
     });
 }
 
-/// Throws away all binary logs but the last. One that a replica is still being sent is passed over with a warning, and db2 would find there
-/// what it is to lack.
+/// Purges all but the newest binlog. Repeats because MySQL skips a file that a dump thread is reading, with only a
+/// warning, and db2 could then catch up from it.
 async fn purge_binary_logs(cluster: &Cluster, host: &str) {
     let host = cluster.host(host);
     host.execute(&["FLUSH BINARY LOGS"]).await;
@@ -305,9 +304,9 @@ async fn purge_binary_logs(cluster: &Cluster, host: &str) {
     .await;
 }
 
-/// A replica is emptied by a copy that was broken off, and the servers that have everything have no binary logs of the past any more,
-/// since they were cloned themselves. It says that it has to be rebuilt, it lives anew, it leaves the sync set, and when it leads the
-/// race nevertheless it gives way to who has everything (found by chaos).
+/// An aborted clone empties a replica, and the others have no old binlogs because they were cloned too. The replica
+/// reports that it needs a rebuild, gets a new incarnation and leaves the sync set. If it leads an election, it yields
+/// to a complete server. Found by chaos testing.
 #[test]
 #[ignore = "needs servers"]
 fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
@@ -323,7 +322,7 @@ fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
             purge_binary_logs(cluster, host).await;
         }
         db2.start(Kind::Agent);
-        // Not the first thing that it says: where it looks just as its threads are being started, the applier has stopped.
+        // The agent may first report a stopped applier while the threads are starting.
         let agent = wait_for("db2 says that it has to be rebuilt", LIMIT, async || {
             let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
             let told =
@@ -336,7 +335,7 @@ fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
         cluster
             .wait_for_topology("db2 has left the sync set", LIMIT, |t| t["durability"]["sync"] == json!(["db3"]))
             .await;
-        // Its lock is the lowest.
+        // Make db2 vote first.
         cluster.host("db3").pause(Kind::Agent);
         cluster.host("db1").kill(Kind::Mysqld);
         wait_for("db2 leads the race", LIMIT, async || {
@@ -347,7 +346,7 @@ fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
         cluster.host("db3").resume(Kind::Agent);
         assert_eq!(scene.failed_over_from("db1").await, "db3");
         cluster.start_mysqld("db1").await;
-        // Nobody can say whether db2 has received what was in flight there, so that is not taken back.
+        // db1 is not rewound, because db2 may have received its commits in flight.
         cluster.takes_back("db1", "db3", LIMIT).await;
         assert!(db2.stop(Kind::Agent).await.success());
         cluster.rebuild("db2", "db3").await.expect("it is copied");
@@ -375,7 +374,7 @@ fn a_replica_with_transactions_of_its_own_leaves_the_sync_set() {
         let scene = Scene::of(cluster).await;
         let cluster = &scene.cluster;
         cluster.fill_state_disk("db2");
-        // As a script does it: read-only again before any probe has looked. One that did would have it fenced, perhaps ahead of the write.
+        // Simulate a script that restores read-only between two probes. A probe could otherwise fence before the write.
         let (open, close) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
         let written = [open, "CREATE DATABASE written_by_hand", close];
         cluster.host("db2").pause(Kind::Agent);
@@ -397,7 +396,7 @@ fn a_replica_with_transactions_of_its_own_leaves_the_sync_set() {
         let all = check["findings"].as_array().expect("a list");
         let told = all.iter().find(|finding| finding["rule"] == "own-transactions").expect("the rule is there");
         assert_eq!(told["verdict"], "warn", "{told}");
-        // It replicates all the while: its next agent finds a server that follows.
+        // A restarted agent must detect the errant transaction although replication is running.
         let agent = async || cluster.tree.get("agents/db2").await?.ok_or_else(|| "db2 has no agent".to_owned());
         let killed = agent().await.expect("it is there")["instance"].clone();
         cluster.host("db2").kill(Kind::Agent);
@@ -415,8 +414,8 @@ fn a_replica_with_transactions_of_its_own_leaves_the_sync_set() {
     });
 }
 
-/// The same on a set that the agents take over: one that was written to long ago is not counted on from the first moment on. With empty transactions
-/// of the same numbers on the primary it is like any other.
+/// A replica with errant transactions at adoption does not enter the sync set. Committing empty transactions with those
+/// GTIDs on the primary makes it a normal member.
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_that_was_written_to_before_the_agents_came_is_named() {

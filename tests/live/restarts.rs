@@ -5,7 +5,7 @@ use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, r
 use support::{Cluster, Kind, run, wait_for};
 use zookeeper_client::{Acls, CreateMode};
 
-/// a1: an agent that is killed and started again in time takes its own lease over: nothing changes, no write fails.
+/// a1: a killed agent that restarts in time takes over its lease. No role changes and no write fails.
 #[test]
 #[ignore = "needs servers"]
 fn a1_agent_killed_and_back_in_time() {
@@ -29,7 +29,7 @@ fn a1_agent_killed_and_back_in_time() {
     });
 }
 
-/// The same with an orderly stop (SIGTERM), which leaves the lease behind. Whoever starts removes the oldest incidents.
+/// SIGTERM also leaves the lease in place. The new agent prunes the oldest incidents.
 #[test]
 #[ignore = "needs servers"]
 fn agent_stopped_and_started_in_time() {
@@ -44,7 +44,7 @@ fn agent_stopped_and_started_in_time() {
         at_rest(&scene.cluster, "db1").await;
         wait_for("the oldest incidents are removed", LIMIT, async || {
             let there = scene.cluster.tree.children("incidents").await?.len();
-            // One may have been written since.
+            // Allow for incidents written after the pruning.
             if there < KEPT_INCIDENTS + 30 { Ok(()) } else { Err(format!("{there} are there")) }
         })
         .await;
@@ -54,13 +54,13 @@ fn agent_stopped_and_started_in_time() {
     });
 }
 
-/// More incidents than are kept.
+/// Writes more incidents than the retention limit.
 async fn many_incidents(cluster: &Cluster) {
     let path = format!("{}/incidents/incident-", cluster.options.node());
     let options = CreateMode::PersistentSequential.with_acls(Acls::anyone_all());
     wait_for("they are written", LIMIT, async || {
         let client = cluster.tree.client().await?;
-        // All are sent before the first answer is awaited.
+        // Pipeline the requests.
         let calls: Vec<_> = (0..KEPT_INCIDENTS + 30).map(|_| client.create(&path, b"{}", &options)).collect();
         for call in calls {
             call.await.map_err(|error| error.to_string())?;
@@ -70,7 +70,7 @@ async fn many_incidents(cluster: &Cluster) {
     .await;
 }
 
-/// The agents are restarted one by one, as in an upgrade, while a replica is down: nothing changes, no write fails.
+/// A rolling restart, as in an upgrade, changes no role and fails no write.
 #[test]
 #[ignore = "needs servers"]
 fn agents_restarted_one_by_one_while_a_replica_is_down() {
@@ -99,14 +99,14 @@ async fn instance(cluster: &Cluster) -> String {
     instance_of(cluster, "master").await
 }
 
-/// Which process of the agent made this node; empty while there is none.
+/// Returns the agent instance that created `node`, or an empty string if the node is missing.
 async fn instance_of(cluster: &Cluster, node: &str) -> String {
     let master = cluster.tree.get(node).await.ok().flatten();
     master.and_then(|master| master["instance"].as_str().map(str::to_owned)).unwrap_or_default()
 }
 
-/// The primary's agent is restarted with another session timeout, whose renewals come less often than the old lease lasts, then with another
-/// `state_dir`, which knows nothing of it, and then with a password that its server refuses: none is a reason for a change of roles.
+/// No role changes when the primary's agent restarts with a renewal interval longer than the old lease, an empty
+/// `state_dir`, or a wrong password.
 #[test]
 #[ignore = "needs servers"]
 fn the_primarys_agent_is_restarted_with_another_file() {
@@ -133,8 +133,8 @@ fn the_primarys_agent_is_restarted_with_another_file() {
     });
 }
 
-/// Such an agent has never read what its server is. When the lease that it has taken over ends, it closes the server all the same: there is no
-/// guard, and nobody reaches that host over the network.
+/// An agent that has never logged in must still fence when its inherited lease expires. Neither a guard nor a remote
+/// fence is available here.
 #[test]
 #[ignore = "needs root"]
 fn an_agent_that_is_not_let_in_fences_at_the_leases_end() {
@@ -160,7 +160,7 @@ fn an_agent_that_is_not_let_in_fences_at_the_leases_end() {
         if !db1.is_running(Kind::Mysqld) {
             scene.cluster.start_mysqld("db1").await;
         }
-        // What its clients were waiting for when it was cut off.
+        // Resolve the commits that were in flight during the partition.
         scene.cluster.absolve("db1", &primary).await;
         db1.configure("mysql.password", "agent-secret");
         db1.start(Kind::Agent);
@@ -169,18 +169,19 @@ fn an_agent_that_is_not_let_in_fences_at_the_leases_end() {
     });
 }
 
-/// mysqld of a primary is stopped as systemd does it with the drop-in: another takes over in a planned switch, and it ends as a replica does.
+/// `prestop` switches over, so mysqld shuts down as a replica.
 #[test]
 #[ignore = "needs servers"]
 fn a_primary_that_is_stopped_hands_over_first() {
     run("hands_over_first", async |stage| {
-        // The target is judged by what it publishes a heartbeat after the request: later than all else that is waited for comes (1.3 s).
+        // The target is judged by what it publishes one heartbeat after the request. Make that the longest wait (the
+        // others take 1.3 s).
         let options = lossless().standalone().set("db1", "heartbeat.interval", "1500ms");
-        // Back as a replica it is trusted at its first answer, not two of these heartbeats later.
+        // Let db1 recover after one of these slow probes instead of three.
         let scene = Scene::start(&stage, options.set("db1", "heartbeat.recover_after", 1)).await;
         let db1 = scene.cluster.host("db1");
-        // The verb waits a second longer than the intervals in the file. That says more than the running agent goes by: on a machine that stands still
-        // for a moment the switch is late, and not given up.
+        // `prestop` waits one second longer than the configured intervals. Raise them for it alone, so that a brief
+        // stall does not abort the switchover.
         db1.configure("heartbeat.interval", "3s");
         let said = scene.cluster.verb("db1", &["prestop"]).await.expect_code(0).stdout;
         let topology =
@@ -195,8 +196,8 @@ fn a_primary_that_is_stopped_hands_over_first() {
     });
 }
 
-/// The same where a mysqld that ends is expected back, so that nobody hands over: every OK is earned, another takes over at once, and the
-/// old one comes back as a replica like any other, with no marker to be lifted.
+/// With `heartbeat.exit_grace`, `prestop` does not switch over. No unacknowledged commit gets an OK, failover is
+/// immediate, and the server rejoins without `unfence`.
 #[test]
 #[ignore = "needs servers"]
 fn interleaving_08_a_busy_primary_is_stopped_in_an_orderly_way() {
@@ -205,8 +206,8 @@ fn interleaving_08_a_busy_primary_is_stopped_in_an_orderly_way() {
         let db1 = scene.cluster.host("db1");
         let said = scene.cluster.verb("db1", &["prestop"]).await.expect_code(0);
         assert!(said.stdout.contains("mysqld can be stopped"), "{said:?}");
-        // What the ladder's second rung leaves. Its agent, which holds the lease, must not take that for a fence's left-over and open it: clients
-        // that are quick would get an OK from the orderly end that no replica has earned.
+        // Simulate the second fencing step. The agent holds the lease but must not enable writes again, or the shutdown
+        // could return OK for unacknowledged commits.
         db1.execute(&["SET GLOBAL offline_mode=ON"]).await;
         wait_for("the agent leaves it closed", LIMIT, async || match db1.log_tail(Kind::Agent, usize::MAX) {
             log if log.contains("mysqld is being stopped") => Ok(()),
@@ -214,8 +215,8 @@ fn interleaving_08_a_busy_primary_is_stopped_in_an_orderly_way() {
         })
         .await;
         assert!(!db1.is_writable().await.expect("db1 answers"), "it was opened again");
-        // It closes its socket first. Where the rest takes longer than the probes' patience its agent, which cannot see whether it is
-        // read-only, ends it.
+        // Ignore the exit status. mysqld closes its socket first, and an agent that cannot verify read-only may kill
+        // it.
         db1.stop(Kind::Mysqld).await;
         let primary = scene.failed_over_from("db1").await;
         scene.returns("db1", &primary).await;

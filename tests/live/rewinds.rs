@@ -10,7 +10,7 @@ use support::{Cluster, ClusterOptions, Host, Kind, Way, Writer, WriterOptions, r
 /// Ids that the writing client does not use.
 const OWN: u64 = 1 << 60;
 
-/// Commits wait on `primary` for acknowledgements that cannot come, then its mysqld is killed. Another takes over; its name.
+/// Kills `primary` while commits await acknowledgements, and returns the new primary.
 pub(super) async fn dies_with_commits_in_flight(scene: &Scene, primary: &str) -> String {
     commits_wait(scene, primary).await;
     scene.cluster.host(primary).kill(Kind::Mysqld);
@@ -19,14 +19,14 @@ pub(super) async fn dies_with_commits_in_flight(scene: &Scene, primary: &str) ->
     next
 }
 
-/// What the host's agent has noted of its server.
+/// Reads the agent's `server.json` state file.
 fn last_seen(host: &Host) -> Result<serde_json::Value, String> {
     let note =
         std::fs::read_to_string(host.state_directory().join("server.json")).map_err(|error| error.to_string())?;
     serde_json::from_str(&note).map_err(|error| error.to_string())
 }
 
-/// Commits wait on `primary` for acknowledgements that cannot come.
+/// Cuts `primary` off from its replicas and leaves commits waiting for acknowledgements.
 pub(super) async fn commits_wait(scene: &Scene, primary: &str) {
     let cluster = &scene.cluster;
     let host = cluster.host(primary);
@@ -53,15 +53,15 @@ pub(super) async fn commits_wait(scene: &Scene, primary: &str) {
     .await;
 }
 
-/// What `host` has beyond the server of `primary`.
+/// Returns the GTIDs that `host` has executed and `primary` has not.
 pub(super) async fn beyond(cluster: &Cluster, host: &str, primary: &str) -> String {
-    // The old one first: what it has received of the new one must not count.
+    // Read `host` first, so that newly replicated transactions do not count.
     let has: String = cluster.host(host).value("SELECT @@global.gtid_executed").await;
     cluster.host(primary).value(&format!("SELECT GTID_SUBTRACT('{has}', @@global.gtid_executed)")).await
 }
 
-/// Waits until the server of `primary` has all that `host` has. A replica has applied a commit before the primary has, where that one waits
-/// for its acknowledgement yet.
+/// Waits until `primary` has all GTIDs of `host`. A replica can apply a commit while the primary still awaits its
+/// acknowledgement.
 pub(super) async fn nothing_beyond(cluster: &Cluster, host: &str, primary: &str) {
     wait_for(&format!("{host} has nothing beyond {primary}"), LIMIT, async || {
         let more = beyond(cluster, host, primary).await;
@@ -70,8 +70,7 @@ pub(super) async fn nothing_beyond(cluster: &Cluster, host: &str, primary: &str)
     .await;
 }
 
-/// Waits until the others have been told that commits of `host` were taken back. `prestart` waits 0.3 s for that; where ZooKeeper stands still
-/// for longer, it has it a moment later.
+/// Waits for the `rewound` incident of `host`. `prestart` waits only 0.3 s for that write, so it can appear later.
 async fn taken_back(cluster: &Cluster, host: &str) {
     wait_for(&format!("it is told that commits of {host} were in flight and taken back"), LIMIT, async || {
         let incidents = cluster.tree.children("incidents").await?;
@@ -94,7 +93,7 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
         assert!(running.stderr.contains("mysqld is running"), "{running:?}");
 
         let primary = dies_with_commits_in_flight(&scene, "db1").await;
-        // As if the new primary's host stood still: that is said in time, and not that the time was over.
+        // An unreachable new primary is reported as such, not as a general timeout.
         cluster.cut_mysql("db1", &primary, &Way::BOTH);
         let silent = cluster.verb("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(4).json();
         assert!(silent["cut"] == false && silent["row"] == "C7", "{silent}");
@@ -114,7 +113,7 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
         at_rest(cluster, &primary).await;
         let rows = format!("SELECT COUNT(*) FROM app.t WHERE id >= {OWN}");
         assert_eq!(cluster.host("db1").value::<u64>(&rows).await, 0);
-        // Nothing is in flight on a replica: it says so and changes nothing. It goes by the note of this life, which the agent writes beside all else.
+        // `prestart` leaves a replica unchanged. It relies on the state file, which the agent writes in the background.
         wait_for("its agent has noted that it takes no writes", LIMIT, async || {
             let note = last_seen(cluster.host("db1"))?;
             if note["wrote"].is_null() { Ok(()) } else { Err(note.to_string()) }
@@ -139,7 +138,7 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
         })
         .await;
         let extra = beyond(cluster, &primary, &next).await;
-        // No agent waits for its log.
+        // Logging is asynchronous.
         wait_for(&format!("status and the log of its agent name {extra}"), LIMIT, async || {
             let status = cluster.verb(&next, &["status"]).await.stdout;
             let log = cluster.host(&primary).log_tail(Kind::Agent, usize::MAX);
@@ -165,7 +164,7 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
     });
 }
 
-/// Two old primaries, both killed with commits in flight, come back in the same moment: none waits for the other to follow first, in vain.
+/// Two old primaries with commits in flight return together. They must not deadlock waiting for each other to rejoin.
 #[test]
 #[ignore = "needs root"]
 fn two_old_primaries_return_at_once() {
@@ -174,7 +173,7 @@ fn two_old_primaries_return_at_once() {
         let scene = Scene::start(&stage, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
         let cluster = &scene.cluster;
         let second = dies_with_commits_in_flight(&scene, "db1").await;
-        // With both replicas that are left: one of them alone might be counted on by now.
+        // The sync set may so far contain only one of the two remaining replicas.
         let whole =
             |topology: &serde_json::Value| topology["durability"]["sync"].as_array().is_some_and(|s| s.len() == 2);
         cluster.wait_for_topology("the others acknowledge", LIMIT, whole).await;
@@ -188,14 +187,14 @@ fn two_old_primaries_return_at_once() {
     });
 }
 
-/// Agent and mysqld die together, as in one container, and are started again at once: nobody has given the lease up, so the others take over only
-/// when it has run out. mysqld waits for that, though nobody has taken over yet when it is to start.
+/// The agent and mysqld die together, as in a container, and restart at once. The lease was not released, so the
+/// failover waits for it to expire. mysqld's start must wait for that failover.
 #[test]
 #[ignore = "needs root"]
 fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
     run("both_die", async |stage| {
         stage.require_namespaces();
-        // Longer than one look of `prestart`.
+        // Longer than one run of `prestart`.
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
         let scene = Scene::start(&stage, options).await;
         let cluster = &scene.cluster;
@@ -206,7 +205,7 @@ fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
         cluster.host("db1").start(Kind::Agent);
         let taken_over = async {
             let next = scene.failed_over_from("db1").await;
-            // Not before: what a dead server has sent is delivered all the same.
+            // Heal only now, or the kernel would still deliver what the dead server had sent.
             cluster.heal("db1");
             next
         };
@@ -217,8 +216,7 @@ fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
     });
 }
 
-/// mysqld is told to end without `prestop`, which answers the commits that wait, and is killed before it is through: nothing is taken back that a
-/// client may have been told of.
+/// A shutdown without `prestop` returns OK to waiting commits. They must not be rewound if mysqld is then killed.
 #[test]
 #[ignore = "needs root"]
 fn interleaving_11_an_orderly_end_that_was_cut_short_takes_nothing_back() {
@@ -232,7 +230,7 @@ fn interleaving_11_an_orderly_end_that_was_cut_short_takes_nothing_back() {
         while std::os::unix::net::UnixStream::connect(db1.socket()).is_ok() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        // It has got so far, and gets no further.
+        // Halt the shutdown after the socket has closed.
         db1.pause(Kind::Mysqld);
         wait_for("its agent has noted that it ends", LIMIT, async || {
             let note = last_seen(db1)?;
@@ -245,13 +243,13 @@ fn interleaving_11_an_orderly_end_that_was_cut_short_takes_nothing_back() {
     });
 }
 
-/// How often in the test below; `KILLS=20` for as often as was promised, which takes two minutes.
+/// Returns the number of kills. `KILLS=20` runs the full test, which takes two minutes.
 fn kills() -> usize {
     std::env::var("KILLS").map_or(4, |kills| kills.parse().expect("a number"))
 }
 
-/// A busy writer, and the primary's mysqld dies again and again; its service manager does what the shipped drop-in says: `prestart`,
-/// whatever comes of it, then the server. Each time it is back as a replica by itself: nobody decides anything, nothing is cloned.
+/// The primary is repeatedly killed under load and restarted through `prestart`, as the packaged drop-in does. It
+/// rejoins automatically each time, without a clone.
 #[test]
 #[ignore = "needs servers"]
 fn killed_again_and_again_under_a_busy_writer_it_is_back_by_itself() {
@@ -265,7 +263,7 @@ fn killed_again_and_again_under_a_busy_writer_it_is_back_by_itself() {
             scene.cluster.host(&primary).kill(Kind::Mysqld);
             let restarted = async {
                 let done = scene.cluster.may_start(&primary).await.json();
-                // At once: where it is not back, this is the reason.
+                // Print now, because this explains a failure to rejoin.
                 eprintln!("prestart on {primary}: {done}");
                 scene.cluster.start_mysqld(&primary).await;
                 Instant::now()

@@ -1,4 +1,4 @@
-//! m4: rooms.
+//! m4: zone failures.
 
 use serde_json::{Value, json};
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless};
@@ -9,8 +9,8 @@ fn in_rooms(hosts: u8, rooms: &[(&str, &str)]) -> ClusterOptions {
     rooms.iter().fold(options, |options, (host, room)| options.set(host, "zone", *room))
 }
 
-/// Three rooms, 2 + 2 + 1 hosts, each with a ZooKeeper member; the primary's room loses its power. One acknowledgement is
-/// waited for, and the replica beside the primary would be the first to give it: it is not in the sync set.
+/// Three zones have 2 + 2 + 1 hosts, each with a ZooKeeper member. The primary's zone loses power. The replica in that
+/// zone would acknowledge first, so it must not be in the sync set.
 #[test]
 #[ignore = "needs servers"]
 fn m4_the_room_of_the_primary_dies() {
@@ -23,7 +23,7 @@ fn m4_the_room_of_the_primary_dies() {
         }
         let primary = scene.failed_over_from("db1").await;
         assert_eq!(epoch(&scene.cluster).await, before + 1);
-        // The old primary last: whether db2 has received what was in flight there is known once it follows.
+        // The old primary goes last: its rewind needs db2 to be replicating again.
         for host in ["db2", "db1"] {
             scene.cluster.start_host(host, true).await;
             scene.cluster.comes_back(host, &primary, LIMIT).await;
@@ -33,8 +33,8 @@ fn m4_the_room_of_the_primary_dies() {
     });
 }
 
-/// The only replica outside the primary's room dies: the one inside joins the sync set, so that commits go on, and leaves it
-/// again when the other is back. Nobody is promoted, nothing degrades.
+/// While the only remote replica is down, the local one joins the sync set so that commits continue. The cluster
+/// neither fails over nor degrades.
 #[test]
 #[ignore = "needs servers"]
 fn the_primarys_room_steps_in_while_nobody_elsewhere_acknowledges() {
@@ -42,7 +42,7 @@ fn the_primarys_room_steps_in_while_nobody_elsewhere_acknowledges() {
         let options = in_rooms(3, &[("db1", "a"), ("db2", "a"), ("db3", "b")]);
         let scene = Scene::start(&stage, options.standalone()).await;
         let before = epoch(&scene.cluster).await;
-        // Whoever steps in has to be there before the set degrades, now after 5 s. So short a period from the start on could delay the adoption.
+        // db2 must join before the cluster degrades, now after 5 s. Setting this earlier could delay adoption.
         scene.cluster.host("db1").reload_with("degrade.check_period", "500ms");
         scene.cluster.host("db3").kill(Kind::Mysqld);
         let joined =

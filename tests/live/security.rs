@@ -1,4 +1,4 @@
-//! TLS everywhere, and secrets nowhere.
+//! Tests that all connections use TLS and that no secret leaks.
 
 use std::os::unix::fs::PermissionsExt;
 
@@ -8,7 +8,7 @@ use support::{Cluster, ClusterOptions, Kind, Stage, ask, binary, next_heartbeat,
 
 use super::rejoin::KeptRunning;
 
-/// Every connection of an agent goes over TLS, to ZooKeeper with a password besides.
+/// Enables TLS for all agent connections, and ZooKeeper authentication.
 fn secure() -> ClusterOptions {
     with_password(ClusterOptions { secure: true, ..lossless() })
 }
@@ -17,7 +17,7 @@ fn with_password(options: ClusterOptions) -> ClusterOptions {
     options.set("*", "zookeeper.auth.user", "ha").set("*", "zookeeper.auth.password", "zookeeper-secret")
 }
 
-/// Kills the primary's mysqld, waits for another, brings the old one back, and gives it its role again.
+/// Fails over from db1, restarts it and switches back.
 async fn there_and_back(scene: &Scene) {
     next_heartbeat(scene.cluster.host("db1")).await;
     let paused = scene.writer.pause_between_writes().await;
@@ -30,12 +30,11 @@ async fn there_and_back(scene: &Scene) {
     at_rest(&scene.cluster, "db1").await;
 }
 
-/// What `check` says on a host.
 async fn checked(cluster: &Cluster, host: &str) -> Value {
     cluster.verb(host, &["check", "--json"]).await.json()
 }
 
-/// What `check` says on a host, once ZooKeeper has answered whether its agent may write there.
+/// Returns the `check` report once it includes the `zookeeper-rights` rule.
 async fn checked_with_rights(cluster: &Cluster, host: &str) -> Value {
     wait_for("check has asked for the rights in ZooKeeper", LIMIT, async || {
         let report = checked(cluster, host).await;
@@ -45,13 +44,13 @@ async fn checked_with_rights(cluster: &Cluster, host: &str) -> Value {
     .await
 }
 
-/// What it says of a rule.
+/// Returns the finding for `rule`.
 fn verdict<'a>(report: &'a Value, rule: &str) -> &'a Value {
     let found = report["findings"].as_array().and_then(|all| all.iter().find(|finding| finding["rule"] == rule));
     found.unwrap_or_else(|| panic!("no rule {rule}: {report}"))
 }
 
-/// Nobody is connected without TLS, and each replica checks whom it replicates from.
+/// Asserts that all TCP connections to MySQL use TLS, and that each replica verifies its source.
 async fn assert_all_is_encrypted(cluster: &Cluster) {
     for host in &cluster.hosts {
         let plain = "SELECT COUNT(*) FROM performance_schema.threads WHERE CONNECTION_TYPE = 'TCP/IP'";
@@ -64,7 +63,7 @@ async fn assert_all_is_encrypted(cluster: &Cluster) {
     }
 }
 
-/// What is copied goes over TLS, too: in the test below.
+/// `secrets_stand_nowhere` covers cloning over TLS.
 #[test]
 #[ignore = "needs servers"]
 fn failover_and_planned_switch_over_tls() {
@@ -86,7 +85,7 @@ fn failover_and_planned_switch_over_tls() {
                 assert_eq!(found["verdict"], "pass", "{}: {found}", host.name);
             }
         }
-        // An authority that has signed nobody: said by `check`, which changes nothing.
+        // `check` reports a wrong CA.
         let stranger = support::certificates::Authority::new("stranger");
         let file = support::certificates::write(stage.folder(), "stranger.pem", &stranger.pem);
         let db3 = scene.cluster.host("db3");
@@ -101,10 +100,10 @@ fn failover_and_planned_switch_over_tls() {
     });
 }
 
-/// The passwords of the agents, recognisable, and what must not stand anywhere.
+/// The agents' passwords, which must not appear in any output.
 const SECRETS: [&str; 3] = ["agent-secret", "repl-secret", "zookeeper-secret"];
 
-/// Each of the three forms on one host.
+/// Supplies the passwords inline on db1, in files on db2 and in environment variables on db3.
 fn in_three_forms(stage: &Stage) -> ClusterOptions {
     let keys = ["mysql.password", "mysql.replication.password", "zookeeper.auth.password"];
     let mut options = secure().standalone().set("*", "log.level", "trace");
@@ -119,7 +118,7 @@ fn in_three_forms(stage: &Stage) -> ClusterOptions {
             .set("db3", key, Value::Null)
             .set("db3", &format!("{key}_env"), variable);
     }
-    // The server's own log of statements, in which MySQL masks what it knows to be a password.
+    // MySQL masks only the passwords that it recognizes, so check its statement logs too.
     options.mysqld.push("--general-log=ON".into());
     options.mysqld.push("--general-log-file=general.log".into());
     options.mysqld.push("--performance-schema-consumer-events-statements-history-long=ON".into());
@@ -134,11 +133,10 @@ fn nothing_secret(what: &str, text: &str) {
     }
 }
 
-/// Rebuilds the server of `host`. What its process list shows meanwhile of the statement, which has the agent's password and runs for as long as
-/// the copy takes.
+/// Clones `host` and returns the process list's text of the CLONE statement, which is sent with the agent's password.
 async fn rebuilt(cluster: &Cluster, host: &str) -> String {
     let server = cluster.host(host);
-    // MiB/s: slow enough to be seen, also by a test that gets no processor for a while.
+    // In MiB/s. Slow enough that even a stalled test sees the statement.
     server.execute(&["SET GLOBAL clone_max_data_bandwidth = 30"]).await;
     let shown = wait_for("the process list shows CLONE", LIMIT, async || {
         let sql = "SELECT INFO FROM performance_schema.processlist WHERE INFO LIKE 'CLONE INSTANCE%'";
@@ -211,7 +209,7 @@ fn secrets_stand_nowhere() {
                 nothing_secret(&format!("the log of {kind:?} on {name}"), &log);
             }
             let log = host.log_tail(Kind::Agent, usize::MAX);
-            // The ZooKeeper client's own lines are among them: it is the one that handles a password and logs much.
+            // The log must include the ZooKeeper client, which is verbose and handles a password.
             assert!(log.contains("DEBUG") && log.contains("sending request"), "{name} logs too little for this test");
         }
         for member in &cluster.members {
@@ -223,7 +221,8 @@ fn secrets_stand_nowhere() {
     });
 }
 
-/// With a slip in its password an agent may not write in ZooKeeper: its log says so, and `check`. (Over TLS its certificate would let it.)
+/// The log and `check` both report a wrong ZooKeeper password. TLS is off, because a client certificate would also
+/// grant write access.
 #[test]
 #[ignore = "needs servers"]
 fn a_wrong_password_for_zookeeper_is_named() {

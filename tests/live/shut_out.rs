@@ -1,4 +1,4 @@
-//! A replica's host dies for long: with an account of its own it is shut out, and another failover is possible without it.
+//! A dead replica with its own replication account is evicted, so that it cannot block a failover.
 
 use serde_json::{Value, json};
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed};
@@ -8,7 +8,7 @@ fn own_accounts() -> ClusterOptions {
     ClusterOptions { own_accounts: true, ..lossless().standalone() }
 }
 
-/// A cluster at rest in which each replica has gone over to its own account, and that is recorded.
+/// Waits until `topology` records a separate account for each replica and the cluster has settled.
 async fn each_by_its_own(scene: &Scene) {
     let recorded =
         |topology: &Value| topology["durability"]["accounts"] == json!({"db2": ["repl_db2"], "db3": ["repl_db3"]});
@@ -20,8 +20,8 @@ fn sync(expected: Value) -> impl Fn(&Value) -> bool {
     move |topology| topology["durability"]["sync"] == expected && topology["primary"].is_string()
 }
 
-/// db3's host dies; the sync set is db2 alone. Then db1's mysqld dies: db2 takes over, though nobody knows what db3 has. db3 counts
-/// for db2 again until it is shut out there too; when its host is back it follows, and joins again.
+/// After db3 is evicted, db2 can be promoted without its vote. db2 then counts db3 in the sync set until it has
+/// repeated the eviction. db3 is readmitted when it returns.
 #[test]
 #[ignore = "needs servers"]
 fn interleaving_06_a_dead_host_leaves_the_sync_set_and_the_other_alone_can_take_over() {
@@ -62,7 +62,7 @@ fn interleaving_06_a_dead_host_leaves_the_sync_set_and_the_other_alone_can_take_
     });
 }
 
-/// All replicate by one account: it cannot be locked. The dead one stays in the sync set, `status` and `check` say what that costs.
+/// A shared account cannot be locked, so the dead replica stays in the sync set. `status` and `check` report that.
 #[test]
 #[ignore = "needs servers"]
 fn interleaving_06_a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
@@ -79,7 +79,7 @@ fn interleaving_06_a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_i
             if said { Ok(()) } else { Err(status.stdout) }
         })
         .await;
-        // For 3 s: an account of its own would be locked at once, and the next heartbeat would end its stay.
+        // 3 s is enough for an eviction, which takes an account lock and one heartbeat.
         renewed(cluster, 10).await;
         let topology = cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
         assert_eq!(topology["durability"]["sync"], json!(["db2", "db3"]), "{topology}");

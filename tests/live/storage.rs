@@ -6,8 +6,8 @@ use support::{Cluster, ClusterOptions, Kind, Unread, run};
 use super::accounts::publishes_against;
 use super::unfit::both_warn;
 
-/// m1: the disk under the primary's data directory is full. Its server is fenced (at the last killed), another takes
-/// over, and it comes back as a replica once there is room.
+/// m1: the primary's data disk fills up. The server is fenced, by SIGKILL if necessary, and replaced. It rejoins once
+/// space is freed.
 #[test]
 #[ignore = "needs root"]
 fn m1_disk_full() {
@@ -23,8 +23,8 @@ fn m1_disk_full() {
     });
 }
 
-/// m1: the disk under the primary's data hangs, and with it its agent's `state_dir`. Its server is killed and cannot be gone before the disk
-/// answers: another takes over meanwhile, and it follows afterwards.
+/// m1: the disk with the primary's data and `state_dir` hangs. The killed mysqld cannot exit until the disk responds.
+/// The failover must not wait for that, and the server later rejoins.
 #[test]
 #[ignore = "needs root"]
 fn m1_disk_hangs() {
@@ -42,7 +42,7 @@ fn m1_disk_hangs() {
     });
 }
 
-/// Puts the data of the first primary and its agent's `state_dir` on one file system, as they mostly are (`/var/lib`).
+/// Moves the initial primary's data and `state_dir` to one file system, as is usual under `/var/lib`.
 async fn put_on_one_disk(cluster: &Cluster, name: &str) {
     let host = cluster.host(name);
     host.stop(Kind::Mysqld).await;
@@ -58,13 +58,13 @@ async fn put_on_one_disk(cluster: &Cluster, name: &str) {
     host.run(&["sh", "-c", &script]);
     cluster.start_mysqld(name).await;
     for replica in cluster.hosts.iter().filter(|host| host.name != name) {
-        // It may have given up trying.
+        // The IO thread may have run out of retries.
         replica.execute(&["START REPLICA"]).await;
         cluster.wait_for_replica(&replica.name, name).await;
     }
 }
 
-/// The one that would be promoted first has a disk that is nearly full: that is said, and another leads.
+/// The preferred candidate's disk is nearly full. That is reported, and another replica is promoted.
 #[test]
 #[ignore = "needs root"]
 fn a_nearly_full_disk_leaves_the_role_to_another() {
@@ -81,8 +81,8 @@ fn a_nearly_full_disk_leaves_the_role_to_another() {
     });
 }
 
-/// The disk under every agent's `state_dir` is full, the primary's first of all, and then that one is read-only: no role changes for that,
-/// the primary's agent can be restarted, and a failover goes its way.
+/// Every `state_dir` is full, and the primary's then becomes read-only. No role changes, and agent restarts and
+/// failover still work.
 #[test]
 #[ignore = "needs root"]
 fn state_dir_full() {
@@ -96,12 +96,12 @@ fn state_dir_full() {
         let db1 = scene.cluster.host("db1");
         db1.stop(Kind::Agent).await;
         db1.start(Kind::Agent);
-        // 4.5 s: longer than the lease that was left behind lasts (3 s).
+        // 4.5 s outlasts the inherited 3 s lease.
         renewed(&scene.cluster, 15).await;
         db1.stop(Kind::Agent).await;
         scene.cluster.protect_state_disk("db1");
         db1.start(Kind::Agent);
-        // An agent that did not come back would leave this to the next primary's.
+        // If the agent failed to start, these renewals would come from a new primary.
         renewed(&scene.cluster, 3).await;
         assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
         db1.kill(Kind::Mysqld);
@@ -110,8 +110,8 @@ fn state_dir_full() {
     });
 }
 
-/// The disk under every agent's `state_dir` hangs: leases are renewed, the primary that loses ZooKeeper is fenced in time, and another
-/// takes over. The old one follows once it goes on.
+/// With every `state_dir` hung, lease renewal, timely fencing and failover still work. The old primary rejoins once its
+/// disk recovers.
 #[test]
 #[ignore = "needs root"]
 fn state_dir_hangs() {
@@ -132,8 +132,8 @@ fn state_dir_hangs() {
     });
 }
 
-/// The reader of every agent's log hangs, as the journal does when its disk hangs: leases are renewed, a primary that loses ZooKeeper is
-/// fenced in time, another takes over, and the old one follows.
+/// Every agent's log reader hangs, like journald on a hung disk. Lease renewal, timely fencing, failover and rejoin
+/// still work.
 #[test]
 #[ignore = "needs root"]
 fn nobody_reads_the_log() {
@@ -142,7 +142,7 @@ fn nobody_reads_the_log() {
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         let _unread: Vec<Unread> = cluster.hosts.iter().map(|host| Unread::at(&host.log(Kind::Agent))).collect();
         let scene = Scene::of(cluster).await;
-        // 4.5 s: longer than a lease lasts (3 s).
+        // 4.5 s outlasts the 3 s lease.
         renewed(&scene.cluster, 15).await;
         scene.cluster.cut_zookeeper("db1");
         let primary = scene.failed_over_from("db1").await;

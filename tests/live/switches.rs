@@ -1,4 +1,4 @@
-//! Planned switches.
+//! Tests switchovers.
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
@@ -8,12 +8,12 @@ use support::{Cluster, ClusterOptions, Host, Kind, run, wait_for};
 
 use super::unfit::both_tell;
 
-/// An application's session that nobody uses at the moment, as its pool keeps it.
+/// Opens an idle application connection, like one in a pool.
 pub(super) async fn idle_client(host: &Host) -> Conn {
     wait_for(&format!("{} lets a client in", host.name), LIMIT, async || host.connect(true).await).await
 }
 
-/// Waits until it has ended: kept open it would go on refusing writes, and its application look for no other server.
+/// Waits until `client` is disconnected. Otherwise its application would keep writing to a read-only server.
 pub(super) async fn sees_its_end(mut client: Conn) {
     wait_for("a client's session from before has ended", LIMIT, async || match client.ping().await {
         Ok(()) => Err("it is open".to_owned()),
@@ -22,7 +22,7 @@ pub(super) async fn sees_its_end(mut client: Conn) {
     .await;
 }
 
-/// The old primary alone can acknowledge to the new one. To and fro, each time as soon as writes go on.
+/// Only the old primary can acknowledge the new one's commits. Each switchover starts as soon as writes resume.
 #[test]
 #[ignore = "needs servers"]
 fn planned_switches_in_a_set_of_two() {
@@ -36,7 +36,7 @@ fn planned_switches_in_a_set_of_two() {
     });
 }
 
-/// To db2 and back, by name and by choice, under a writer.
+/// Switches to db2 and back while a client writes.
 #[test]
 #[ignore = "needs servers"]
 fn planned_switch_to_and_fro() {
@@ -49,10 +49,10 @@ fn planned_switch_to_and_fro() {
         let client = idle_client(db1).await;
         let told = db1.log_tail(Kind::Agent, usize::MAX).lines().count();
         scene.cluster.verb("db3", &["promote", "db2"]).await.expect_code(0);
-        // At once: the old primary is on its way back, which is no problem.
+        // `status` is healthy even while the old primary is still rejoining.
         scene.cluster.verb("db3", &["status"]).await.expect_code(0);
         at_rest(&scene.cluster, "db2").await;
-        // It was closed for the switch: a fence on its way back could only kill it.
+        // The switchover already disabled writes, so a fence could only kill mysqld needlessly.
         let log = db1.log_tail(Kind::Agent, usize::MAX);
         let fence = log.lines().skip(told).find(|line| line.contains("event=\"fencing\""));
         assert_eq!(fence, None, "{log}");
@@ -72,10 +72,10 @@ fn planned_switch_to_and_fro() {
             let total: f64 = record["phases"].as_object().expect("phases").values().filter_map(Value::as_f64).sum();
             let published = record["phases"]["published"].as_f64().expect("a number");
             let stopped = record["writes_stopped_ms"].as_f64().expect("a heartbeat is known");
-            // All hosts of the test have one clock; the last heartbeat came before read-only.
+            // The test hosts share one clock, and the last heartbeat precedes read-only.
             assert!(stopped >= total - published && stopped < 60_000.0, "{record}");
         }
-        // What the next one may be expected to take, and whether a failover would succeed.
+        // The dry run reports the expected duration and failover readiness.
         let plan = scene.cluster.verb("db3", &["promote", "--dry-run"]).await.expect_code(0);
         for part in [
             "no session would block super_read_only on db1",
@@ -97,14 +97,14 @@ fn planned_switch_to_and_fro() {
     });
 }
 
-/// The target is behind: nothing is touched, the old primary takes writes all the while.
+/// If the target lags, nothing changes and the primary stays writable.
 #[test]
 #[ignore = "needs servers"]
 fn planned_switch_whose_target_is_behind() {
     run("switch_target_behind", async |stage| {
         let scene = Scene::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
-        // Receives (and acknowledges), but applies nothing.
+        // db2 still receives and acknowledges, but applies nothing.
         let db2 = scene.cluster.host("db2");
         db2.execute(&["STOP REPLICA SQL_THREAD"]).await;
         let refused = scene.cluster.verb("db1", &["promote", "db2", "--timeout", "4s"]).await;
@@ -118,8 +118,8 @@ fn planned_switch_whose_target_is_behind() {
     });
 }
 
-/// Somebody sits on a lock that read-only would have to wait for: named, nothing is touched, nobody's writes are held up; and once the
-/// lock is given back the switch goes on, however long that took.
+/// A session whose lock would block read-only is reported, and writes continue. The switchover proceeds once the lock
+/// is released.
 #[test]
 #[ignore = "needs servers"]
 fn planned_switch_waits_for_a_lock_on_the_primary_and_names_its_holder() {
@@ -129,7 +129,7 @@ fn planned_switch_waits_for_a_lock_on_the_primary_and_names_its_holder() {
         let before = epoch(cluster).await;
         let db1 = cluster.host("db1");
         db1.execute(&["CREATE TABLE app.locked (id INT PRIMARY KEY)"]).await;
-        // Ended by us, once the plan has named them.
+        // The test kills these after the dry run has reported them.
         let long = ["CREATE TABLE app.slow AS SELECT SLEEP(600) AS n", "INSERT INTO app.locked SELECT 1 + SLEEP(600)"];
         let (mut sessions, mut under_way) = (Vec::new(), Vec::new());
         for statement in long {
@@ -175,8 +175,8 @@ fn planned_switch_waits_for_a_lock_on_the_primary_and_names_its_holder() {
     });
 }
 
-/// A read lock holds the heartbeat up, so that the target looks as if it were behind: who holds the lock is named, by `promote` and by
-/// `check`, and not the target.
+/// A read lock blocks the heartbeat, so the target appears to lag. `promote` and `check` must blame the lock holder
+/// instead.
 #[test]
 #[ignore = "needs servers"]
 fn planned_switch_under_a_read_lock_names_its_holder() {
@@ -202,7 +202,7 @@ fn planned_switch_under_a_read_lock_names_its_holder() {
     });
 }
 
-/// In its present state for longer than an ordinary statement's moment, as the server rounds it.
+/// Waits until the process list shows `session` in its current state for at least 2 s.
 async fn sits(cluster: &Cluster, session: u32) {
     let sql = format!("SELECT TIME >= 2 FROM performance_schema.processlist WHERE ID = {session}");
     wait_for("the session has been idle for a while", LIMIT, async || {

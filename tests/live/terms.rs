@@ -1,4 +1,5 @@
-//! `failover.durability` and `failover.sync_replicas` of a running cluster: the file proposes, the primary records.
+//! Tests changing `failover.durability` and `failover.sync_replicas` at runtime. A change takes effect once the primary
+//! records it.
 
 use serde_json::Value;
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless};
@@ -10,7 +11,7 @@ fn reload(cluster: &Cluster, hosts: &[&str], key: &str, value: impl Into<Value> 
     }
 }
 
-/// Waits until `status` names what the file of `host` asks for.
+/// Waits until `status` reports that `host` is configured with `asked`.
 async fn status_names(cluster: &Cluster, host: &str, asked: &str) {
     let words = format!("{host} {asked}");
     wait_for(&format!("status says '{words}'"), LIMIT, async || {
@@ -37,7 +38,7 @@ fn k(count: u64) -> impl Fn(&Value) -> bool {
     move |topology| topology["durability"]["sync_replicas"] == count && topology["durability"]["degraded"] == false
 }
 
-/// 1 → 2 → 1 under load. With 2, the primary and a replica die at one stroke, and the other replica alone has everything.
+/// Changes the ack count from 1 to 2 and back. With 2, losing the primary and one replica together loses no write.
 #[test]
 #[ignore = "needs servers"]
 fn sync_replicas_are_raised_and_lowered_while_clients_write() {
@@ -60,7 +61,7 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
         }
         drop(paused);
         cluster.wait_for_topology("db2 alone takes over", LIMIT, |topology| topology["primary"] == "db2").await;
-        // The old primary last: whether db3 has received what was in flight there is known once it follows.
+        // The old primary goes last: its rewind needs db3 to be replicating again.
         for host in ["db3", "db1"] {
             cluster.comes_back(host, "db2", LIMIT).await;
         }
@@ -78,7 +79,7 @@ fn sync_replicas_are_raised_and_lowered_while_clients_write() {
     });
 }
 
-/// `lossless` is given up once nobody's file asks for it, and comes back as it was.
+/// The cluster leaves `lossless` mode only once every agent is configured for `async`.
 #[test]
 #[ignore = "needs servers"]
 fn lossless_becomes_async_and_lossless_again_while_clients_write() {

@@ -1,11 +1,10 @@
-//! Replicas that follow and are not to be trusted with the role: none of them is promoted, and each is named with its reason.
+//! Ineligible replicas are not promoted, and each is reported with its reason.
 
 use serde_json::json;
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, says};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
-/// Waits until `status` and `promote --dry-run` tell of each of these servers what speaks against it, and the latter knows nobody who
-/// could take over.
+/// Waits until `status` and `promote --dry-run` report each reason in `against`, and no candidate remains.
 async fn nobody_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
     wait_for(&format!("all reasons are told: {against:?}"), LIMIT, async || {
         let status = cluster.verb("db3", &["--json", "status"]).await.json();
@@ -23,12 +22,12 @@ async fn nobody_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
     .await;
 }
 
-/// Waits until `status` has it among what is wrong, and `promote --dry-run` as what speaks against this server.
+/// Waits until `status` lists `why` as a problem of `host`, and `promote --dry-run` rejects `host` for it.
 pub(super) async fn both_tell(cluster: &Cluster, host: &str, why: &str) {
     both_have(cluster, host, "problems", &format!("{host}: "), why).await;
 }
 
-/// The same of what keeps a server from the role only while another could take it: `status` has that among its warnings.
+/// Like `both_tell`, for warnings. Those exclude a server only while another candidate exists.
 pub(super) async fn both_warn(cluster: &Cluster, host: &str, why: &str) {
     both_have(cluster, host, "warnings", &format!("{host} has an eligibility problem: "), why).await;
 }
@@ -49,8 +48,8 @@ async fn both_have(cluster: &Cluster, host: &str, list: &str, begins: &str, why:
     .await;
 }
 
-/// The operator's word that nothing is missing on db3, whose filter has left nothing out. It counts on a replica alone, once the filter is
-/// gone, and for the next agent as well.
+/// Tests `rejoin --data-complete` on db3, whose filter skipped nothing. It works only on a replica without filters, and
+/// survives an agent restart.
 async fn data_is_said_to_be_complete(cluster: &Cluster, primary: &str) {
     let (db3, say) = (cluster.host("db3"), ["rejoin", "--data-complete"]);
     let on_primary = cluster.verb(primary, &say).await.expect_code(5);
@@ -85,16 +84,15 @@ async fn data_is_said_to_be_complete(cluster: &Cluster, primary: &str) {
     .await;
 }
 
-/// Restarts a killed mysqld with a `server_uuid` of its own making, as where `auto.cnf` was lost.
+/// Deletes `auto.cnf` and restarts a killed mysqld, which generates a new `server_uuid`.
 async fn start_with_another_uuid(cluster: &Cluster, host: &str) {
     let file = cluster.host(host).data_directory().join("auto.cnf");
     cluster.host(host).run(&["rm", file.to_str().expect("a path in UTF-8")]);
     cluster.start_mysqld(host).await;
 }
 
-/// One replica applies with a delay, one has a filter, one several sources. With the primary lost nobody takes over; nor does the
-/// third when it is mended, but then runs a newer version than the others, until that is meant. All follow it then, and the delay stays.
-/// In the end the old primary, a good replica meanwhile, has another `server_uuid` than before, and the filter is taken away.
+/// Replicas with a delay, a filter or several sources are not promoted. A newer version needs `--allow-newer`, and the
+/// delay survives the source change. Also covers a changed `server_uuid` and a removed filter.
 #[test]
 #[ignore = "needs servers"]
 fn replicas_that_are_not_to_be_trusted_are_not_promoted() {
@@ -111,7 +109,7 @@ fn replicas_that_are_not_to_be_trusted_are_not_promoted() {
         nobody_could_lead(cluster, &[delay, filters, ("db4", "channels (sales)")]).await;
         let refused = cluster.verb("db1", &["promote", "db2"]).await.expect_code(5);
         assert!(refused.stdout.contains(delay.1) || refused.stderr.contains(delay.1), "{refused:?}");
-        // What db3 has acknowledged could not be had from it whole.
+        // Because of its filter, db3 could not supply everything that it acknowledges.
         let left = |topology: &serde_json::Value| topology["durability"]["sync"] == json!(["db2", "db4"]);
         cluster.wait_for_topology("db3 has left the sync set", LIMIT, left).await;
 
@@ -152,7 +150,7 @@ fn replicas_that_are_not_to_be_trusted_are_not_promoted() {
         assert_eq!(epoch(cluster).await, before, "somebody was promoted");
         cluster.start_mysqld("db4").await;
         cluster.wait_for_topology("the last writer has its role back", LIMIT, |it| it["primary"] == "db4").await;
-        // Refused until another acknowledges again.
+        // `rejoin` is refused until another replica acknowledges again.
         wait_for("db1 may follow anew", LIMIT, async || {
             let done = cluster.verb("db1", &["rejoin"]).await;
             if done.code == 0 { Ok(()) } else { Err(format!("{done:?}")) }
@@ -167,8 +165,8 @@ fn replicas_that_are_not_to_be_trusted_are_not_promoted() {
     });
 }
 
-/// One replica is never to be promoted, and one keeps no binary log of what it applies, so that nobody could follow it: with the primary lost
-/// nobody takes over until that is back.
+/// One replica has priority 0, and the other cannot be a source without `log_replica_updates`. The cluster waits for
+/// the failed primary to return.
 #[test]
 #[ignore = "needs servers"]
 fn who_is_never_to_lead_and_who_could_not_be_followed_are_not_promoted() {

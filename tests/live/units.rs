@@ -1,4 +1,4 @@
-//! mysqld under systemd: a real one, with the shipped drop-ins, in namespaces of the host (`support::systemd`).
+//! Runs mysqld with the packaged drop-ins under a real systemd in the host's namespaces (`support::systemd`).
 
 use std::time::{Duration, Instant};
 
@@ -7,11 +7,11 @@ use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, Stage, Systemd, next_he
 
 use super::rewinds::{commits_wait, nothing_beyond};
 
-/// Longer than the agent waits after a start of the unit before it tries the next (10 s, some of which have gone by), and its looks take.
+/// Longer than the agent's 10 s delay between unit starts, plus the time for its checks.
 const STARTED_BY_THEN: Duration = Duration::from_secs(12);
-/// So often systemd starts a unit in a row, by [`START_LIMIT`].
+/// `StartLimitBurst` in [`START_LIMIT`].
 const LIMIT_OF_STARTS: u32 = 2;
-/// One start in two seconds, as by default (five within ten), and reached sooner.
+/// The same rate as systemd's default of five starts in ten seconds, but reached sooner.
 const START_LIMIT: &str = "[Unit]\nStartLimitIntervalSec=4\nStartLimitBurst=2\n";
 
 /// A cluster in which systemd runs the mysqld of db1, with these drop-ins.
@@ -23,7 +23,7 @@ async fn under_systemd(stage: &Stage, options: ClusterOptions, drop_ins: &[&str]
     let db1 = cluster.host("db1");
     db1.stop(Kind::Mysqld).await;
     let systemd = Systemd::start(db1, &folder).await;
-    // First: with what is installed below systemd reads this, too.
+    // Write this first, so that systemd loads it with the drop-ins below.
     let own = folder.join(format!("{}.d", Systemd::UNIT));
     std::fs::create_dir_all(&own).expect("a folder for drop-ins can be made");
     std::fs::write(own.join("start-limit.conf"), START_LIMIT).expect("it can be written");
@@ -41,8 +41,8 @@ async fn repaired(cluster: &Cluster, host: &str) -> Vec<String> {
     of_host.filter_map(|incident| incident["detail"].as_str().map(str::to_owned)).collect()
 }
 
-/// `check` on what ends and starts mysqld. Of the two drop-ins only the one for its stops is installed; over TCP nothing leads to the process that
-/// a fence may have to kill.
+/// `check` must report the missing `prestart` drop-in, and that a TCP connection does not identify the process that a
+/// fence may have to kill.
 async fn check_names_what_is_missing(cluster: &Cluster) {
     let check = cluster.verb("db1", &["check", "--json"]).await;
     let expected = [("mysqld-process", "pass"), ("advertise", "pass"), ("prestop", "pass"), ("prestart", "warn")];
@@ -57,7 +57,7 @@ async fn check_names_what_is_missing(cluster: &Cluster) {
     assert!(check.has_finding("mysqld-process", "fail"), "{check:?}");
 }
 
-/// `mysql.service_unit`: a mysqld that a fence has killed is started again by its unit, one that was ended otherwise is not.
+/// With `mysql.service_unit`, the agent restarts a mysqld that a fence killed, but not one killed externally.
 #[test]
 #[ignore = "needs root"]
 fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
@@ -68,15 +68,15 @@ fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
         let cluster = &scene.cluster;
         check_names_what_is_missing(cluster).await;
         let db1 = cluster.host("db1");
-        // Between two commits: one in flight may come back as a transaction of its own, and then it rightly stays out.
+        // Stop between commits. One in flight could become errant and prevent the rejoin.
         next_heartbeat(db1).await;
         let paused = scene.writer.pause_between_writes().await;
-        // It does not answer, and is killed.
+        // The fence kills the unresponsive mysqld.
         systemd.ctl(&["kill", "--kill-whom=main", "-s", "STOP", Systemd::UNIT]);
         drop(paused);
         let primary = scene.failed_over_from("db1").await;
         wait_for("db1 is started by its unit", LIMIT, async || match systemd.property("ActiveState").as_str() {
-            // Never writable, whenever it is looked at.
+            // It must come up read-only.
             "active" if !db1.is_writable().await? => Ok(()),
             state => Err(format!("{state}: {}", db1.log_tail(Kind::Agent, 5))),
         })
@@ -87,7 +87,7 @@ fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
             told.iter().any(|told| told.contains("stopped by a fence") && told.contains(Systemd::UNIT)),
             "{told:?}"
         );
-        // Now the same server is ended by another hand: it stays down, though systemd says of its unit what it said before.
+        // After an external kill the server stays down, although the unit's state is the same.
         systemd.ctl(&["kill", "--kill-whom=main", "-s", "KILL", Systemd::UNIT]);
         let since = Instant::now();
         wait_for("it would have been started by now", LIMIT, async || match since.elapsed() {
@@ -98,16 +98,16 @@ fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
         assert_eq!(systemd.property("ActiveState"), "failed");
         systemd.ctl(&["start", Systemd::UNIT]);
         at_rest(cluster, &primary).await;
-        // A copy ends with mysqld's own restart, or with its end where nobody is asked for that: then the agent starts its unit.
+        // After a clone, mysqld restarts itself or, without a supervisor, exits. The agent then starts the unit.
         cluster.verb("db1", &["rejoin", "--clone"]).await.expect_code(0);
         at_rest(cluster, &primary).await;
         scene.end().await;
     });
 }
 
-/// Cut off from everything with commits waiting, the fence ends mysqld, and systemd starts it again at once, where nobody can be
-/// asked: started it would commit them and need a rebuild. The shipped drop-in keeps it down, past systemd's limit of starts, until the
-/// others can be asked; then `prestart` takes them back and it follows.
+/// A fence kills an isolated primary with commits in flight. An immediate restart would commit them and require a
+/// clone. The drop-in keeps mysqld down, without hitting systemd's start limit, until the cluster is reachable.
+/// `prestart` then rewinds it and it rejoins.
 #[test]
 #[ignore = "needs root"]
 fn a_fenced_primary_that_nobody_can_be_asked_about_is_kept_down_until_it_can() {

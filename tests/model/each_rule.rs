@@ -1,4 +1,4 @@
-//! One rule is missing, and a promise is broken: the test for the rule, and for the model. `--nocapture` prints the way.
+//! Each test disables one rule and expects a violated guarantee. `--nocapture` prints the counterexample.
 
 use crate::promises::{HEALS, NOTHING_LOST, ONE_WRITER};
 use crate::rules::{Delay, Faults, Rule, Scope, Slow};
@@ -20,14 +20,14 @@ fn self_fence() {
     needs(Rule::SelfFence, ONE_WRITER, Scope::small());
 }
 
-/// The holder counts from the answer, the others from the landing.
+/// The holder counts the TTL from the reply, while the others count it from the write.
 #[test]
 #[ignore = "slow"]
 fn lease_counted_from_sending() {
     needs(Rule::LeaseFromSending, ONE_WRITER, Scope { delay: Delay::Answer, ..Scope::small() });
 }
 
-/// Holder and waiters count the same T on clocks of different rates.
+/// The holder and the others count the same TTL on clocks that run at different rates.
 #[test]
 #[ignore = "slow"]
 fn drift() {
@@ -40,7 +40,7 @@ fn waiting_for_the_old_lease() {
     needs(Rule::WaitOldLease, ONE_WRITER, Scope::small());
 }
 
-/// One vote of S is taken for enough; the other member has acknowledged.
+/// One vote is accepted as a quorum, but the other member of the sync set acknowledged the write.
 #[test]
 #[ignore = "slow"]
 fn quorum_of_votes() {
@@ -72,15 +72,15 @@ fn interleaving_02_a_winner_that_never_opened_releases() {
     needs(Rule::ReleaseOpenedOnly, ONE_WRITER, Scope { epochs: 3, faults: 2, ..Scope::small() });
 }
 
-/// Row P3: the variable reads ON while commits still end.
+/// Rule P3: `super_read_only` already reads ON while commits are still completing.
 #[test]
 #[ignore = "slow"]
 fn release_only_when_read_only_has_come() {
     needs(Rule::ReleaseProven, ONE_WRITER, switches());
 }
 
-/// A winner that opened, took a write and lost its lease before it removed its lock counts as the last writer with a
-/// vote from before the write.
+/// A winner accepts a write and loses its lease before deleting its vote. That stale vote then counts as the last
+/// writer's.
 #[test]
 #[ignore = "slow"]
 fn interleaving_03_votes_of_an_earlier_version() {
@@ -93,9 +93,9 @@ fn interleaving_03_unfreezing_with_a_vote_left() {
     needs(Rule::UnfreezeWithoutLock, NOTHING_LOST, Scope::small());
 }
 
-/// The member sends its vote; the primary renews after all and opens again (row P6, which does not write `topology`); the
-/// member sees no lock of its own, follows and acknowledges; now the vote lands, under the version it was made for, and
-/// counts without the write. Hence the vote's transaction has to check `topology` *and* `lease`.
+/// While a vote is in flight, the primary renews and enables writes again (rule P6, which does not write `topology`).
+/// The voter does not see its vote, resumes replication and acknowledges a write. The vote then arrives and counts
+/// without that write. A vote must therefore check both `topology` and `lease`.
 #[test]
 #[ignore = "slow"]
 fn interleaving_03_a_vote_that_lands_after_the_primary_is_back() {
@@ -124,14 +124,14 @@ fn power() -> Scope {
     Scope { relay: true, kinds: Faults { power: true, ..NO_FAULTS }, ..Scope::small() }
 }
 
-/// It votes with what is left.
+/// A member votes with only the transactions that survived a power failure.
 #[test]
 #[ignore = "slow"]
 fn interleaving_07_a_vote_from_another_life() {
     needs(Rule::KnownLife, NOTHING_LOST, power());
 }
 
-/// It is counted on again before it has what it had lost.
+/// A member's vote counts again before it has received the transactions that it lost.
 #[test]
 #[ignore = "slow"]
 fn interleaving_07_counted_on_again_too_early() {
@@ -156,7 +156,7 @@ fn interleaving_19_undo_takes_master_first() {
     needs(Rule::UndoTakesMaster, ONE_WRITER, switches());
 }
 
-/// A claim that its sender has given up lands all the same: nobody else can claim while the node is there.
+/// A claim is applied after it has timed out. Its `master` node blocks all other claims.
 #[test]
 #[ignore = "slow"]
 fn interleaving_20_an_ambiguous_claim_lands_late() {
@@ -177,7 +177,7 @@ fn interleaving_06_certain_before_it_is_removed() {
     needs(Rule::CertainBeforeRemoving, NOTHING_LOST, sync_changes());
 }
 
-/// What the removed member alone has acknowledged is on nobody in the new S.
+/// No member of the new sync set has the writes that only the removed member acknowledged.
 #[test]
 #[ignore = "slow"]
 fn interleaving_05_a_floor_with_every_removal() {
@@ -190,8 +190,8 @@ fn interleaving_18_enabling_on_a_stale_read() {
     needs(Rule::IntentBeforeEnabling, NOTHING_LOST, sync_changes());
 }
 
-/// A member of the carried-over S that follows a winner acknowledges before the winner is named: the S that is recorded
-/// then must not lose it.
+/// A member of the inherited sync set can acknowledge the winner's commits before `topology` names the winner. The new
+/// sync set must keep that member.
 #[test]
 #[ignore = "slow"]
 fn the_new_s_keeps_who_may_acknowledge_already() {

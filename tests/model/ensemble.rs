@@ -1,11 +1,11 @@
-//! What ZooKeeper does with a transaction, and what its sender makes of the answer.
+//! Models ZooKeeper transactions and how agents handle the replies.
 
 use crate::role::last_writer;
 use crate::rules::{Delay, Rule, Scope, Slow};
 use crate::time;
 use crate::world::{Held, Kind, Lease, Lock, Mode, Request, Server, World, bit};
 
-/// An agent sends a transaction made from what ZooKeeper holds now.
+/// Sends a transaction based on ZooKeeper's current state.
 pub(crate) fn send(scope: &Scope, next: &mut World, server: Server, kind: Kind) {
     let (lands_at_once, answered_at_once) = match (scope.delay, &kind) {
         (Delay::Only(Slow::Renewals), Kind::Renew { .. })
@@ -26,7 +26,7 @@ pub(crate) fn send(scope: &Scope, next: &mut World, server: Server, kind: Kind) 
     }
 }
 
-/// The transaction under way gets there.
+/// Delivers the pending transaction to ZooKeeper.
 pub(crate) fn land(scope: &Scope, world: &World, server: Server) -> Option<World> {
     world.host(server).request.as_ref().filter(|request| request.landed.is_none())?;
     let mut next = world.clone();
@@ -37,7 +37,7 @@ pub(crate) fn land(scope: &Scope, world: &World, server: Server) -> Option<World
 fn land_now(scope: &Scope, next: &mut World, server: Server) {
     let Some(request) = next.host_mut(server).request.take() else { return };
     let done = commit(scope, next, server, &request);
-    // An agent looks at the locks themselves, whatever the answer.
+    // Agents read the vote nodes and ignore the reply to a vote.
     if !matches!(request.kind, Kind::Vote { .. }) {
         next.host_mut(server).request = Some(Request { landed: Some(done), ..request });
     }
@@ -52,7 +52,7 @@ pub(crate) fn land_late(scope: &Scope, world: &World, server: Server) -> Option<
     Some(next)
 }
 
-/// All or nothing.
+/// Applies a transaction atomically. Returns whether it succeeded.
 fn commit(scope: &Scope, world: &mut World, server: Server, request: &Request) -> bool {
     match &request.kind {
         Kind::Renew { opened } => renew(scope, world, server, request, *opened),
@@ -63,7 +63,7 @@ fn commit(scope: &Scope, world: &mut World, server: Server, request: &Request) -
     }
 }
 
-/// `LeaseKeeper::renew`: `master` is there, `lease` as our last write left it.
+/// Models `LeaseKeeper::renew`: `master` must exist, and `lease` must be unchanged since our last write.
 fn renew(scope: &Scope, world: &mut World, server: Server, request: &Request, opened: bool) -> bool {
     let own = match scope.keeps(Rule::RenewOwnVersion) {
         true => world.tree.master == Some(server) && request.lease,
@@ -84,7 +84,7 @@ fn write_lease(world: &mut World, lease: Lease) {
     world.lease_changed();
 }
 
-/// Row R8. The lock says under which version of `topology` it was made.
+/// Rule R8. The vote records the `topology` version that it is based on.
 fn vote(scope: &Scope, world: &mut World, server: Server, request: &Request, received: u8, frozen_for: u8) -> bool {
     if scope.keeps(Rule::VoteChecksLease) && !(request.topology && request.lease) {
         return false;
@@ -95,7 +95,7 @@ fn vote(scope: &Scope, world: &mut World, server: Server, request: &Request, rec
     true
 }
 
-/// Row R14: every counted lock as it was, `topology` and `lease` at the versions seen.
+/// Rule R14: the counted votes, `topology` and `lease` must be unchanged.
 fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, epoch: u8, opened: bool) -> bool {
     let fresh = request.topology && request.locks && request.lease;
     if !fresh && scope.keeps(Rule::OneClaim) {
@@ -103,12 +103,12 @@ fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, ep
     }
     let floor = world.host(server).executed;
     let tree = &mut world.tree;
-    // `changes::claimed`: the last writer stays until somebody else has opened.
+    // As in `changes::claimed`, the last writer changes only when another server records `opened`.
     tree.last_writer = last_writer(scope, tree);
     tree.epoch = epoch;
     tree.primary = None;
     tree.floor = floor;
-    // What it was counted on for is in the floor.
+    // The floor now covers everything that this server acknowledged.
     tree.known |= bit(server);
     tree.master = Some(server);
     world.topology_changed();
@@ -116,7 +116,7 @@ fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, ep
     true
 }
 
-/// The failsafe's transaction: same epoch, `topology` and `lease` as they were, `master` created anew.
+/// Failsafe: recreates `master` in the same epoch if `topology` and `lease` are unchanged.
 fn take_back(scope: &Scope, world: &mut World, server: Server, request: &Request) -> bool {
     let fresh = request.topology && request.lease;
     if (!fresh || world.tree.master.is_some()) && scope.keeps(Rule::TakeBackVersion) {
@@ -143,7 +143,7 @@ fn remove(scope: &Scope, world: &mut World, request: &Request, member: Server, f
     true
 }
 
-/// The answer, or what reading back says: the same to an agent, only later.
+/// Delivers the reply. Reading the result back after a lost reply is equivalent to a late reply.
 pub(crate) fn answer(scope: &Scope, world: &World, server: Server) -> Option<World> {
     world.host(server).request.as_ref()?.landed?;
     let mut next = world.clone();
@@ -163,7 +163,7 @@ fn answer_now(scope: &Scope, next: &mut World, server: Server) {
                 held.opened |= opened;
             }
         }
-        // What was taken from us is known to be: `Renewal::Lost`. With the failsafe, `topology` is looked at first.
+        // `Renewal::Lost`. With the failsafe, the agent checks `topology` before it gives up the lease.
         (Kind::Renew { .. }, false) if !scope.failsafe => lose(host),
         (Kind::Claim { epoch, opened, .. }, true) => host.held = Some(Held { epoch, opened, left }),
         (Kind::TakeBack { epoch }, true) => host.held = Some(Held { epoch, opened: true, left }),
@@ -171,7 +171,7 @@ fn answer_now(scope: &Scope, next: &mut World, server: Server) {
     }
 }
 
-/// The lease is certainly ours no more.
+/// Drops a lease that is known to be lost, and disables writes.
 pub(crate) fn lose(host: &mut crate::world::Host) {
     host.held = None;
     host.opening = false;

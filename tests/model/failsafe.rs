@@ -1,20 +1,23 @@
-//! Model checks of the failsafe (`docs/protocol.md#failsafe`).
+//! Model checks of the failsafe (`docs/protocol.md#failsafe`). S is the sync set, k the ack count, T the lease TTL and
+//! P the failsafe window.
 //!
-//! **It passes, with the conditions below.** The idea stands: a heartbeat sent at t and acknowledged by k members of S proves that
-//! those had not stopped their IO threads at t; a quorum has |S| − k + 1 votes of members that have, so one of those k is among
-//! them, and it stopped after t. A primary that stays writable until t + P − drift is read-only before a winner opens that
-//! waited P after its quorum was frozen. The search is complete for the bounds here (T = P = 2 ticks; T = 3, P = 2), and each
-//! condition that could be left out of the model is left out in a test below, with what happens then.
+//! If k members of S acknowledge a heartbeat sent at time t, their IO threads were running at t. A quorum consists of
+//! |S| − k + 1 members with stopped IO threads, so it includes one that stopped after t. The old primary is then
+//! read-only by t + P − drift. A winner that waits P after its quorum stopped therefore enables writes later.
 //!
-//! # The rule that passes
+//! The search is exhaustive for T = P = 2 ticks and for T = 3, P = 2. It passes under the conditions below. Each
+//! condition that the model can disable has a test that shows the resulting violation.
+//!
+//! # Conditions
 //!
 //! *Primary.*
-//! 1. It may write until `max(lease_until, t + P − drift(P))`, less `fencing.budget`. t is taken *before* the last
-//!    acknowledged heartbeat was sent ([`a_heartbeat_counts_from_its_sending`]). The fencing task, the guard and the
-//!    lease file use that maximum. A heartbeat counts only if semi-sync was ON with the recorded ack count before and
-//!    after it (`docs/hazards.md#9-semi-sync-fallback`).
-//! 2. The proof only *extends* a time in which it may write. Read-only, once come, is not undone by it: opening needs a lease (P6, P7),
-//!    also after a restart of mysqld, whose proof is void. A new holder has none before its own first acknowledged heartbeat.
+//!
+//! 1. It may be writable until `max(lease_until, t + P − drift(P))`, less `fencing.budget`. t is taken *before* the
+//!    last acknowledged heartbeat was sent ([`a_heartbeat_counts_from_its_sending`]). The fencing task, the guard and
+//!    the lease file use that maximum. A heartbeat counts only if semi-sync was ON with the recorded ack count before
+//!    and after it (`docs/hazards.md#9-semi-sync-fallback`).
+//! 2. The failsafe only *extends* a writable period. Enabling writes always needs a lease (P6, P7). A mysqld restart
+//!    cancels the window. A new holder has no window until its own first heartbeat is acknowledged.
 //! 3. The failsafe ends as soon as the primary *sees* a later epoch or another agent's `master`. A missing `master`, an
 //!    expired session or a rejected renewal in the same epoch does not end it. The primary then reclaims `master` in
 //!    one transaction, if it is still `Case::last_writer`: check the versions of `topology` and `lease`, rewrite both,
@@ -22,60 +25,66 @@
 //!    ([`master_is_taken_back_on_the_version_of_topology`]). Rewriting `topology` invalidates pending votes
 //!    (`docs/hazards.md#3-stale-votes`); the model does not disable that rule separately. No votes are needed, and the
 //!    epoch is unchanged. After a lost reply, the result is read back as for any lease write.
-//! 4. On the proof alone it publishes nothing but that: no members, no name, no change of S or k. Without this rule a primary whose
-//!    lease is over and the members that name nobody rewrite `topology` in turn for ever (the search found it: never whole again).
-//! 5. In undegraded `lossless` only, and S not empty.
+//! 4. Without a lease it publishes nothing else: no members, no primary, no change of S or k. Otherwise the search
+//!    finds a livelock in which it sets `topology.primary` and the other members clear it.
+//! 5. The failsafe requires undegraded `lossless` mode and a non-empty S.
 //!
 //! *Member of S.*
-//! 6. Goes on receiving and acknowledging as long as it cannot reach ZooKeeper, whatever becomes of the lease. It never freezes, starts
-//!    its IO thread, enables semi-sync or follows without having just read the tree in a live session.
-//! 7. Freezes when it sees a vacancy (R7), or early, when it sees `lease` unchanged for T − P in a live session while `master` is
-//!    there. Early freezing is no vote, and costs nothing in safety. An early frozen member that sees the lease renewed follows again.
-//! 8. Frozen means frozen across restarts of mysqld and agent ([`frozen_also_after_a_restart`]: an IO thread that comes up by
-//!    itself after the vote acknowledges the next heartbeat, and the winner opens while the primary still has its proof).
-//! 9. **The transaction that creates its lock checks the versions of `topology` and `lease` that it decided on.** Otherwise
-//!    ([`a_vote_from_before_the_primary_was_back`]): the vote is sent and not landed; the primary renews after all and opens again
-//!    (P6 does not write `topology`); the member sees no lock of its own, follows, acknowledges; the vote lands, current by its
-//!    version; the proof it counts against is older than the heartbeat. This one is no matter of the failsafe alone: without
-//!    it `lossless` would lose a write too (`each_rule.rs`).
-//! 10. It unfreezes only with its lock known to be gone ([`unfrozen_only_without_a_vote`]).
+//!
+//! 6. It keeps replicating and acknowledging while it cannot reach ZooKeeper, regardless of the lease. It stops or
+//!    starts its IO thread, enables semi-sync or changes its source only after a fresh read in a live session.
+//! 7. It stops its IO thread when there is no primary (R7). It may stop early if `master` exists and it has seen
+//!    `lease` unchanged for T − P in a live session. An early stop is not a vote and does not affect safety. The member
+//!    resumes if the lease is renewed.
+//! 8. The IO thread stays stopped across mysqld and agent restarts ([`frozen_also_after_a_restart`]). Otherwise it
+//!    acknowledges a heartbeat after the vote, and the winner enables writes within the old primary's window.
+//! 9. **Its vote checks the versions of `topology` and `lease` that it is based on**
+//!    ([`a_vote_from_before_the_primary_was_back`]). Otherwise the primary can renew and enable writes while the vote
+//!    is in flight (P6 does not write `topology`). The member resumes and acknowledges a heartbeat. The vote then
+//!    arrives and counts, with a stop time before that heartbeat. `lossless` mode also needs this check without the
+//!    failsafe (`each_rule.rs`).
+//! 10. It restarts its IO thread only once its vote is known to be gone ([`unfrozen_only_without_a_vote`]).
 //!
 //! *Winner.*
-//! 11. Its quorum is of the *recorded* S at the version its claim checks, members only ([`the_quorum_meets_every_k_members`]). A member
-//!     that acknowledges and is in S but gave no vote is met by the arithmetic; one that acknowledges and is not in S is not
-//!     ([`only_members_of_the_recorded_s_acknowledge`]): the failsafe must not be in force before S is kept by the protocol of `sync_set.rs`.
-//!     Until then S is all other members, which is a superset and does.
-//! 12. It opens at `max(end of the old lease, moment its quorum was complete + P)` on its own clock ([`the_winner_waits_p`]). Where each
-//!     vote says for how long its member had been frozen when it was sent (its own clock; begun anew at every freezing), the second
-//!     term is `max over the counted members of S (vote first seen − frozen for) + P`: with early freezing it is not later than the
-//!     first, and a failover takes no longer than without the failsafe.
-//! 13. It need not wait P where `lease` is *released* or the last writer's own vote is counted: that server is read-only, and
-//!     nobody else can have a proof. So a killed mysqld and a planned switch cost nothing.
-//!     Nor where it has itself made the last writer's server read-only over the network, in a fence *begun after the old lease was over*
-//!     ([`a_fence_over_the_network_counts_after_the_lease_alone`]): before, its agent may open it again, and go on with its old proof.
-//! 14. A promotion by hand without a quorum (`--allow-data-loss`) has no such proof: it needs the old primary fenced, or says that it
-//!     cannot exclude a second writer.
 //!
-//! # Arithmetic that has to be checked beside the inequality of the timing
+//! 11. Its quorum counts only members of the *recorded* S, at the version that its claim checks
+//!     ([`the_quorum_meets_every_k_members`]). Quorum intersection covers a member of S that did not vote, but not a
+//!     server that acknowledges from outside S ([`only_members_of_the_recorded_s_acknowledge`]). S must therefore be
+//!     maintained as in `sync_set.rs`, or contain all other members.
+//! 12. It enables writes at `max(end of the old lease, time its quorum was complete + P)` on its own clock
+//!     ([`the_winner_waits_p`]). Each vote may report the time since its IO thread last stopped, on the voter's clock.
+//!     The second term is then `max over the counted members of S (vote first seen − stopped for) + P`. With an early
+//!     stop this is no later than the first term, so the failsafe does not delay a failover.
+//! 13. It need not wait P if `lease` is *released* or the last writer's vote is counted. That server is read-only, and
+//!     no other can have a window, so mysqld crashes and switchovers are not delayed. The winner's own successful
+//!     remote fence also replaces the wait, if it *began after the old lease expired*
+//!     ([`a_fence_over_the_network_counts_after_the_lease_alone`]). Before that, the old agent could enable writes
+//!     again and keep using its window.
+//! 14. This argument does not cover a promotion without a quorum (`--allow-data-loss`). That must fence the old
+//!     primary, or report that it cannot rule out a second writer.
 //!
-//! - A healthy primary must get its next proof in time: `heartbeat.interval + heartbeat.timeout + fencing.budget + drift(P) ≤ P`. With the
-//!   defaults 1 + 1 + 1 + 0.06: **P = 2 s is too short**; one slow heartbeat would fence a primary that is well.
-//! - A healthy primary must not find its replicas frozen: `renew_interval + 3 × op_timeout + drift(T) ≤ T − P` (early freezing only).
-//!   With the defaults P ≤ 10 − 4.8 = 5.2 s.
-//! - P ≤ T, for "ensemble and replicas gone: read-only within the session timeout"
+//! # Additional timing constraints
+//!
+//! - A healthy primary must extend its window in time: `heartbeat.interval + heartbeat.timeout + fencing.budget +
+//!   drift(P) ≤ P`. The defaults give 1 + 1 + 1 + 0.06 s. **P = 2 s is too short**: one slow heartbeat would fence a
+//!   healthy primary.
+//! - A healthy primary's replicas must not stop early: `renew_interval + 3 × op_timeout + drift(T) ≤ T − P`. The
+//!   defaults give P ≤ 10 − 4.8 = 5.2 s.
+//! - P ≤ T, so that a primary without ZooKeeper and replicas is read-only within the session timeout
 //!   ([`without_ensemble_and_replicas_it_is_read_only_within_t`]).
-//! - All agents must use the same P: record it beside T in `lease` (a `proof_ms`), and wait what the record says.
+//! - All agents must use the same P, so `lease` records it as `proof_ms`.
 //!
-//! The agents take `core::timing::proof_length`, which also lets the reading of the server before each heartbeat run to its limit (5 s at
-//! the defaults); where no P fits, there is no failsafe, and `check` says so. The second line is theirs no more: a member freezes early only
-//! where the primary's host answers nobody and nothing is received, so that a healthy one never finds its replicas frozen.
+//! The agents use `core::timing::proof_length` (5 s by default), which also allows a full timeout for reading the
+//! server's state before each heartbeat. If no P fits, the failsafe is off and `check` reports it. The agents do not
+//! need the second constraint: they stop early only if the primary's host is unreachable and nothing is received.
 //!
-//! # For life, not for safety
+//! # Liveness
 //!
-//! When the ensemble returns, every session has expired and every member sees a vacancy: it holds back (R1) for longer than a primary
-//! takes to be back, `renew_interval + 2 × op_timeout`, *before it freezes or names nobody*, for each freezing blocks the commits of a
-//! primary that is well. R1's shortcut for a primary that fell silent early must look at replication (`Growth`), as it does.
-//! A race that began before the outage and has frozen a quorum is not undone by it: the primary is read-only after P.
+//! When ZooKeeper returns, all sessions have expired and `master` is gone. Members wait (R1) *before stopping their IO
+//! threads or clearing the primary*, because stopping blocks a healthy primary's commits. The wait exceeds the
+//! `renew_interval + 2 × op_timeout` that the primary needs to return. R1's shortcut for a primary that went silent
+//! earlier must check replication progress (`Growth`). If an election stopped a quorum before the outage, the primary
+//! still becomes read-only after P.
 
 use crate::promises::ONE_WRITER;
 use crate::role::holds as holds_role;
@@ -85,12 +94,12 @@ use crate::step::{Step, What};
 use crate::whole::NO_FAULTS;
 use crate::world::{Mode, Server, World};
 
-/// No client writes: who takes writes is what is asked.
+/// Has no client writes, because only the single-writer guarantee is under test.
 fn failsafe() -> Scope {
     Scope { failsafe: true, writes: 0, kinds: Faults { expiry: true, ..NO_FAULTS }, ..Scope::small() }
 }
 
-/// One step that can happen.
+/// Takes one step. Panics if the step is not enabled.
 fn then(scope: &Scope, world: &World, server: Server, what: What) -> World {
     scope.after(world, Step::Of(server, what)).unwrap_or_else(|| panic!("{what:?} is not possible in {world:?}"))
 }
@@ -123,7 +132,7 @@ fn an_outage_of_zookeeper_is_none_of_mysql() {
     assert!(holds_role(&world, 0));
 }
 
-/// "Ensemble *and* replicas gone: read-only within the session timeout, always": P is not longer than T.
+/// Holds because the failsafe window is no longer than the lease TTL.
 #[test]
 #[ignore = "slow"]
 fn without_ensemble_and_replicas_it_is_read_only_within_t() {
@@ -150,7 +159,7 @@ fn one_writer_and_healing_with_early_freezing() {
     holds(&Scope { early_freeze: true, heals: true, ..failsafe() });
 }
 
-/// T = 3, P = 2: members freeze early at T − P = 1.
+/// T = 3, P = 2: members stop their IO threads early, at T − P = 1.
 #[test]
 #[ignore = "slow"]
 fn early_freezing_within_a_longer_lease() {
@@ -256,7 +265,7 @@ fn a_vote_from_before_the_primary_was_back() {
     needs(Rule::VoteChecksLease, ONE_WRITER, Scope { faults: 0, delay: Delay::Only(Slow::Votes), ..failsafe() });
 }
 
-/// A member that is not in the recorded S acknowledges the heartbeats.
+/// A member outside the recorded sync set acknowledges the heartbeats.
 #[test]
 #[ignore = "slow"]
 fn only_members_of_the_recorded_s_acknowledge() {

@@ -1,4 +1,4 @@
-//! Faults. How many a run may have, and which, is the scope's.
+//! Fault steps. The scope limits their number and kinds.
 
 use crate::rules::Scope;
 use crate::time;
@@ -12,7 +12,7 @@ fn one_more(world: &World, allowed: bool) -> Option<World> {
     })
 }
 
-/// mysqld is killed: no commit that waited returns OK.
+/// Kills mysqld. No waiting commit returns OK.
 pub(crate) fn crash(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let mut next = one_more(world, scope.kinds.crash && world.host(server).up)?;
     let host = next.host_mut(server);
@@ -38,14 +38,14 @@ pub(crate) fn power(scope: &Scope, world: &World, server: Server) -> Option<Worl
     Some(next)
 }
 
-/// The host stands still; ZooKeeper expires its session in time ([`expire`]), its clock goes on.
+/// Suspends the host. Its clock keeps running, and its session may expire ([`expire`]).
 pub(crate) fn pause(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let mut next = one_more(world, scope.kinds.pause)?;
     next.host_mut(server).frozen = true;
     Some(next)
 }
 
-/// It goes on where it was. Past its lease it has until the next tick to fence.
+/// Resumes the host. If its lease has expired, it has until the next tick to fence.
 pub(crate) fn thaw(_: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     if !host.frozen {
@@ -68,7 +68,7 @@ pub(crate) fn expire(scope: &Scope, world: &World, server: Server) -> Option<Wor
         || tree.locks[server as usize].is_some()
         || host.late.is_some()
         || host.request.as_ref().is_some_and(|request| request.landed.is_none());
-    // A host that stands still loses its session without another fault.
+    // Expiring a suspended host's session does not count as another fault.
     let mut next =
         if host.frozen { Some(world.clone()) } else { one_more(world, scope.kinds.expiry) }.filter(|_| has)?;
     if next.tree.master == Some(server) {
@@ -83,7 +83,7 @@ pub(crate) fn expire(scope: &Scope, world: &World, server: Server) -> Option<Wor
     Some(next)
 }
 
-/// The agent's limit for one call passes. What it has sent may have landed, or may land yet.
+/// Times out a request. ZooKeeper may have applied it, or may still apply it.
 pub(crate) fn give_up(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let request = host.request.as_ref()?;

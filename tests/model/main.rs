@@ -1,41 +1,41 @@
 //! A bounded model check of `docs/protocol.md` with three servers. It explores every order of steps with all rules
 //! enabled. It then disables one rule at a time and finds the shortest path to a violated guarantee.
 //!
-//! This is a model of the rules, not the code: a function here names the row or function of `src/core` whose rule it is, so
-//! that both can be compared. What is modelled and what is left out stands in `world.rs`, the steps in `step.rs` and the files
-//! it names, the rules in `rules.rs`, the promises in `promises.rs`.
+//! The model does not run the agent's code. Its functions name the rule or function in `src/core` that they represent.
+//! The state is in `world.rs`, the steps in `step.rs`, the rules in `rules.rs` and the guarantees in `promises.rs`.
 //!
-//! - `whole.rs`: all rules in force; the search is complete for its bounds and nothing is broken.
-//! - `each_rule.rs`: a rule is missing, and the search must notice. `--nocapture` prints how it goes wrong.
+//! - `whole.rs`: exhaustive searches with all rules enabled.
+//! - `each_rule.rs`: searches with one rule disabled. `--nocapture` prints the counterexamples.
 //! - `unmanaged.rs`: a fourth, unmanaged semi-sync replica.
-//! - `failsafe.rs`: the verdict on "acknowledgements as a lease", with the rule that passes.
+//! - `failsafe.rs`: the failsafe and the conditions under which it is safe.
 //!
-//! `EXHAUSTIVE=full` takes the larger bounds (some minutes more, and a few GB);
-//! `cargo test --test model -- --ignored --nocapture` prints the number of states and the time of each search.
+//! `EXHAUSTIVE=full` selects larger bounds, which need several more minutes and a few GB. `cargo test --test model --
+//! --ignored --nocapture` prints the number of states and the time of each search.
 //!
 //! # Bounds
 //!
-//! Three servers, S = {db2, db3} at first, k = 1 or 2. T is 2 ticks (3 in one search), a lease may be renewed without end. One
-//! client write (2 in full), two epochs (3 in some), one fault (2 in full) beyond what needs none: a lease that is not renewed,
-//! an agent, a message or a ZooKeeper connection that is slow for as long as you like, a planned switch, a changed S.
+//! The sync set starts as {db2, db3}, with an ack count of 1 or 2. The lease TTL is 2 ticks (3 in one search), and
+//! renewals are unlimited. A run has one client write (2 with `full`), two epochs (3 in some searches) and one fault (2
+//! with `full`). Missed renewals, arbitrary delays, switchovers and sync set changes do not count as faults.
 //!
-//! # Measured
+//! # Measurements
 //!
-//! States (generated ones) of the searches in `whole.rs`, in millions: crashes and expiries 0.56 (2.2), three epochs 0.14 (0.6), k = 2
-//! 0.39 (1.6), relay logs 0.66 (2.9), pauses 0.43 (1.8), switches 0.34 (1.2), late answers 0.74 (3.3), late claims 0.69 (3.7), late
-//! votes 0.62 (3.1), late renewals 0.53 (2.4), changes of S 0.19 (0.8), no fence 0.42 (1.6). Those of `failsafe.rs`: 0.01 to 0.17 each.
-//! All tests together: 68 s of processor time, 300 MB at the most for two at a time, on a Xeon shared with others.
+//! Unique (generated) states in `whole.rs`, in millions: crashes and expiries 0.56 (2.2), three epochs 0.14 (0.6), ack
+//! count 2 0.39 (1.6), relay logs 0.66 (2.9), pauses 0.43 (1.8), switchovers 0.34 (1.2), late replies 0.74 (3.3), late
+//! claims 0.69 (3.7), late votes 0.62 (3.1), late renewals 0.53 (2.4), sync set changes 0.19 (0.8), no fence 0.42
+//! (1.6). Each search in `failsafe.rs` has 0.01 to 0.17. On a shared Xeon, all tests take 68 s of CPU time, and at most
+//! 300 MB when two run at once.
 //!
-//! Larger bounds, each run once with nothing broken: two writes 3.1 (12.5), three epochs with a fault 2.9 (11.5), two faults 2.6 (12.4),
-//! late removals from S 2.0 (10.3), late renewals with a lost answer 4.3 (22.4), late answers with crashes 1.4 (6.2), relay logs with
-//! expiries 0.9 (4.1).
+//! These larger bounds were each run once and passed: two writes 3.1 (12.5), three epochs with a fault 2.9 (11.5), two
+//! faults 2.6 (12.4), late sync set removals 2.0 (10.3), late renewals with a lost reply 4.3 (22.4), late replies with
+//! crashes 1.4 (6.2), relay logs with expiries 0.9 (4.1).
 //!
-//! # Found
+//! # Findings
 //!
-//! - A vote that lands after the primary is back counts without what its member has acknowledged since
-//!   (`each_rule::interleaving_03_a_vote_that_lands_after_the_primary_is_back`): row R8's transaction has to check `topology` and `lease`.
-//! - The S that a new primary records must keep the members of the carried-over S that follow it already.
-//! - With the failsafe, a primary that publishes on its proof alone fights for ever with members that name nobody.
+//! - A vote that arrives after the primary has recovered omits writes that the voter acknowledged since
+//!   (`each_rule::interleaving_03_a_vote_that_lands_after_the_primary_is_back`). R8 must check `topology` and `lease`.
+//! - A new primary must keep the members of the inherited sync set that already replicate from it.
+//! - A failsafe primary that publishes itself without a lease livelocks with the members that clear `topology.primary`.
 //!
 //! # Not modelled
 //!
@@ -44,7 +44,7 @@
 //! `async`, multiple channels, zones and priorities. The guard is not a separate process here: a single rule makes the
 //! server read-only when its lease expires.
 
-#![allow(clippy::unwrap_used)] // a test ends by it
+#![allow(clippy::unwrap_used)]
 
 mod each_rule;
 mod ensemble;

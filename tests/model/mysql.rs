@@ -19,7 +19,7 @@ pub(crate) fn write(scope: &Scope, world: &World, server: Server) -> Option<Worl
     Some(next)
 }
 
-/// The IO thread gets what its source has more, and sends the acknowledgement on its way.
+/// The IO thread receives the source's new transactions, and acknowledges them if semi-sync is on.
 pub(crate) fn receive(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let source = host.source.filter(|_| host.up && host.io)?;
@@ -43,7 +43,7 @@ pub(crate) fn receive(scope: &Scope, world: &World, server: Server) -> Option<Wo
     Some(next)
 }
 
-/// Enough acknowledgements have come: the commits return OK to their clients.
+/// Commits with enough acknowledgements return OK to their clients.
 pub(crate) fn acknowledged(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let enough = |write: u8| {
@@ -65,7 +65,7 @@ pub(crate) fn acknowledged(scope: &Scope, world: &World, server: Server) -> Opti
     Some(next)
 }
 
-/// The applier.
+/// Applies the relay log.
 pub(crate) fn apply(world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     if !host.up || host.relay == 0 {
@@ -77,8 +77,8 @@ pub(crate) fn apply(world: &World, server: Server) -> Option<World> {
     Some(next)
 }
 
-/// mysqld is started again: read-only, replication stopped, semi-sync off (`MysqlAction::PersistReadOnly`). What it
-/// had in its binary log it holds, whether it was acknowledged or not.
+/// Restarts mysqld read-only, with replication stopped and semi-sync off (`MysqlAction::PersistReadOnly`). It keeps
+/// every transaction in its binary log, acknowledged or not.
 pub(crate) fn restart(scope: &Scope, world: &World, server: Server) -> Option<World> {
     if world.host(server).up {
         return None;
@@ -90,7 +90,7 @@ pub(crate) fn restart(scope: &Scope, world: &World, server: Server) -> Option<Wo
         host.io = false;
         host.semi = false;
     } else {
-        // Resumes by itself, as its own file says, and acknowledges.
+        // Replication and semi-sync resume automatically, as set in the option file.
         host.io = host.source.is_some();
         host.semi = host.io;
     }

@@ -18,7 +18,7 @@ pub(crate) const NOTHING_LOST: &str = "nothing acknowledged is lost";
 /// The recovery guarantee.
 pub(crate) const HEALS: &str = "heals";
 
-/// The promises, and what shows that the search got somewhere.
+/// Returns the guarantees, plus reachability properties that rule out a vacuous search.
 pub(crate) fn all(scope: &Scope) -> Vec<Property<Scope>> {
     let mut all = vec![
         Property::always(ONE_WRITER, |_, world: &World| one_writer(world)),
@@ -59,22 +59,21 @@ fn one_writer(world: &World) -> bool {
     world.hosts.iter().filter(|host| host.takes_writes() && !host.frozen && !host.thawing).count() <= 1
 }
 
-/// Whatever was acknowledged, before or after, is on the server that opened last.
+/// Every acknowledged write is on the server that last enabled writes.
 fn nothing_lost(world: &World) -> bool {
     world.acknowledged & !world.host(world.last_opened).executed == 0
 }
 
-/// How long a run without faults may take.
+/// The maximum length of a fault-free run.
 const STEPS: usize = 300;
 
 thread_local! {
-    /// Fingerprints of states that are known to heal.
+    /// Hashes of the states that are known to recover.
     static HEALED: RefCell<HashSet<u64>> = RefCell::default();
 }
 
-/// From this state on nothing goes wrong any more: every host goes on, every mysqld is started, every message arrives, and
-/// everybody does at once what is to be done. Then there is one primary, named, and all others follow it or hold
-/// transactions of their own.
+/// Returns whether the cluster recovers from this state, given no further faults or delays. It must reach one published
+/// primary. Every other server must replicate from it or have errant transactions.
 fn heals(scope: &Scope, world: &World) -> bool {
     let calm = calm(scope);
     let mut path = Vec::new();
@@ -102,7 +101,7 @@ pub(crate) fn calmly(calm: &Scope, world: &World) -> Option<(Step, World)> {
     steps.chain([Step::Tick]).find_map(|step| Some((step, calm.after(world, step)?)))
 }
 
-/// The run without faults from a state, as far as it is examined.
+/// Returns the fault-free run from a state, up to `STEPS` steps.
 pub(crate) fn calm_run(scope: &Scope, world: &World) -> Vec<(World, Option<Step>)> {
     let calm = calm(scope);
     let mut way = Vec::new();

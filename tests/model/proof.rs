@@ -1,4 +1,4 @@
-//! The failsafe: a heartbeat's acknowledgements as a lease (see `failsafe.rs` for the verdict).
+//! Failsafe steps: acknowledged heartbeats act as a lease. See `failsafe.rs` for the safety argument.
 
 use crate::ensemble::send;
 use crate::race::{stop_io, vacancy};
@@ -19,7 +19,7 @@ pub(crate) fn heartbeat_sent(scope: &Scope, world: &World, server: Server) -> Op
     Some(next)
 }
 
-/// A replica that acknowledges receives it.
+/// A semi-sync replica receives the heartbeat.
 pub(crate) fn heartbeat_received(world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let source = host.source.filter(|_| host.up && host.io && host.semi)?;
@@ -30,7 +30,7 @@ pub(crate) fn heartbeat_received(world: &World, server: Server) -> Option<World>
     Some(next)
 }
 
-/// It returns: acknowledged by k, it proves that they were not frozen when it was sent.
+/// The heartbeat returns. It proves that the replicas that acknowledged it were replicating when it was sent.
 pub(crate) fn heartbeat_done(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (age, by) = world.host(server).heartbeat?;
     if !world.host(server).unmanaged.unwrap_or_default().heartbeat_counts(scope, by.count_ones()) {
@@ -44,8 +44,8 @@ pub(crate) fn heartbeat_done(scope: &Scope, world: &World, server: Server) -> Op
     Some(next)
 }
 
-/// How long a winner waits after its quorum was frozen. Nothing where the last writer itself has voted or has released: it
-/// is read-only, and nobody else has a proof.
+/// Returns the ticks that a winner must wait for the failsafe window. Zero if the last writer has voted or released the
+/// lease: it is read-only, and no other server has a window.
 pub(crate) fn wait(scope: &Scope, world: &World, counted: Servers) -> u8 {
     let tree = &world.tree;
     let last_writer = tree.lease.released || counted & bit(last_writer(scope, tree)) != 0;
@@ -57,7 +57,7 @@ pub(crate) fn wait(scope: &Scope, world: &World, counted: Servers) -> u8 {
     scope.proof - frozen_for.min().unwrap_or(0).min(scope.proof)
 }
 
-/// A member that reaches ZooKeeper and has seen the lease unchanged for T − P freezes already, without a vote.
+/// A member that has seen the lease unchanged for T − P stops its IO thread early, without voting.
 pub(crate) fn early_freeze(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none() && host.io;
@@ -70,7 +70,7 @@ pub(crate) fn early_freeze(scope: &Scope, world: &World, server: Server) -> Opti
     Some(next)
 }
 
-/// ZooKeeper is back: the writable primary of the present epoch takes `master` back.
+/// After a ZooKeeper outage, the writable primary of the current epoch reclaims `master`.
 pub(crate) fn take_back(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let ours = host.held.as_ref().is_some_and(|held| held.epoch == tree.epoch) && tree.lease.name == server;
@@ -83,8 +83,8 @@ pub(crate) fn take_back(scope: &Scope, world: &World, server: Server) -> Option<
     Some(next)
 }
 
-/// Rows R15 and P4: the old primary is made read-only over the network, by a member that races or by a winner that waits. Its agent
-/// learns of it later: it may open again under its lease, and what acknowledgements have proven stays in force.
+/// Rules R15 and P4: a voter or a waiting winner fences the old primary remotely. The old agent finds out later. It may
+/// enable writes again under its lease, and it keeps its failsafe window.
 pub(crate) fn fence_old(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let old = last_writer(scope, tree);

@@ -1,5 +1,5 @@
-//! Nobody takes writes: from freezing to the claim (`core/rows/race.rs`, `core/rows/lead.rs`, `core/election.rs`), and following the winner
-//! (`core/rows/replica.rs`).
+//! Election steps, from stopping the IO thread to the claim (`core/rows/race.rs`, `core/rows/lead.rs`,
+//! `core/election.rs`), and changing the source to the winner (`core/rows/replica.rs`).
 
 use crate::ensemble::send;
 use crate::proof;
@@ -7,13 +7,13 @@ use crate::role::{holds, in_sync, last_writer};
 use crate::rules::{Rule, Scope};
 use crate::world::{Kind, Lock, Mode, Server, Servers, World, Writes, bit, servers};
 
-/// `race::vacancy`: no `master`, or one whose lease has run out unrenewed.
+/// Models `race::vacancy`: `master` is missing, or its lease has expired.
 pub(crate) fn vacancy(scope: &Scope, world: &World, server: Server) -> bool {
     let tree = &world.tree;
     tree.master != Some(server) && (tree.master.is_none() || tree.lease.age >= scope.lease)
 }
 
-/// Row R2.
+/// Rule R2: clears `topology.primary`.
 pub(crate) fn name_nobody(scope: &Scope, world: &World, server: Server) -> Option<World> {
     if !vacancy(scope, world, server) || world.tree.primary.is_none() {
         return None;
@@ -25,7 +25,7 @@ pub(crate) fn name_nobody(scope: &Scope, world: &World, server: Server) -> Optio
     Some(next)
 }
 
-/// Row R7: from here on it acknowledges nothing to the old primary.
+/// Rule R7: stops acknowledging the old primary's commits.
 pub(crate) fn freeze(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none();
@@ -47,7 +47,7 @@ pub(crate) fn stop_io(scope: &Scope, next: &mut World, server: Server) {
     }
 }
 
-/// `race::own_transactions`: what nobody can have from the last primary.
+/// Models `race::own_transactions`: whether the server has errant transactions.
 fn diverged(scope: &Scope, world: &World, server: Server) -> bool {
     let (tree, received) = (&world.tree, world.host(server).received());
     let writer = last_writer(scope, tree);
@@ -56,7 +56,7 @@ fn diverged(scope: &Scope, world: &World, server: Server) -> bool {
     tree.floor != 0 && received & !known != 0
 }
 
-/// Row R8.
+/// Rule R8.
 pub(crate) fn vote(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let frozen = (host.frozen_for.is_some() && !host.io) || !scope.keeps(Rule::FreezeIo);
@@ -72,24 +72,24 @@ pub(crate) fn vote(scope: &Scope, world: &World, server: Server) -> Option<World
     Some(next)
 }
 
-/// The locks that count (`election::counted`).
+/// Returns the votes that count (`election::counted`).
 fn counting<'w>(scope: &Scope, world: &'w World) -> impl Iterator<Item = (Server, &'w Lock)> {
     let all = !scope.keeps(Rule::VoteVersion);
     let locks = servers().filter_map(|server| Some((server, world.tree.locks[server as usize].as_ref()?)));
     locks.filter(move |(_, lock)| lock.current || all)
 }
 
-/// Whose they are.
+/// Returns the servers whose votes count.
 fn counted(scope: &Scope, world: &World) -> Servers {
     counting(scope, world).fold(0, |all, (server, _)| all | bit(server))
 }
 
-/// What they have received (`election::received`).
+/// Returns the union of the counted votes' received sets (`election::received`).
 fn received(scope: &Scope, world: &World) -> Writes {
     counting(scope, world).fold(0, |all, (_, lock)| all | lock.received)
 }
 
-/// Rows R12 and R13: what the counted votes have, applied here; fetched from candidates that answer.
+/// Rules R12 and R13: applies all transactions in the counted votes, fetching them from reachable voters.
 ///
 /// A fetch of any length is one step: it acknowledges nothing, and it is stopped before the claim
 /// (`lead::is_fetching`).
@@ -119,7 +119,7 @@ fn quorum(scope: &Scope, world: &World, counted: Servers) -> bool {
         return true;
     }
     let size = tree.sync.count_ones() as u8;
-    // `Case::counted_by`: what was acknowledged before an epoch that was never opened is in its floor.
+    // `Case::counted_by`: if an epoch never enabled writes, its floor covers all acknowledged writes.
     let unopened = tree.lease.epoch == tree.epoch && !tree.lease.opened && tree.primary.is_none();
     let all = unopened || !scope.keeps(Rule::KnownLife);
     let lives = counting(scope, world).filter(|(_, lock)| lock.known || all);
@@ -129,8 +129,8 @@ fn quorum(scope: &Scope, world: &World, counted: Servers) -> bool {
     size > 0 && have >= needed
 }
 
-/// Rows R10 and R14: any member with enough votes, not the lowest lock alone. This covers every order that
-/// yielding (row R11) can produce.
+/// Rules R10 and R14. Any voter with a quorum may claim, not only the first. This covers every order that yielding
+/// (R11) can produce.
 pub(crate) fn claim(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let counted = counted(scope, world);
@@ -142,7 +142,7 @@ pub(crate) fn claim(scope: &Scope, world: &World, server: Server) -> Option<Worl
     if (received(scope, world) | tree.floor) & !host.executed != 0 {
         return None;
     }
-    // `Case::lease_over_at`, never less than for an earlier attempt.
+    // `Case::lease_over_at`. A new attempt never shortens the wait.
     let old_lease = if tree.lease.released { 0 } else { scope.lease - tree.lease.age };
     let old_lease = if scope.keeps(Rule::WaitOldLease) { old_lease } else { 0 };
     let wait = old_lease.max(proof::wait(scope, world, counted)).max(host.wait);
@@ -153,7 +153,7 @@ pub(crate) fn claim(scope: &Scope, world: &World, server: Server) -> Option<Worl
     Some(next)
 }
 
-/// Rows R8 and F1: an outdated vote, or one of a race that is decided.
+/// Rules R8 and F1: deletes a vote that is stale or whose election is over.
 pub(crate) fn withdraw(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let lock = world.tree.locks[server as usize].as_ref()?;
     if world.tree.master == Some(server) || (lock.current && vacancy(scope, world, server)) {
@@ -165,7 +165,8 @@ pub(crate) fn withdraw(scope: &Scope, world: &World, server: Server) -> Option<W
     Some(next)
 }
 
-/// Rows F1 and F5: only with its lock known to be gone, and with nothing that the holder does not have (row F4).
+/// Rules F1 and F5: replicates from the holder of `master`. The member's vote must be gone, and it must have no errant
+/// transactions (F4).
 pub(crate) fn follow(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
     let source = tree.master.filter(|source| *source != server && tree.lease.name == *source)?;
@@ -184,7 +185,8 @@ pub(crate) fn follow(scope: &Scope, world: &World, server: Server) -> Option<Wor
     Some(next)
 }
 
-/// Row D12: a heartbeat that is acknowledged now has been received, with all before it, by k members; and this one has caught up.
+/// Rule D12: counts a restarted member's vote again once it has caught up. An acknowledged heartbeat must first prove
+/// that enough members have all earlier transactions.
 pub(crate) fn count_anew(scope: &Scope, world: &World, member: Server) -> Option<World> {
     let primary = world.tree.primary.filter(|primary| holds(world, *primary))?;
     let (host, replica) = (world.host(primary), world.host(member));

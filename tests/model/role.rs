@@ -1,11 +1,11 @@
-//! The holder of `master`: keeps its lease, opens, is named, gives the role away (`core/rows/primary.rs`, `switchover.rs`).
+//! Steps of the holder of `master`: renewal, promotion and release (`core/rows/primary.rs`, `switchover.rs`).
 
 use crate::ensemble::{lose, send};
 use crate::rules::{Rule, Scope};
 use crate::time;
 use crate::world::{Kind, Mode, Server, Tree, World, bit, others};
 
-/// Our `master`, our lease, the present epoch (`primary::holder`).
+/// Returns whether the server holds `master` and the lease in the current epoch (`primary::holder`).
 pub(crate) fn holds(world: &World, server: Server) -> bool {
     let tree = &world.tree;
     let held = world.host(server).held.as_ref();
@@ -19,7 +19,7 @@ pub(crate) fn last_writer(scope: &Scope, tree: &Tree) -> Server {
     if opened { tree.lease.name } else { tree.last_writer }
 }
 
-/// `Renewals::run`: also a winner that waits renews; `opened` rides along once there is nothing to wait for (row P7).
+/// Models `Renewals::run`. A waiting winner also renews, and sets `opened` once its wait is over (rule P7).
 pub(crate) fn renew(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let held = host.held.as_ref()?;
@@ -33,8 +33,8 @@ pub(crate) fn renew(scope: &Scope, world: &World, server: Server) -> Option<Worl
     Some(next)
 }
 
-/// Rows P4, P6 and P7: `opened` recorded, the old lease over, our own lease valid. That alone: what was read of ZooKeeper may
-/// be out of date, so nothing may depend on a fresh look at it.
+/// Rules P4, P6 and P7: `opened` is recorded, the old lease has expired, and ours is valid. Uses only local state,
+/// because any read of ZooKeeper may be stale.
 fn may_open(world: &World, server: Server) -> bool {
     let host = world.host(server);
     let ours = host.held.as_ref().is_some_and(|held| held.opened && held.left > 0);
@@ -52,7 +52,7 @@ pub(crate) fn check_open(scope: &Scope, world: &World, server: Server) -> Option
     Some(next)
 }
 
-/// `MysqlAction::Open`: the statement itself compares the clock with the lease's end, so that check and effect are one.
+/// Models `MysqlAction::Open`. The statement itself checks the lease deadline, so the step is atomic.
 pub(crate) fn open(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let may = match scope.keeps(Rule::OpenCarriesEnd) {
@@ -67,16 +67,16 @@ pub(crate) fn open(scope: &Scope, world: &World, server: Server) -> Option<World
     let host = next.host_mut(server);
     host.opening = false;
     host.mode = Mode::Writable;
-    // `RESET REPLICA ALL`: what was not applied is gone.
+    // `RESET REPLICA ALL` discards unapplied transactions.
     host.relay = 0;
     (host.source, host.io, host.semi, host.enabling, host.frozen_for) = (None, false, false, false, None);
     Some(next)
 }
 
-/// Rows P5 and P8: named in `topology` with the S of the new primary.
+/// Rules P5 and P8: publishes the new primary and its sync set in `topology`.
 pub(crate) fn publish(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
-    // Under a lease that holds, not on acknowledgements alone: it would fight with members that name nobody.
+    // Needs a valid lease. A failsafe primary would livelock with the members that clear `topology.primary`.
     let leased = host.held.as_ref().is_some_and(|held| held.left > 0);
     if !leased || !host.up || host.mode != Mode::Writable || !holds(world, server) || world.tree.primary == Some(server)
     {
@@ -92,7 +92,7 @@ pub(crate) fn publish(scope: &Scope, world: &World, server: Server) -> Option<Wo
         (true, true) => tree.sync & others(server),
         (true, false) => 0,
     };
-    // `changes::note_incarnations`: who joins is taken as it stands.
+    // `changes::note_incarnations`: a joining member's current incarnation is recorded.
     tree.known |= tree.sync & !before;
     if tree.locks[server as usize].take().is_some() {
         next.lock_changed(server);
@@ -101,7 +101,7 @@ pub(crate) fn publish(scope: &Scope, world: &World, server: Server) -> Option<Wo
     Some(next)
 }
 
-/// Row W2: read-only is asked for, and takes a moment.
+/// Rule W2: starts disabling writes.
 pub(crate) fn close(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     if !scope.switches || !host.up || host.mode != Mode::Writable || !holds(world, server) {
@@ -112,7 +112,7 @@ pub(crate) fn close(scope: &Scope, world: &World, server: Server) -> Option<Worl
     Some(next)
 }
 
-/// Read-only has come; commits that waited have returned, or their clients were cut.
+/// Read-only takes effect. Waiting commits have returned, or their clients were disconnected.
 pub(crate) fn closed(world: &World, server: Server) -> Option<World> {
     if world.host(server).mode != Mode::Closing {
         return None;
@@ -122,7 +122,7 @@ pub(crate) fn closed(world: &World, server: Server) -> Option<World> {
     Some(next)
 }
 
-/// Rows P2, P3 and W3: proven read-only or dead, it says so in `lease`, and nobody has to wait.
+/// Rules P2, P3 and W3: releases the lease once the server is proven read-only or dead, so no successor has to wait.
 pub(crate) fn release(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let opened = host.held.as_ref()?.opened || !scope.keeps(Rule::ReleaseOpenedOnly);
@@ -159,8 +159,8 @@ pub(crate) fn undo(scope: &Scope, world: &World, server: Server) -> Option<World
     Some(next)
 }
 
-/// Rows S4 and R7: the role is another's, or nobody's while our session was gone. With the failsafe a writable primary of the
-/// present epoch takes `master` back instead.
+/// Rules S4 and R7: steps down after losing `master`. With the failsafe, a writable primary of the current epoch
+/// reclaims a missing `master` instead.
 pub(crate) fn give_way(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let held = host.held.as_ref()?;
@@ -189,7 +189,7 @@ pub(crate) fn drop_stray(scope: &Scope, world: &World, server: Server) -> Option
     Some(next)
 }
 
-/// Whether a member is in S as recorded now.
+/// Returns whether the server is in the recorded sync set.
 pub(crate) fn in_sync(world: &World, server: Server) -> bool {
     world.tree.sync & bit(server) != 0
 }

@@ -1,6 +1,6 @@
-//! What is searched (bounds, faults), and the rules that can be taken out one at a time.
+//! Search bounds, and the safety rules that can be disabled one at a time.
 
-/// A safety rule. [`Scope::without`] takes one out, to show that the search notices.
+/// A safety rule. [`Scope::without`] disables one, to show that the search finds a violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rule {
     /// The guard or the fencing task makes the server read-only by lease expiry, even if the agent has failed
@@ -12,17 +12,17 @@ pub(crate) enum Rule {
     Drift,
     /// A winner waits until the previous lease cannot be in use (`docs/protocol.md#lease`).
     WaitOldLease,
-    /// Race 3: the received sets of |S| − k + 1 members of S.
+    /// An election needs votes from |S| − k + 1 members of the sync set.
     Quorum,
-    /// Race 4: what was received counts, in the vote and for the winner.
+    /// Votes and the winner's catch-up use received transactions, not only executed ones.
     Received,
-    /// Race 5: a claim checks the version of `topology`.
+    /// A claim checks the version of `topology`.
     OneClaim,
     /// A renewal names the version that the holder's last write produced (`docs/hazards.md#1-stale-renewal`).
     RenewOwnVersion,
     /// Only a holder that has enabled writes may release the lease (`docs/hazards.md#2-early-release`).
     ReleaseOpenedOnly,
-    /// Row P3: and only when the fence has returned, not merely begun.
+    /// Rule P3: the lease is released only after the fence has completed.
     ReleaseProven,
     /// A vote counts only under the `topology` version that it names (`docs/hazards.md#3-stale-votes`).
     VoteVersion,
@@ -51,9 +51,9 @@ pub(crate) enum Rule {
     UndoTakesMaster,
     /// An agent removes a `master` that it owns without a lease (`docs/hazards.md#20-ambiguous-write`).
     DropStray,
-    /// Changes of S: recorded before a member acknowledges.
+    /// A member is recorded in the sync set before it acknowledges.
     RecordBeforeEnabling,
-    /// Changes of S: a member leaves the record only when it certainly acknowledges no more.
+    /// A member is removed from the sync set only when it is known to have stopped acknowledging.
     CertainBeforeRemoving,
     /// A removal records a floor, read after the other members acknowledged a marker
     /// (`docs/hazards.md#5-quorum-change`).
@@ -61,15 +61,15 @@ pub(crate) enum Rule {
     /// A member publishes its intent to acknowledge, then reads `topology` again
     /// (`docs/hazards.md#18-stale-membership`).
     IntentBeforeEnabling,
-    /// Changes of S: what a new primary records keeps every member that may acknowledge to it already.
+    /// A new primary's sync set keeps every member that may already acknowledge its commits.
     NewSetKeepsMembers,
-    /// Failsafe: the winner waits P after its quorum was frozen.
+    /// The winner waits for the failsafe window after its quorum stopped replicating.
     WaitProof,
-    /// Failsafe: a fence over the network stands for that wait only if it was begun after the old lease was over.
+    /// A remote fence replaces the failsafe wait only if it began after the old lease expired.
     FenceAfterLease,
-    /// Failsafe: a heartbeat counts from its sending.
+    /// The failsafe window counts from when the heartbeat was sent.
     ProofFromSending,
-    /// Failsafe: `master` is taken back by a transaction on the version of `topology`.
+    /// Failsafe: reclaiming `master` checks the version of `topology`.
     TakeBackVersion,
     /// The ack count is raised for an unmanaged replica.
     RaiseAckCount,
@@ -81,14 +81,14 @@ pub(crate) enum Rule {
     NoCommitBeforeDetection,
 }
 
-/// What is searched.
+/// The bounds and options of a search.
 #[derive(Debug, Clone)]
 pub(crate) struct Scope {
-    /// T in ticks, for the waiters.
+    /// The lease TTL in ticks, as counted by the other members.
     pub(crate) lease: u8,
-    /// P in ticks.
+    /// The failsafe window in ticks.
     pub(crate) proof: u8,
-    /// k: `sync_replicas`.
+    /// The ack count (`sync_replicas`).
     pub(crate) k: u8,
     /// How many writes clients send.
     pub(crate) writes: u8,
@@ -99,37 +99,37 @@ pub(crate) struct Scope {
     pub(crate) kinds: Faults,
     /// How slow ZooKeeper is.
     pub(crate) delay: Delay,
-    /// Worlds that differ in the servers' names alone are one.
+    /// Whether to merge states that differ only in server names.
     pub(crate) symmetry: bool,
-    /// What was received is applied in a step of its own.
+    /// Whether applying the relay log is a separate step.
     pub(crate) relay: bool,
-    /// Orderly releases of the role (`promote`).
+    /// Whether switchovers happen.
     pub(crate) switches: bool,
-    /// Members leave and join S while the primary works.
+    /// Whether members leave and join the sync set while the primary is writable.
     pub(crate) sync_changes: bool,
     /// db1 has an unmanaged semi-sync replica that connects and disconnects at any time.
     pub(crate) unmanaged: bool,
     /// `failover.failsafe`.
     pub(crate) failsafe: bool,
-    /// Members freeze already at T − P.
+    /// Whether members stop their IO threads early, at T − P.
     pub(crate) early_freeze: bool,
     /// Whether to also check that the cluster can recover from every state.
     pub(crate) heals: bool,
-    /// The one promise that is examined; all where none is named.
+    /// The only guarantee to check. `None` checks all.
     pub(crate) only: Option<&'static str>,
-    /// The rule that is missing.
+    /// The disabled rule.
     pub(crate) without: Option<Rule>,
 }
 
-/// How long a transaction is on its way. A shorter way loses no behaviour as long as its versions are checked: one that lands
-/// on what it was made from might as well have been sent later, and an answer that comes late only shortens a lease.
+/// The delay of a ZooKeeper transaction. Omitting a delay loses no behaviour if the transaction checks versions: one
+/// that succeeds could equally have been sent later, and a late reply only shortens a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Delay {
-    /// Sent, landed and answered at once.
+    /// Applied and answered immediately.
     None,
-    /// Landed at once, answered any time later.
+    /// Applied immediately, answered at any later time.
     Answer,
-    /// For one kind: landed any time later, answered any time after that. All others at once.
+    /// One kind of transaction is applied and answered after arbitrary delays. All others are immediate.
     Only(Slow),
 }
 
@@ -148,18 +148,18 @@ pub(crate) enum Slow {
 pub(crate) struct Faults {
     /// mysqld is killed.
     pub(crate) crash: bool,
-    /// The host loses its power, and with it what was received and not applied.
+    /// The host loses power and its unapplied relay log.
     pub(crate) power: bool,
-    /// A host stands still and goes on later.
+    /// A host is suspended and later resumes.
     pub(crate) pause: bool,
-    /// ZooKeeper expires a session, also of an agent that is well.
+    /// ZooKeeper expires a session, even that of a healthy agent.
     pub(crate) expiry: bool,
-    /// An answer is lost, and the transaction may land later.
+    /// A request times out, and may still be applied later.
     pub(crate) lost_answer: bool,
 }
 
 impl Scope {
-    /// The smallest world: a crash of mysqld, an expiry, nothing else.
+    /// The base scope, with one mysqld crash or session expiry.
     pub(crate) fn small() -> Self {
         Scope {
             lease: 2,
@@ -183,15 +183,15 @@ impl Scope {
         }
     }
 
-    /// Whether a rule is kept.
+    /// Returns whether a rule is enabled.
     pub(crate) fn keeps(&self, rule: Rule) -> bool {
         self.without != Some(rule)
     }
 
-    /// The same without a rule.
+    /// Disables a rule.
     pub(crate) fn without(mut self, rule: Rule) -> Self {
         self.without = Some(rule);
-        // A way is easier to read where every server keeps its name.
+        // A counterexample is easier to read if servers keep their names.
         self.symmetry = false;
         self
     }

@@ -1,4 +1,4 @@
-//! Runs a search and tells what it found.
+//! Runs a search and reports the result.
 
 use std::time::Instant;
 
@@ -9,7 +9,7 @@ use crate::rules::{Rule, Scope};
 use crate::step::Step;
 use crate::world::{Host, Mode, Server, World, bit};
 
-/// More states than any search may generate: one that grew beyond it would end in the machine's memory.
+/// Caps the number of generated states, so that a search cannot exhaust memory.
 fn limit() -> usize {
     if full() { 400_000_000 } else { 20_000_000 }
 }
@@ -18,20 +18,20 @@ fn full() -> bool {
     std::env::var("EXHAUSTIVE").is_ok_and(|value| value == "full")
 }
 
-/// The larger scope where it is asked for.
+/// Returns `larger` if `EXHAUSTIVE=full` is set, otherwise `quick`.
 pub(crate) fn bounds(quick: Scope, larger: Scope) -> Scope {
     if full() { larger } else { quick }
 }
 
-/// How a search ended.
+/// The result of a search.
 pub(crate) struct Found {
-    /// States, different ones.
+    /// The number of unique states.
     pub(crate) states: usize,
-    /// Nothing was left out.
+    /// The search stayed below the state limit.
     pub(crate) complete: bool,
-    /// What was broken, with the shortest way there.
+    /// The violated guarantees, each with its shortest counterexample.
     pub(crate) broken: Vec<(&'static str, String)>,
-    /// What should have been reached and was not.
+    /// The reachability properties that were never satisfied.
     pub(crate) unreached: Vec<&'static str>,
 }
 
@@ -72,7 +72,7 @@ pub(crate) fn search(scope: &Scope) -> Found {
     Found { states, complete, broken, unreached }
 }
 
-/// Every state within the scope was visited, and every promise held.
+/// Asserts that the search is exhaustive and that every guarantee holds.
 pub(crate) fn holds(scope: &Scope) {
     let found = search(scope);
     for (promise, way) in &found.broken {
@@ -84,7 +84,7 @@ pub(crate) fn holds(scope: &Scope) {
     assert!(found.unreached.is_empty(), "the search is too small to say anything: never {:?}", found.unreached);
 }
 
-/// Without the rule this promise is broken.
+/// Asserts that disabling the rule violates the given guarantee.
 pub(crate) fn needs(rule: Rule, promise: &str, scope: Scope) {
     let found = search(&scope.without(rule));
     for (promise, way) in &found.broken {
@@ -97,7 +97,7 @@ pub(crate) fn needs(rule: Rule, promise: &str, scope: Scope) {
     );
 }
 
-/// A way through the states, to be read.
+/// Formats a path as numbered steps with their state changes.
 fn explain(way: Vec<(World, Option<Step>)>) -> String {
     let mut lines = Vec::new();
     let mut last: Option<World> = None;

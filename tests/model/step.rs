@@ -1,7 +1,7 @@
-//! All that can happen, and the search over it.
+//! The model's transitions.
 //!
-//! Each step is one function: it looks whether it may happen and, if so, makes the next state. Agents decide on what
-//! ZooKeeper holds at that moment and write by transactions that land later or never, which is how stale reads come in.
+//! Each step is a function that returns the next state if the step is enabled. Agents decide on ZooKeeper's current
+//! state, but their transactions may be applied later or never. This models stale reads.
 
 use std::fmt;
 
@@ -12,10 +12,10 @@ use crate::rules::Scope;
 use crate::world::{Server, World, servers};
 use crate::{ensemble, faults, mysql, proof, race, role, symmetry, sync_set, time, unmanaged};
 
-/// One thing that happens.
+/// A state transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// A unit of time passes, for all.
+    /// All clocks advance by one tick.
     Tick,
     Of(Server, What),
 }
@@ -53,7 +53,7 @@ pub(crate) enum What {
     Claim,
     Withdraw,
     Follow,
-    // changes of S
+    // sync set changes
     Add,
     Remove,
     CountAnew,
@@ -77,7 +77,7 @@ pub(crate) enum What {
     GiveUp,
 }
 
-/// In the order of urgency of a run without faults (see `promises::heals`).
+/// Ordered by priority in a fault-free run (see `promises::heals`).
 pub(crate) const ALL: &[What] = &[
     What::Thaw,
     What::Restart,
@@ -126,7 +126,7 @@ pub(crate) const ALL: &[What] = &[
 ];
 
 impl What {
-    /// Not part of a run in which nothing goes wrong any more and nobody asks for anything.
+    /// Returns whether the recovery check skips this step, as it does faults and client or operator requests.
     pub(crate) fn is_optional(self) -> bool {
         use What::{
             Close, Crash, Disable, EarlyFreeze, Expire, FenceOld, GiveUp, Pause, PowerLost, Release, Remove, Undo,
@@ -152,13 +152,13 @@ impl What {
 }
 
 impl Scope {
-    /// The state after `step`, where it can happen.
+    /// Returns the state after `step`, or `None` if the step is not enabled.
     pub(crate) fn after(&self, world: &World, step: Step) -> Option<World> {
         let (server, what) = match step {
             Step::Tick => return time::tick(self, world),
             Step::Of(server, what) => (server, what),
         };
-        // Nothing happens on a host that stands still, but what it has sent travels on.
+        // A suspended host does nothing, but its requests in flight still arrive.
         if world.host(server).frozen && !matches!(what, What::Land | What::LandLate | What::Thaw | What::Expire) {
             return None;
         }

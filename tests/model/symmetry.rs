@@ -1,14 +1,13 @@
-//! The three servers differ in nothing but their state: worlds that are the same up to the names are one.
+//! Symmetry reduction: merges states that differ only in server names.
 
 use crate::world::{Host, Kind, Request, SERVERS, Server, Servers, World, servers};
 
-/// New names by old ones.
+/// A permutation, indexed by the old name.
 type Names = [Server; SERVERS];
 
 const ALL: [Names; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
 
-/// One world for all that differ in names: the one whose hosts come in order. Where hosts are alike in what is compared the
-/// names stay, which only means that fewer worlds are taken for one.
+/// Returns the equivalent state with its hosts sorted by rank. Ties keep their order, which only merges fewer states.
 pub(crate) fn representative(world: &World) -> World {
     let mut order: [Server; SERVERS] = [0, 1, 2];
     order.sort_by_key(|server| rank(world, *server));
@@ -21,7 +20,7 @@ pub(crate) fn representative(world: &World) -> World {
 
 type Rank = (u8, u8, u8, u8, u8, u8, u8);
 
-/// What a host is, without the names of others.
+/// Returns a sort key that does not depend on server names.
 fn rank(world: &World, server: Server) -> Rank {
     let (host, tree) = (world.host(server), &world.tree);
     let is = |other: Option<Server>| u8::from(other == Some(server));

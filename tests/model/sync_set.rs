@@ -7,14 +7,14 @@ use crate::role::{holds, in_sync};
 use crate::rules::{Rule, Scope};
 use crate::world::{Kind, Mode, Server, World, bit, servers};
 
-/// The primary that may change S; none while it is not named or stands still.
+/// Returns the primary if it can change the sync set: it must be published, writable and not suspended.
 fn recorder(scope: &Scope, world: &World) -> Option<Server> {
     let primary = world.tree.primary.filter(|primary| holds(world, *primary))?;
     let host = world.host(primary);
     (scope.sync_changes && host.up && host.mode == Mode::Writable && !host.frozen).then_some(primary)
 }
 
-/// S ∪ {member} is recorded. Landing late does no harm: a superset is safe.
+/// Adds a member to the recorded sync set. A late write is harmless, because a superset is safe.
 pub(crate) fn add(scope: &Scope, world: &World, member: Server) -> Option<World> {
     let primary = recorder(scope, world)?;
     if member == primary || in_sync(world, member) {
@@ -27,8 +27,8 @@ pub(crate) fn add(scope: &Scope, world: &World, member: Server) -> Option<World>
     Some(next)
 }
 
-/// A member that says that it acknowledges no more leaves S. The floor is the primary's executed set as it was when a
-/// marker had been acknowledged: by another member, since this one is silent.
+/// Removes a member that reports it has stopped acknowledging. The floor is the primary's executed set once another
+/// member has acknowledged a marker.
 pub(crate) fn remove(scope: &Scope, world: &World, member: Server) -> Option<World> {
     let primary = recorder(scope, world)?;
     let host = world.host(primary);
@@ -53,13 +53,13 @@ pub(crate) fn remove(scope: &Scope, world: &World, member: Server) -> Option<Wor
     Some(next)
 }
 
-/// Replicates from the holder of `master`, which it has just read.
+/// Returns whether the member replicates from the current holder of `master`.
 fn follows(scope: &Scope, world: &World, member: Server) -> bool {
     let host = world.host(member);
     scope.sync_changes && host.up && host.io && host.source == world.tree.master && !vacancy(scope, world, member)
 }
 
-/// Publishes its intent in `agents/<name>`.
+/// Publishes the member's intent to acknowledge in `agents/<name>`.
 pub(crate) fn intend(scope: &Scope, world: &World, member: Server) -> Option<World> {
     if !follows(scope, world, member) || world.host(member).semi || world.tree.intent & bit(member) != 0 {
         return None;
@@ -70,7 +70,7 @@ pub(crate) fn intend(scope: &Scope, world: &World, member: Server) -> Option<Wor
     Some(next)
 }
 
-/// Then reads `topology` again: in S it may go on.
+/// Reads `topology` again. The member proceeds only if it is in the sync set.
 pub(crate) fn read_topology(scope: &Scope, world: &World, member: Server) -> Option<World> {
     let host = world.host(member);
     let intends = world.tree.intent & bit(member) != 0 || !scope.keeps(Rule::IntentBeforeEnabling);
@@ -83,7 +83,7 @@ pub(crate) fn read_topology(scope: &Scope, world: &World, member: Server) -> Opt
     Some(next)
 }
 
-/// Switches its replica side on, on a new connection.
+/// Enables replica-side semi-sync on a new connection.
 pub(crate) fn enable(_: &Scope, world: &World, member: Server) -> Option<World> {
     let host = world.host(member);
     if !host.enabling || !host.up || !host.io {
@@ -95,14 +95,14 @@ pub(crate) fn enable(_: &Scope, world: &World, member: Server) -> Option<World> 
     Some(next)
 }
 
-/// Switches it off, restarts its IO thread and says so. What it has acknowledged is still on its way.
+/// Disables semi-sync, restarts the IO thread and reports it. Earlier acknowledgements may still be in flight.
 pub(crate) fn disable(scope: &Scope, world: &World, member: Server) -> Option<World> {
     let host = world.host(member);
     if !scope.sync_changes || !host.up || !host.io || !host.semi || world.tree.intent & bit(member) == 0 {
         return None;
     }
     let mut next = world.clone();
-    // Without the certainty: the variable is off, the connection goes on acknowledging (tried on the real server).
+    // Without the rule, the variable is off but the connection keeps acknowledging (verified on a real server).
     next.host_mut(member).semi = !scope.keeps(Rule::CertainBeforeRemoving);
     next.tree.intent &= !bit(member);
     next.agent_changed(member);

@@ -1,13 +1,12 @@
-//! Time: the only thing that forces anybody to act.
+//! Models time, the only thing that forces an action.
 
 use crate::rules::{Rule, Scope};
 use crate::world::{Host, Mode, World};
 
-/// A tick passes. Countdowns stop at zero and ages at their bound, so that a world in which nothing happens comes to rest.
+/// Advances time by one tick. Countdowns and ages saturate, so an idle model reaches a fixed point.
 ///
-/// Whatever an agent, its guard and its mysqld do, a server is read-only when its lease ends (`Fencer::run`, the guard): a
-/// tick that ends a lease makes it so, except on a host that stands still. All clocks run at the worst rate that is
-/// allowed: holders' at the slowest, which is what the drift in `timing::lease_length` pays for.
+/// A tick that ends a lease makes the server read-only (`Fencer::run`, the guard), unless its host is suspended. Clocks
+/// run at the worst allowed rates. The holder's is slowest, which the drift in `timing::lease_length` compensates for.
 pub(crate) fn tick(scope: &Scope, world: &World) -> Option<World> {
     let mut next = world.clone();
     let tree = &mut next.tree;
@@ -40,12 +39,12 @@ fn tick_host(scope: &Scope, host: &mut Host) {
     }
 }
 
-/// Until when a server may be writable: its lease's end, or that of its acknowledged heartbeat, whichever is later.
+/// Returns whether the lease or the failsafe window is still valid.
 pub(crate) fn may_write(host: &Host) -> bool {
     host.proof > 0 || host.held.as_ref().is_some_and(|held| held.left > 0)
 }
 
-/// The holder's length of a lease: T, counted on the slowest clock (nominally T − drift).
+/// Returns the holder's lease length in ticks. On the slowest clock, a nominal T − drift lasts T.
 pub(crate) fn lease_length(scope: &Scope) -> u8 {
     if scope.keeps(Rule::Drift) { scope.lease } else { scope.lease + 1 }
 }

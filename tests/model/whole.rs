@@ -1,10 +1,10 @@
-//! All rules in force: within its bounds each search is complete, and no promise is broken.
+//! Exhaustive searches with all rules enabled. Every guarantee must hold.
 
 use crate::promises::NOTHING_LOST;
 use crate::rules::{Delay, Faults, Rule, Scope, Slow};
 use crate::search::{bounds, holds};
 
-/// No fault at all; a lease that nobody renews needs none.
+/// Disables all faults. A lease can still expire, because renewals are optional.
 pub(crate) const NO_FAULTS: Faults =
     Faults { crash: false, power: false, pause: false, expiry: false, lost_answer: false };
 
@@ -92,8 +92,8 @@ fn members_that_leave_and_join_s() {
     holds(&bounds(small, full));
 }
 
-/// Agent and guard frozen while mysqld runs: two servers may then be writable, and still nothing acknowledged is lost, since the
-/// old one gets no acknowledgement. Each promise rests on a rule of its own.
+/// If agent and guard stall while mysqld runs, two servers may be writable. No acknowledged write is lost, because the
+/// old primary gets no acknowledgements. The two guarantees rely on separate rules.
 #[test]
 #[ignore = "slow"]
 fn without_any_fence_nothing_acknowledged_is_lost() {

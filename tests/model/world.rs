@@ -1,19 +1,17 @@
-//! The state of the model: ZooKeeper's tree, three hosts, and what the promises are judged by.
+//! The model's state: the ZooKeeper tree, three hosts, and the history needed to check the guarantees.
 //!
-//! Kept small on purpose. Nothing holds a version number or an absolute time, so that the state space is finite however
-//! long a run is: a transaction carries a flag for each version it checks, cleared when that node changes under
-//! it, and every clock is a countdown that stops at zero. What need not be there because it loses no behaviour:
+//! To keep the state space finite, there are no version numbers or absolute times. A transaction has a flag for each
+//! version that it checks, cleared when that node changes. Timers saturate. These omissions lose no behaviour:
 //!
-//! - **Lost connections** (to ZooKeeper, between servers): any step may come late or never, so a partition is the absence
-//!   of steps. The only thing that is forced is what the clock forces (see `time.rs`).
-//! - **Watches**: that a waiter sees a new lease late only makes it wait longer, which the absence of its next step shows
-//!   too; so the wait counts from the landing.
-//! - **The queue of the race**: any member with enough votes may claim, not only the lowest lock. That is more than the
-//!   agents do (`election::leader`), and the claim's own checks have to hold it together.
+//! - **Lost connections**: any step may happen late or never, so a partition is the absence of steps. Only the clock
+//!   forces an action (see `time.rs`).
+//! - **Watches**: seeing a new lease late only lengthens a wait, which is the same as delaying the next step. Waits
+//!   therefore count from the write.
+//! - **Vote order**: any voter with a quorum may claim, not only the first. This allows more than the agents do
+//!   (`election::leader`), so the claim's own checks must ensure safety.
 
 /// A server, with its agent: 0, 1 or 2 (printed as db1, db2, db3).
 pub(crate) type Server = u8;
-/// How many there are.
 pub(crate) const SERVERS: usize = 3;
 /// A set of servers, one bit each.
 pub(crate) type Servers = u8;
@@ -25,7 +23,7 @@ pub(crate) const fn bit(index: u8) -> u8 {
     1 << index
 }
 
-/// Everything but one server.
+/// Returns the set of all other servers.
 pub(crate) const fn others(server: Server) -> Servers {
     !bit(server) & 0b111
 }
@@ -42,17 +40,17 @@ pub(crate) struct World {
     pub(crate) hosts: [Host; SERVERS],
     /// How many writes clients have sent.
     pub(crate) sent: u8,
-    /// Which server numbered each write (the UUID in its GTID).
+    /// The server that originated each write (the UUID in its GTID).
     pub(crate) numbered: [Server; 3],
-    /// Acknowledged to a client. For the promises alone: no agent looks at it.
+    /// Writes acknowledged to clients. Used only to check the guarantees.
     pub(crate) acknowledged: Writes,
-    /// Who opened last. For the promises alone.
+    /// The server that last enabled writes. Used only to check the guarantees.
     pub(crate) last_opened: Server,
     /// How many more faults this run may have.
     pub(crate) faults: u8,
 }
 
-/// ZooKeeper: linearizable; only what decides is kept of each record.
+/// A linearizable ZooKeeper tree, reduced to the fields that affect decisions.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Tree {
     /// `topology.epoch`.
@@ -61,16 +59,16 @@ pub(crate) struct Tree {
     pub(crate) primary: Option<Server>,
     /// `topology.last_writer` (see `role::last_writer`).
     pub(crate) last_writer: Server,
-    /// S: `topology.durability.sync`.
+    /// The sync set (`topology.durability.sync`).
     pub(crate) sync: Servers,
     /// `topology.durability.floor`.
     pub(crate) floor: Writes,
-    /// `master`: whose session holds it.
+    /// The owner of `master`.
     pub(crate) master: Option<Server>,
     pub(crate) lease: Lease,
-    /// `election/lock-…`: the newest of each member.
+    /// Each member's latest vote (`election/lock-…`).
     pub(crate) locks: [Option<Lock>; SERVERS],
-    /// The servers whose present life is the one they are counted on in (`topology.durability.incarnations`).
+    /// The servers whose current incarnation is recorded in `topology.durability.incarnations`.
     pub(crate) known: Servers,
     /// The members whose `agents/<name>` announces the intent to acknowledge (`docs/hazards.md#18-stale-membership`).
     pub(crate) intent: Servers,
@@ -83,7 +81,7 @@ pub(crate) struct Lease {
     pub(crate) epoch: u8,
     pub(crate) opened: bool,
     pub(crate) released: bool,
-    /// Ticks since this version was written; stops at T.
+    /// Ticks since this version was written, capped at the lease TTL.
     pub(crate) age: u8,
 }
 
@@ -91,20 +89,20 @@ pub(crate) struct Lease {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Lock {
     pub(crate) received: Writes,
-    /// Its `topology_version` is the present one.
+    /// The vote's `topology_version` is current.
     pub(crate) current: bool,
     /// The vote comes from the member's recorded incarnation (`docs/hazards.md#7-relay-log-loss`).
     pub(crate) known: bool,
-    /// For how long its member is known to have been frozen; stops at P.
+    /// Ticks for which the voter's IO thread is known to have been stopped, capped at the failsafe window.
     pub(crate) frozen_for: u8,
 }
 
 /// A host: mysqld, agent and guard.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Host {
-    /// The whole host stands still (and its clock does not).
+    /// The host is suspended. Its clock keeps running.
     pub(crate) frozen: bool,
-    /// Thawed after its lease had passed: has a moment to fence before that counts as a broken promise.
+    /// The host resumed after its lease expired, and has until the next tick to fence.
     pub(crate) thawing: bool,
     /// mysqld runs.
     pub(crate) up: bool,
@@ -123,37 +121,37 @@ pub(crate) struct Host {
     pub(crate) source: Option<Server>,
     /// The IO thread runs.
     pub(crate) io: bool,
-    /// Acknowledges what it receives (semi-sync's replica side, on a connection made while it was on).
+    /// The replica acknowledges: it connected while replica-side semi-sync was on.
     pub(crate) semi: bool,
     /// The member has seen itself in the sync set and will enable `semi` (`docs/hazards.md#18-stale-membership`).
     pub(crate) enabling: bool,
-    /// Ticks since its agent stopped its IO thread for a race; none while it was not.
+    /// Ticks since the agent stopped the IO thread for an election, if it did.
     pub(crate) frozen_for: Option<u8>,
     /// The agent's lease as it knows it.
     pub(crate) held: Option<Held>,
-    /// Ticks until the lease that its claim replaced cannot be in use any more.
+    /// Ticks until the previous primary can no longer be writable.
     pub(crate) wait: u8,
-    /// The part of it that is for the lease itself: the rest is for acknowledgements.
+    /// The part of `wait` that covers the old lease. The rest covers the failsafe window.
     pub(crate) wait_lease: u8,
     /// The checks have passed, but the statement that enables writes is not sent yet
     /// (`docs/hazards.md#14-late-write-enable`).
     pub(crate) opening: bool,
-    /// The transaction under way.
+    /// The transaction in flight.
     pub(crate) request: Option<Request>,
     /// A request that has timed out but may still be applied (`docs/hazards.md#20-ambiguous-write`).
     pub(crate) late: Option<Request>,
-    /// The failsafe: ticks for which the last acknowledged heartbeat counts.
+    /// Ticks left in the failsafe window.
     pub(crate) proof: u8,
-    /// A heartbeat's commit that waits: its age and who has acknowledged it.
+    /// A pending heartbeat's age, and the servers that have acknowledged it.
     pub(crate) heartbeat: Option<(u8, Servers)>,
 }
 
-/// Whether a server takes writes.
+/// Whether a server is writable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Mode {
     ReadOnly,
     Writable,
-    /// Read-only was asked for and waits for commits: takes nothing new, and those may still return.
+    /// Read-only is pending. New writes are blocked, but waiting commits may still return OK.
     Closing,
 }
 
@@ -163,7 +161,7 @@ pub(crate) struct Held {
     pub(crate) epoch: u8,
     /// The record is known to say `opened`.
     pub(crate) opened: bool,
-    /// Ticks until its end, on the slowest clock that is allowed.
+    /// Ticks until expiry, on the slowest allowed clock.
     pub(crate) left: u8,
 }
 
@@ -171,14 +169,14 @@ pub(crate) struct Held {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Request {
     pub(crate) kind: Kind,
-    /// `topology`, `lease`, the counted locks and `agents/…` still have the versions it was made from.
+    /// These four flags say whether `topology`, `lease`, the counted votes and `agents/…` are unchanged.
     pub(crate) topology: bool,
     pub(crate) lease: bool,
     pub(crate) locks: bool,
     pub(crate) agents: bool,
-    /// Ticks since it was sent; stops at T.
+    /// Ticks since the request was sent, capped at the lease TTL.
     pub(crate) age: u8,
-    /// What ZooKeeper has answered; none while it has not got there.
+    /// Whether the transaction succeeded. `None` until it reaches ZooKeeper.
     pub(crate) landed: Option<bool>,
 }
 
@@ -187,18 +185,18 @@ pub(crate) struct Request {
 pub(crate) enum Kind {
     /// `LeaseKeeper::renew`.
     Renew { opened: bool },
-    /// Row R8.
+    /// Rule R8.
     Vote { received: Writes, frozen_for: u8 },
-    /// Rows R4, R5, R14.
+    /// Rules R4, R5, R14.
     Claim { counted: Servers, epoch: u8, opened: bool },
-    /// The failsafe: the primary of the current epoch takes `master` back.
+    /// Failsafe: the primary of the current epoch reclaims `master`.
     TakeBack { epoch: u8 },
-    /// A member leaves S.
+    /// A member leaves the sync set.
     Remove { member: Server, floor: Writes },
 }
 
 impl World {
-    /// Three healthy servers; db1 is the primary of epoch 1, db2 and db3 are all of S and acknowledge.
+    /// Three healthy servers: db1 is the primary of epoch 1, and db2 and db3 form the sync set.
     pub(crate) fn new(lease: u8, faults: u8) -> Self {
         let replica = Host {
             frozen: false,
@@ -262,12 +260,12 @@ impl World {
         &mut self.hosts[server as usize]
     }
 
-    /// All requests that may still land, with their senders.
+    /// Returns all pending and timed-out requests.
     pub(crate) fn requests_mut(&mut self) -> impl Iterator<Item = &mut Request> {
         self.hosts.iter_mut().flat_map(|host| host.request.iter_mut().chain(host.late.iter_mut()))
     }
 
-    /// `topology` was written: every vote and transaction made from the version before is out of date.
+    /// Marks all votes and transactions based on the previous `topology` as stale.
     pub(crate) fn topology_changed(&mut self) {
         for lock in self.tree.locks.iter_mut().flatten() {
             lock.current = false;
@@ -296,7 +294,7 @@ impl World {
 }
 
 impl Host {
-    /// All that it cannot lose any more (`ServerFacts::received`).
+    /// Returns the executed and retrieved transactions (`ServerFacts::received`).
     pub(crate) fn received(&self) -> Writes {
         self.executed | self.relay
     }
@@ -306,7 +304,7 @@ impl Host {
         self.up && self.mode != Mode::ReadOnly
     }
 
-    /// Read-only, and nothing that waited can return any more.
+    /// Disables writes. Waiting commits can no longer return OK.
     pub(crate) fn make_read_only(&mut self) {
         self.mode = Mode::ReadOnly;
         self.waiting = 0;

@@ -1,4 +1,4 @@
-//! A Debian of its own with systemd running, from `tests/servers debian`; gone with the value.
+//! A Debian container that runs systemd, built by `tests/servers debian`. It is removed on drop.
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use support::repository;
 
-/// A limit for what must happen at some time; nothing is concluded from how long it took.
+/// A generous timeout. These tests do not assert on durations.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Runs a command to its end and gives what it said; panics with its words where it fails.
+/// Runs a command and returns its stdout and stderr. Panics if it fails.
 pub(crate) fn must(command: &mut Command) -> String {
     let output = command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
@@ -17,7 +17,7 @@ pub(crate) fn must(command: &mut Command) -> String {
     said
 }
 
-/// Waits until `found` gives something.
+/// Polls `found` until it returns `Ok`.
 pub(crate) fn wait_for<T>(what: &str, mut found: impl FnMut() -> Result<T, String>) -> T {
     let since = Instant::now();
     loop {
@@ -36,7 +36,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Ends with the thread that boots it (the kernel's parent-death signal): to be called on the test's own.
+    /// Must be called on the test's thread: the parent-death signal kills the container when that thread exits.
     pub(crate) fn boot() -> Self {
         let servers = repository().join("target/servers");
         must(Command::new(repository().join("tests/servers")).arg("debian"));
@@ -53,7 +53,7 @@ impl Machine {
             .expect("it starts");
         let mut machine = Self { boot, init: 0, folder };
         machine.init = wait_for("systemd runs", || machine.systemd());
-        // `degraded` names itself in a failing test: units of Debian's that this machine has no use for.
+        // Accept `degraded`: some Debian units fail in a container and are not needed.
         wait_for("the machine is up", || match machine.try_shell("systemctl is-system-running --wait") {
             (_, said) if said.contains("running") || said.contains("degraded") => Ok(()),
             (_, said) => Err(said),
@@ -61,7 +61,7 @@ impl Machine {
         machine
     }
 
-    /// Process 1 in there, by its number out here: the last of a line of only children.
+    /// Returns the host PID of the container's PID 1, found by descending from the boot script.
     fn systemd(&self) -> Result<u32, String> {
         let mut pid = self.boot.id();
         loop {
@@ -75,12 +75,12 @@ impl Machine {
         }
     }
 
-    /// The machine's file of this path.
+    /// Maps a path in the container to a path on the host.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.folder.path().join("root").join(path.trim_start_matches('/'))
     }
 
-    /// Runs a line of the shell in there: whether it succeeded, and all it said.
+    /// Runs a shell command in the container. Returns whether it succeeded, and its output.
     pub(crate) fn try_shell(&self, line: &str) -> (bool, String) {
         let output = Command::new("nsenter")
             .args(["--target", &self.init.to_string(), "--mount", "--pid", "--uts", "--ipc", "--cgroup", "--root"])
@@ -93,7 +93,7 @@ impl Machine {
         (output.status.success(), said)
     }
 
-    /// The same for [`wait_for`]: what it said, as a fault where it failed.
+    /// Like `try_shell`, but returns a `Result` for [`wait_for`].
     pub(crate) fn attempt(&self, line: &str) -> Result<String, String> {
         match self.try_shell(line) {
             (true, said) => Ok(said.trim_end().to_owned()),
@@ -101,26 +101,26 @@ impl Machine {
         }
     }
 
-    /// The same where it has to succeed.
+    /// Like `try_shell`, but panics on failure.
     pub(crate) fn shell(&self, line: &str) -> String {
         let (done, said) = self.try_shell(line);
         assert!(done, "`{line}` failed:\n{said}\n{}", self.try_shell("journalctl --no-pager --lines=40").1);
         said.trim_end().to_owned()
     }
 
-    /// Shuts it down as an operator does, and waits until its systemd has ended. Gives the end of its journal.
+    /// Shuts down cleanly, waits for systemd to exit, and returns the end of the journal.
     pub(crate) fn power_off(mut self) -> String {
         self.shell("systemctl poweroff");
         wait_for("the machine is off", || match self.boot.try_wait() {
             Ok(Some(_)) => Ok(()),
             _ => Err(self.journal()),
         });
-        // Its number may be another process's by now.
+        // The PID may have been reused.
         self.init = 0;
         self.journal()
     }
 
-    /// The end of its journal, read from out here: nothing in there answers for long when it shuts down.
+    /// Reads the end of the journal from the host, which also works during shutdown.
     fn journal(&self) -> String {
         let mut command = Command::new("journalctl");
         command.args(["--no-pager", "--lines=80", "--directory"]).arg(self.path("/var/log/journal"));
@@ -131,7 +131,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         if self.init != 0 {
-            // With process 1 all others end, and then the script tidies up.
+            // Killing PID 1 kills all other processes. The boot script then cleans up.
             let _ = Command::new("kill").args(["-KILL", &self.init.to_string()]).status();
         } else {
             let _ = self.boot.kill();

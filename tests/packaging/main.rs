@@ -1,8 +1,8 @@
-//! The packages on a Debian with systemd running (`tests/packaging/boot`), beside a real mysqld and a real ZooKeeper: installed, upgraded under a
-//! writing client, refused to go while their server is the primary, removed. The .deb and the .rpm go the same way. A second machine is shut down
-//! while its server is the primary. What the documentation has for a host with systemd is run as it is printed.
+//! Tests the .deb and .rpm in a Debian container with systemd (`tests/packaging/boot`), mysqld and ZooKeeper. Covers
+//! installation, upgrades under write load, removal (refused on a primary) and shutting down the primary's host. The
+//! documented commands for systemd hosts are run verbatim.
 
-#![allow(clippy::unwrap_used)] // a test ends by it
+#![allow(clippy::unwrap_used)]
 
 mod machine;
 mod mysqld;
@@ -17,10 +17,10 @@ use support::{repository, zookeeper};
 use machine::{Machine, must, wait_for};
 use mysqld::{Mysqld, Writer};
 
-/// How a package manager is told.
+/// The commands of a package manager.
 struct Manager {
     ending: &'static str,
-    /// That it is to install a version that is there already.
+    /// The flag that reinstalls the current version.
     again: &'static str,
     remove: &'static str,
     is_installed: &'static str,
@@ -40,17 +40,17 @@ const RPM: Manager = Manager {
 };
 
 impl Manager {
-    /// The documentation's line, where the package of this version lies.
+    /// Returns the documented install command, run in this version's directory.
     fn install(&self, version: u8) -> String {
         let block = block_in("sh", &["packaging/build"]);
         let (deb, rpm) = block.lines().last().and_then(|line| line.split_once("# or: ")).expect("a line for both");
-        // Debian's rpm does not know what Debian has installed.
+        // rpm cannot see dependencies that dpkg installed.
         let rpm = rpm.replace("rpm --upgrade", "rpm --force-debian --nodeps --upgrade");
         format!("cd /root/{version} && {}", if self.ending == DPKG.ending { deb } else { rpm.as_str() })
     }
 }
 
-/// Runs the block of the documentation in which this stands.
+/// Runs the documented shell block that contains `part`.
 fn as_printed(machine: &Machine, part: &str) {
     machine.shell(&format!("set -e\n{}", block_in("sh", &[part])));
 }
@@ -66,7 +66,7 @@ const UNITS: [&str; 8] = [
     "mysql-ha-route@orders.service",
 ];
 
-/// What the package has for other programs, below `/usr/share`.
+/// Files that the package provides for other programs, relative to `/usr/share`.
 const FOR_OTHERS: [&str; 12] = [
     "mysql-ha-agent/haproxy.cfg",
     "mysql-ha-agent/prometheus-rules.yml",
@@ -82,7 +82,7 @@ const FOR_OTHERS: [&str; 12] = [
     "fish/vendor_completions.d/mysql-ha-agent.fish",
 ];
 
-// More threads than one: the client writes while a package manager is waited for.
+// Multi-threaded, so that the client keeps writing while the test blocks on a package manager.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn installed_upgraded_under_writes_and_removed() {
@@ -114,7 +114,7 @@ async fn installed_upgraded_under_writes_and_removed() {
     }
 }
 
-/// Both packages of the program that the tests run, and a next version of each.
+/// Builds two versions of each package from the binary under test.
 fn build(machine: &Machine) {
     let program = env!("CARGO_BIN_EXE_mysql-ha-agent");
     for version in ["1", "2"] {
@@ -129,18 +129,18 @@ fn build(machine: &Machine) {
 
 fn installed(machine: &Machine, manager: &Manager) {
     machine.shell(&manager.install(1));
-    // Nothing runs and nothing will after a reboot.
+    // Installation must not start or enable any unit.
     for unit in ["agent", "guard", "handover", "route"] {
         let (_, said) =
             machine.try_shell(&format!("systemctl is-enabled mysql-ha-{unit}; systemctl is-active mysql-ha-{unit}"));
         assert_eq!(said, "disabled\ninactive\n", "{unit}");
     }
-    // The drop-ins for mysqld's unit are an operator's to install.
+    // The operator installs the drop-ins for mysqld's unit.
     assert!(!machine.shell("systemctl cat mysql").contains("mysql-ha-agent"));
     let modes =
         machine.shell("stat -c '%a %U %G' /etc/mysql-ha-agent /etc/mysql-ha-agent/agent.yaml /var/lib/mysql-ha-agent");
     assert_eq!(modes, "750 root mysql-ha\n640 root mysql-ha\n750 root root");
-    // The example is a file that can be read, and the units are what systemd understands.
+    // The example configuration and the units must be valid.
     machine.shell("mysql-ha-agent config show && man --where 8 mysql-ha-agent mysql-ha-agent-promote");
     machine.shell(&format!("cd /usr/share && ls {}", FOR_OTHERS.join(" ")));
     let units = UNITS.join(" ");
@@ -150,26 +150,26 @@ fn installed(machine: &Machine, manager: &Manager) {
         let own = |line: &str| line.ends_with(" --config /etc/mysql-ha-agent/%i.yaml");
         assert!(programs.lines().all(own), "{unit} would look after the server of agent.yaml: {programs}");
     }
-    // Set is more than written: systemd passes over what it does not know.
+    // Check the effective values, because systemd ignores unknown settings.
     let kept = "systemctl show --property RestartPreventExitStatus --property WatchdogUSec mysql-ha-agent";
     let kept = machine.shell(kept);
     assert!(kept.contains("RestartPreventExitStatus=2") && !kept.contains("WatchdogUSec=0"), "{kept}");
     for unit in UNITS {
-        // Words and figure of systemd's own: below 5 is OK.
+        // systemd rates an exposure score below 5 as OK.
         let said = machine.shell(&format!("systemd-analyze security --no-pager {unit} | tail -n 1"));
         println!("{said}");
         assert!(said.contains(" OK ") || said.contains(" SAFE "), "{said}");
     }
 }
 
-/// Both plugins are there, and neither is on: that is the agent's business.
+/// Both semi-sync plugins must be loaded but disabled. The agent enables them.
 fn mysqld_gets_its_settings(machine: &Machine, mysql: &Mysqld) {
     as_printed(machine, "server-id.cnf");
     let sql = "SELECT @@gtid_mode, @@server_id, @@rpl_semi_sync_source_enabled, @@rpl_semi_sync_replica_enabled";
     assert_eq!(wait_for("mysqld answers", || mysql.ask(machine, sql)), "ON\t1\t0\t0");
 }
 
-/// Writes the file of a server's agent, which tells the journal also what it has carried out. `more`: lines of it.
+/// Writes an agent configuration and appends `more`. Debug logging puts completed actions in the journal.
 fn configure(machine: &Machine, file: &str, name: &str, zookeeper: u16, mysql: &Mysqld, more: &str) {
     let Mysqld { unit, socket, port } = mysql;
     let config = format!(
@@ -181,19 +181,19 @@ fn configure(machine: &Machine, file: &str, name: &str, zookeeper: u16, mysql: &
     std::fs::write(machine.path(file), config).unwrap();
 }
 
-/// The one server of a cluster.
+/// Bootstraps a single-server cluster.
 fn becomes_primary(machine: &Machine, zookeeper: u16, mysql: &Mysqld) {
     configure(machine, "/etc/mysql-ha-agent/agent.yaml", "db1", zookeeper, mysql, "");
     machine.shell("systemctl enable --now mysql-ha-guard mysql-ha-agent mysql-ha-handover");
     takes_writes(machine, || drop(machine.try_shell("mysql-ha-agent bootstrap")));
-    // Whoever is in the group asks ZooKeeper without being root; nobody else reads the file.
+    // Group members can query ZooKeeper without root. Other users cannot read the configuration.
     let as_nobody = |group: &str| {
         machine.try_shell(&format!("setpriv --reuid nobody --regid {group} --clear-groups mysql-ha-agent history")).0
     };
     assert!(as_nobody("mysql-ha") && !as_nobody("nogroup"));
 }
 
-/// Waits until the server has the role and `status` says so; `meanwhile` is done before each further look.
+/// Waits until `status` shows a writable primary. Calls `meanwhile` between polls.
 fn takes_writes(machine: &Machine, meanwhile: impl Fn()) {
     wait_for("db1 takes writes", || match machine.try_shell("mysql-ha-agent status") {
         (_, said) if said.contains("READ_WRITE") && said.contains("primary of epoch") => Ok(()),
@@ -216,7 +216,8 @@ fn epoch(machine: &Machine) -> serde_json::Value {
     status(machine)["epoch"].clone()
 }
 
-/// New processes, the same role, and no write refused. Where the new version cannot use the file, the old one runs on.
+/// An upgrade restarts the processes without a role change or a failed write. If the new version rejects the
+/// configuration, the old one keeps running.
 async fn upgraded(machine: &Machine, manager: &Manager, port: u16) {
     let (before, epoch_before) = (pids(machine), epoch(machine));
     let upgrade = manager.install(2);
@@ -225,7 +226,7 @@ async fn upgraded(machine: &Machine, manager: &Manager, port: u16) {
     let config = std::fs::read_to_string(&file).unwrap();
     machine.shell(&upgrade);
     let after = pids(machine);
-    // Whole lines: the number of the one before may begin a new one.
+    // Compare whole lines, because an old PID may be a prefix of a new one.
     assert!(before.lines().all(|pid| after.lines().all(|now| now != pid)), "not restarted: {before} {after}");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), config, "the configuration was replaced");
     takes_writes(machine, || ());
@@ -240,12 +241,12 @@ async fn upgraded(machine: &Machine, manager: &Manager, port: u16) {
     println!("{written} writes during the upgrades, none refused");
 }
 
-/// The agent's process; 0 while there is none.
+/// Returns the agent's PID, or 0 if it is not running.
 fn agents_pid(machine: &Machine) -> String {
     machine.shell("systemctl show --property MainPID --value mysql-ha-agent")
 }
 
-/// The new process of a primary's agent could not take its lease over.
+/// An upgrade must not restart the primary's agent in a ZooKeeper outage: it could not take over the lease.
 fn left_alone_in_an_outage(machine: &Machine, manager: &Manager, zookeeper: &zookeeper::Server) {
     let before = agents_pid(machine);
     zookeeper.freeze();
@@ -291,8 +292,8 @@ fn works_in_its_sandbox(machine: &Machine) {
     machine.shell(&format!("rm {drop_ins}/watchdog.conf && systemctl daemon-reload"));
 }
 
-/// `virtual-ip` in the sandbox of our units: with the drop-in beside it, and not without. The name of the unit makes the sandbox its own; its
-/// network is nobody's.
+/// The `virtual-ip` hook works in the sandbox only with its drop-in. The test unit inherits the sandbox through its
+/// name prefix, and has a private network.
 fn moves_an_address(machine: &Machine) {
     let tools = repository().join("target/servers/tools");
     for program in ["ip", "arping"] {
@@ -319,7 +320,8 @@ fn moves_an_address(machine: &Machine) {
     machine.shell("rm -r /etc/systemd/system/mysql-ha-hook.service* && systemctl daemon-reload");
 }
 
-/// `dns-name` in the same sandbox, with no drop-in. The name server is out here: the machine has our network.
+/// The `dns-name` hook works in the sandbox without a drop-in. The DNS server runs on the host, whose network the
+/// container shares.
 fn changes_a_dns_name(machine: &Machine) {
     let (unit, key) = ("/etc/systemd/system/mysql-ha-hook.service", "/etc/mysql-ha-agent/dns.key");
     let bind = Bind::start();
@@ -337,17 +339,17 @@ fn changes_a_dns_name(machine: &Machine) {
     machine.shell(&format!("rm {unit} {key} && systemctl daemon-reload"));
 }
 
-/// The last record with these fields, as `FIELD=value` words.
+/// Returns the last journal record that matches the space-separated `FIELD=value` filters.
 fn recorded(machine: &Machine, fields: &str) -> Result<serde_json::Value, String> {
     let (_, said) = machine.try_shell(&format!("journalctl --quiet --output json --lines 1 {fields}"));
     serde_json::from_str(&said).map_err(|_| format!("no record with {fields}: {said}"))
 }
 
-/// Whoever reads its file again says so.
+/// Sets `$agent` to the agent's PID. Each SIGHUP sent to it produces a log record.
 const AGENT: &str = "agent=$(systemctl show --property MainPID --value mysql-ha-agent)";
 
-/// The router's unit, as nobody in particular and in its sandbox, leads to the primary and keeps what it knows. So does one that is started as
-/// printed, with the printed file.
+/// The unprivileged, sandboxed router unit routes to the primary and persists the topology. The documented router
+/// command and configuration must also work.
 fn routes(machine: &Machine, zookeeper: u16) {
     const HOSTS: &str = "zk1:2181, zk2:2181, zk3:2181";
     machine.shell("systemctl start mysql-ha-route");
@@ -356,7 +358,7 @@ fn routes(machine: &Machine, zookeeper: u16) {
     let ask = format!("{} {account} --execute='REPLACE INTO app.t (id) VALUES (0)'", client.display());
     wait_for("it leads to the primary", || machine.attempt(&ask));
     wait_for("it has kept the topology", || machine.attempt("test -s /var/lib/mysql-ha-route/topology.json"));
-    // Beside the other's, not below: its stop removes that whole.
+    // Must not be inside the plain unit's directory, which is deleted when that unit stops.
     let sockets = machine.shell("systemctl show --property RuntimeDirectory --value mysql-ha-route@orders");
     assert_eq!(sockets, "mysql-ha-route-orders");
     machine.shell("systemctl stop mysql-ha-route && systemctl clean --what=state mysql-ha-route");
@@ -369,7 +371,7 @@ fn routes(machine: &Machine, zookeeper: u16) {
     machine.shell("systemctl stop printed");
 }
 
-/// Each record stands in it with its fields; one that hangs or is gone holds nobody up, and what was lost is counted.
+/// Journal records have structured fields. A hung or stopped journald blocks nothing, and dropped records are counted.
 fn speaks_to_the_journal(machine: &Machine) {
     machine.shell("systemctl reload mysql-ha-agent mysql-ha-guard");
     for (fields, others) in [
@@ -384,7 +386,7 @@ fn speaks_to_the_journal(machine: &Machine) {
     }
     let (before, epoch_before) = (pids(machine), epoch(machine));
 
-    // More than its socket takes, while a lease goes by: whoever waited for it would lose the role, and be ended by the watchdog.
+    // Overfill the socket for longer than a lease. A blocked agent would lose its role and trip the watchdog.
     machine.shell("systemctl kill --signal STOP systemd-journald");
     machine.shell(&format!("{AGENT}; for time in $(seq 600); do kill -HUP $agent; sleep 0.02; done"));
     machine.shell("systemctl kill --signal CONT systemd-journald");
@@ -408,7 +410,7 @@ fn removed(machine: &Machine, manager: &Manager) {
     assert!(!gone && said.contains("orders-db1 is the primary"), "{said}");
     machine.shell(manager.is_installed);
     machine.shell("systemctl is-active mysql-ha-agent mysql-ha-guard mysql-ha-handover");
-    // The agent's stop leaves the lease behind, and the guard ends what it allowed.
+    // A stopping agent leaves its lease in place. The guard fences mysqld when it expires.
     machine.shell("systemctl stop mysql-ha-agent");
     let said = wait_for("the package can go", || machine.attempt(manager.remove));
     assert!(said.contains("is still a cluster member"), "{said}");
@@ -421,7 +423,7 @@ fn removed(machine: &Machine, manager: &Manager) {
     }
 }
 
-/// A verb runs ahead of each stop and each start of mysqld. Their drop-ins go before the package does: they name its program.
+/// `prestop` and `prestart` run when mysqld restarts. Their drop-ins use the binary, so remove them before the package.
 fn runs_ahead_of_mysqld(machine: &Machine, mysql: &Mysqld) {
     as_printed(machine, "mysql-ha-$what.conf");
     machine.shell("systemctl restart mysql");
@@ -433,7 +435,7 @@ fn runs_ahead_of_mysqld(machine: &Machine, mysql: &Mysqld) {
             }
         });
     }
-    // It starts read-only, and only under a lease its agent opens it.
+    // mysqld starts read-only. The agent enables writes only under a lease.
     wait_for("mysqld takes writes again", || match mysql.ask(machine, "SELECT @@global.read_only")?.as_str() {
         "0" => Ok(()),
         said => Err(said.to_owned()),
@@ -441,7 +443,7 @@ fn runs_ahead_of_mysqld(machine: &Machine, mysql: &Mysqld) {
     machine.shell("rm -r /etc/systemd/system/mysql.service.d && systemctl daemon-reload");
 }
 
-/// Starts a second server and its agent, and waits until it could take over. `instance`: what the names of the agent's units end in.
+/// Starts a second server and its agent, and waits until it can be promoted. `instance` is the units' name suffix.
 fn joins(machine: &Machine, mysql: &Mysqld, instance: &str, file: &str) {
     machine.shell(&format!("systemctl start {}", mysql.unit));
     wait_for("it is read-only", || mysql.ask(machine, "SET PERSIST super_read_only=ON"));
@@ -457,7 +459,7 @@ fn replica_has_caught_up(machine: &Machine) {
     });
 }
 
-/// Another server of the host, under a file and units of its own. As at a shutdown the role passes to it; then it leaves.
+/// Adds a second instance on the same host, hands over to it as in a shutdown, then removes it.
 fn hands_over_to_a_second_server(machine: &Machine, zookeeper: u16) {
     let two = Mysqld::install(machine, "mysql@two", "-two", "--server-id=2");
     let file = "/etc/mysql-ha-agent/two.yaml";
@@ -476,8 +478,8 @@ fn hands_over_to_a_second_server(machine: &Machine, zookeeper: u16) {
     machine.shell(&format!("rm {file} && systemctl daemon-reload"));
 }
 
-/// The primary's host is shut down under a writing client: the role passes on before anything there has stopped. Its mysqld has a name that no unit
-/// of ours knows.
+/// Shuts down the primary's host under write load. The switchover must happen before any service stops, even though our
+/// units do not know the name of mysqld's unit.
 async fn hands_over_when_its_host_is_shut_down(machine: &Machine, manager: &Manager, zookeeper: u16, mysql: &Mysqld) {
     let host = Machine::boot();
     must(Command::new("cp").arg("-a").arg(machine.path("/root/2")).arg(host.path("/root")));
@@ -497,7 +499,7 @@ async fn hands_over_when_its_host_is_shut_down(machine: &Machine, manager: &Mana
     let journal = host.power_off();
     let written = writer.until_refused().await;
     let now = status(machine);
-    // A mysqld that had ended before would have cost a failover, which has another reason.
+    // Had mysqld stopped first, the reason would be a failover.
     let role = json!([now["primary"], now["reason"], now["epoch"]]);
     assert_eq!(role, json!(["db1", "switchover", epoch_before + 1]), "{journal}");
     assert_eq!(mysql.ask(machine, "INSERT INTO app.t (id) VALUES (0)").unwrap(), "");

@@ -1,4 +1,4 @@
-//! mysqld as a distribution runs it: an account of its own, a unit, and an option file that leads to a folder of others. And a client that writes.
+//! A mysqld installed as a distribution would (system user, unit, `!includedir`), and a client that writes to it.
 
 use std::net::TcpListener;
 use std::process::Command;
@@ -11,7 +11,7 @@ use support::repository;
 
 use crate::machine::{Machine, must};
 
-/// A server of the machine.
+/// A MySQL server in the container.
 pub(crate) struct Mysqld {
     pub(crate) unit: &'static str,
     pub(crate) socket: String,
@@ -19,7 +19,7 @@ pub(crate) struct Mysqld {
 }
 
 impl Mysqld {
-    /// Puts one there and does not start it. `suffix`: of its folders' names. `more`: options that the files do not have.
+    /// Installs a server without starting it. `suffix` is appended to its directory names, `more` to its command line.
     pub(crate) fn install(machine: &Machine, unit: &'static str, suffix: &str, more: &str) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let servers = repository().join("target/servers");
@@ -39,7 +39,7 @@ impl Mysqld {
         Self { unit, socket, port }
     }
 
-    /// What a statement of root's gives, its columns divided by tabs.
+    /// Runs a statement as root and returns the tab-separated result.
     pub(crate) fn ask(&self, machine: &Machine, sql: &str) -> Result<String, String> {
         let client = repository().join("target/servers/bin/mysql");
         let options = format!("--user=root --socket={} --batch --skip-column-names", self.socket);
@@ -50,7 +50,7 @@ impl Mysqld {
 /// Writes one row after the other on one connection.
 pub(crate) struct Writer {
     stop: Arc<AtomicBool>,
-    /// How many were acknowledged, and why the next one was not.
+    /// Returns the number of acknowledged writes and the error that ended them, if any.
     task: tokio::task::JoinHandle<(u64, Option<mysql_async::Error>)>,
 }
 
@@ -74,7 +74,7 @@ impl Writer {
         Self { stop, task }
     }
 
-    /// How many were written; panics where one was refused.
+    /// Returns the number of rows written. Panics if a write failed.
     pub(crate) async fn stop(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         let (written, refused) = self.task.await.unwrap();
@@ -82,7 +82,7 @@ impl Writer {
         written
     }
 
-    /// Goes on until one is not acknowledged: how many were. Their ids begin with 1.
+    /// Waits until a write fails and returns the number acknowledged. Row ids start at 1.
     pub(crate) async fn until_refused(self) -> u64 {
         self.task.await.unwrap().0
     }

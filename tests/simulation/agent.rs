@@ -1,4 +1,4 @@
-//! One agent: the shell of `src/agent` in simulated time, around the real core.
+//! Simulates the I/O layer of `src/agent` around the real decision core.
 
 use std::time::Duration;
 
@@ -28,19 +28,19 @@ pub(crate) const BUDGET: u64 = 500;
 const PROBE: u64 = 200;
 const PROBE_RETRY: u64 = 100;
 const PROBE_LIMIT: u64 = 300;
-/// Between two steps at rest.
+/// Milliseconds between steps when idle.
 const REST: u64 = 200;
 
-/// An action under way on the server.
+/// A MySQL action in progress.
 pub(crate) struct Doing {
     pub(crate) action: MysqlAction,
     pub(crate) ready: u64,
     pub(crate) started: u64,
-    /// Its first statement has had its effect.
+    /// The action's first statement has taken effect.
     pub(crate) half_way: bool,
 }
 
-/// A probe that waits: for its heartbeat's acknowledgement, or for a server that does not answer.
+/// A probe that waits for its heartbeat's acknowledgement or for an unresponsive server.
 struct Waiting {
     tx: Option<Tx>,
     before: Heartbeat,
@@ -50,7 +50,7 @@ struct Waiting {
 pub(crate) struct Agent {
     pub(crate) alive: bool,
     pub(crate) frozen: bool,
-    /// Since when it has been at work without a break.
+    /// When the agent last started or resumed.
     pub(crate) since_work: u64,
     pub(crate) own: Own,
     pub(crate) memory: Memory,
@@ -66,7 +66,7 @@ pub(crate) struct Agent {
     pub(crate) keeper: Keeper,
     pub(crate) inherited: Option<Held>,
     pub(crate) calls: Vec<Call>,
-    /// A write that waits for the lease's mutex, or is under way.
+    /// A ZooKeeper write that is waiting for the lease mutex or is in flight.
     pub(crate) lane: Option<Write>,
     pub(crate) lane_sent: bool,
     pub(crate) lane_rests_until: u64,
@@ -81,7 +81,7 @@ pub(crate) struct Agent {
     next_step: u64,
     pub(crate) fencing: Option<Fencing>,
     pub(crate) last_fence: Option<u64>,
-    /// The lease's end as it was written into the file last.
+    /// The deadline last written to the lease file.
     pub(crate) mirrored: Option<Moment>,
 }
 
@@ -160,7 +160,7 @@ impl Agent {
         }
     }
 
-    /// As `shared::Deadline`: the later of the lease's end and that of the last acknowledged heartbeat.
+    /// Like `shared::Deadline`: the end of the lease or of the failsafe window, whichever is later.
     pub(crate) fn deadline(&self) -> Option<Moment> {
         let lease = self.keeper.held.as_ref()?.until;
         let acknowledged = self.decision.as_ref().and_then(|decision| decision.acknowledged_until);
@@ -193,7 +193,7 @@ impl World {
         self.mirror(i);
     }
 
-    /// The lease's end into the file that the guard and the next process read. One that has not opened allows no writes.
+    /// Writes the deadline to the lease file for the guard and the next agent. Without `opened`, it allows no writes.
     fn mirror(&mut self, i: usize) {
         let agent = &mut self.agents[i];
         let until = agent.keeper.held.as_ref().filter(|held| held.opened).and_then(|_| agent.deadline());
@@ -216,7 +216,7 @@ impl World {
             agent.inherited = None;
         }
         agent.server.fenced_by_hand = self.hosts[i].fenced_by_hand;
-        // Lent and given back: copying them was a third of the simulation's time.
+        // Move these out and back. Cloning them took a third of the simulation's time.
         let view = View {
             own: agent.own.clone(),
             ensemble: std::mem::take(&mut agent.ensemble),
@@ -252,11 +252,11 @@ impl World {
         let agent = &mut self.agents[i];
         match action {
             Action::Refuse(why) => panic!("agent {i} refuses: {why}"),
-            // Nobody asks for it here.
+            // The simulated operator never requests a rejoin.
             Action::Rejoined(ended) => panic!("agent {i} ends a rejoin: {ended:?}"),
             // No `hooks.pre_promote` here.
             Action::AskHook(occasion) => panic!("agent {i} asks a hook for {occasion}"),
-            // No `mysql.service_unit` here: the world starts what is to be started.
+            // `mysql.service_unit` is not set. The simulation restarts mysqld itself.
             Action::StartUnit => panic!("agent {i} starts a unit"),
             Action::Fence(reason) => self.start_fence(i, reason),
             Action::Mysql(action) if agent.doing.is_none() => {
@@ -371,7 +371,7 @@ impl World {
         let facts = self.servers[i].facts(self.hosts[i].boot, self.t);
         let now = self.now(i);
         let server = &mut self.agents[i].server;
-        // Here, unlike in the world, two readings may fall on one moment; the later one counts.
+        // In simulated time two readings can share a timestamp. The later one must win.
         if let Some((_, at)) = &mut server.facts {
             *at = (*at).min(now - std::time::Duration::from_nanos(1));
         }
@@ -381,7 +381,7 @@ impl World {
         self.agents[i].dirty = true;
     }
 
-    /// What an agent publishes of its server.
+    /// Returns the record that the agent publishes about its server.
     pub(crate) fn observation(&self, i: usize) -> Record {
         let agent = &self.agents[i];
         let now = self.now(i);

@@ -9,9 +9,9 @@ use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::core::timing::sent_by;
 use mysql_ha_agent::core::view::{Ensemble, Node, Seen, Session};
 
-/// T, milliseconds.
+/// The session timeout and lease TTL, in milliseconds.
 pub(crate) const T: u64 = 3000;
-/// Sessions are looked at in these steps, milliseconds.
+/// The granularity of session expiry, in milliseconds.
 const TICK: u64 = 200;
 
 #[derive(Clone)]
@@ -22,13 +22,13 @@ pub(crate) struct ZNode {
     created: i64,
 }
 
-/// Which operation was refused, and whether for a node's absence or version.
+/// The path of a rejected operation, and the reason.
 pub(crate) type Refused = (Path, &'static str);
 
 #[derive(Default)]
 pub(crate) struct Zookeeper {
     pub(crate) nodes: BTreeMap<Path, Rc<ZNode>>,
-    /// When each session was heard of last.
+    /// The time of each session's last contact.
     pub(crate) sessions: BTreeMap<i64, u64>,
     zxid: i64,
     next_session: i64,
@@ -54,7 +54,7 @@ impl Zookeeper {
         }
     }
 
-    /// All of `ops` or none. A version of -1 fits any.
+    /// Applies `ops` atomically. Version -1 matches any version.
     pub(crate) fn transact(&mut self, session: i64, ops: &[Op]) -> Result<(), Refused> {
         if !self.sessions.contains_key(&session) {
             return Err((Path::Topology, "expired"));
@@ -97,7 +97,7 @@ impl Zookeeper {
         Ok(())
     }
 
-    /// What an agent reads at `now`; what it saw `before` and is still the same is kept, with the moment of its first sight.
+    /// Returns an agent's snapshot at `now`. Nodes unchanged since `before` keep their `first_seen` time.
     pub(crate) fn view(&self, mut before: Ensemble, session: Session, now: Moment) -> Ensemble {
         let back = !before.complete;
         let mut view = Ensemble { session, complete: true, ..Ensemble::default() };
@@ -157,5 +157,5 @@ fn take<R>(node: &mut Node<R>) -> Option<Seen<R>> {
     }
 }
 
-/// T as the core takes it.
+/// The session timeout as a `Duration`.
 pub(crate) const GRANTED: Duration = Duration::from_millis(T);

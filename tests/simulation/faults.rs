@@ -1,4 +1,4 @@
-//! What goes wrong, and how it comes back.
+//! Injects faults and ends them.
 
 use std::time::Duration;
 
@@ -23,14 +23,14 @@ impl World {
             return;
         }
         if self.plan.quiet {
-            return; // but rooms
+            return;
         }
         if self.t >= self.next_fault {
             self.faults = true;
             if self.calm {
                 return; // answers are lost and late, no more
             }
-            // Nobody is away for long where the roles never rest.
+            // Evictions need a stable primary, so space the other faults out.
             let rest = if self.plan.absences { 9_000 } else { 5_000 };
             self.next_fault = self.t + self.chance.between(200, rest);
             self.fault();
@@ -68,7 +68,7 @@ impl World {
         let until = self.t + self.chance.between(200, 7_000);
         if self.chance.percent(15) {
             if self.outages.lasts() {
-                return; // the verbs cannot reach it either
+                return; // subcommands cannot reach it either
             }
             return self.operator(any);
         }
@@ -114,7 +114,7 @@ impl World {
         self.say(i, format!("--- {what}"));
     }
 
-    /// Also one that only a guard can answer: its agent frozen.
+    /// Injects a second group of faults, including a stalled agent, which only the guard can handle.
     fn other_fault(&mut self) {
         let any = below(&mut self.more, self.plan.hosts);
         let on_primary = self.more.percent(60);
@@ -156,8 +156,8 @@ impl World {
         self.say(i, format!("--- {what}"));
     }
 
-    /// Away for so long that the others may shut it out (three T and more): with its server, or that one alone goes on, or stands
-    /// still and thaws before or after.
+    /// Takes an agent away for long enough to be evicted (three lease TTLs or more). Its mysqld goes with it, keeps
+    /// running, or is paused and resumes independently.
     fn absence(&mut self) {
         let any = below(&mut self.more, self.plan.hosts);
         let replica = self.more.percent(90);
@@ -288,7 +288,7 @@ impl World {
         if host.fence_begun && host.fenced.is_none() {
             agent.server.fence_begins(now);
         }
-        // Kept in `state_dir`, as the reason of a fence is.
+        // The real agent persists these in `state_dir`, like the fence reason.
         agent.memory.opened_epoch.clone_from(&self.agents[i].memory.opened_epoch);
         agent.memory.opened_incarnation.clone_from(&self.agents[i].memory.opened_incarnation);
         let until = host.lease_file.as_ref().and_then(|lease| lease.until).filter(|until| *until > now);

@@ -1,4 +1,4 @@
-//! The fencing ladder, as `src/mysql/fence.rs` climbs it, and the agent's fencing task.
+//! Simulates the fencing escalation of `src/mysql/fence.rs` and the agent's fencing task.
 
 use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::time::Moment;
@@ -6,13 +6,13 @@ use mysql_ha_agent::core::time::Moment;
 use super::agent::BUDGET;
 use super::world::World;
 
-/// One ladder under way.
+/// A fencing escalation in progress.
 pub(crate) struct Climb {
     started: u64,
     within: u64,
-    /// How long the read-only statement takes where nothing holds it up.
+    /// How long the read-only statement takes if nothing blocks it.
     takes: u64,
-    /// `offline_mode` was set: once, whatever becomes of it then.
+    /// `offline_mode` has been set. It is set only once, even if something clears it.
     offline: bool,
 }
 
@@ -22,23 +22,23 @@ pub(crate) enum Climbed {
     Done,
 }
 
-/// The agent's fence under way.
+/// An agent's fence in progress.
 pub(crate) struct Fencing {
     reason: Reason,
     climb: Climb,
-    /// The lease's end when it began: renewed since, a fence for its end is not needed any more.
+    /// The lease deadline when the fence began. A renewal cancels a fence that was caused by lease expiry.
     until: Option<Moment>,
 }
 
 impl World {
-    /// `within`: milliseconds.
+    /// Starts an escalation with a budget of `within` milliseconds.
     pub(crate) fn begin_climb(&mut self, i: usize, within: u64) -> Climb {
         let takes = self.more.between(10, 100);
         self.servers[i].closing = self.servers[i].answers() && !self.servers[i].super_read_only;
         Climb { started: self.t, within, takes, offline: false }
     }
 
-    /// One look at a ladder.
+    /// Advances an escalation.
     pub(crate) fn climb(&mut self, i: usize, climb: &mut Climb) -> Climbed {
         let age = self.t - climb.started;
         let server = &mut self.servers[i];

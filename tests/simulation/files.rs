@@ -1,4 +1,4 @@
-//! The operator edits `failover.durability` and `failover.sync_replicas` in the files of running agents, not in all at once.
+//! Simulates uneven rollouts of changes to `failover.durability` and `failover.sync_replicas`.
 
 use mysql_ha_agent::core::records::DurabilityMode;
 use support::rng::Chance;
@@ -6,14 +6,14 @@ use support::rng::Chance;
 use super::plan::{Plan, below};
 use super::world::World;
 
-/// What the files say, and when that changes next.
+/// Each host's configured durability settings, and the schedule of edits.
 pub(crate) struct Files {
-    /// A sequence of its own: worlds without edits run as they would without this.
+    /// A separate generator, so that runs without edits are unaffected.
     chance: Chance,
-    /// None: nobody edits anything in this world.
+    /// The time of the next edit, if any.
     next: Option<u64>,
     terms: Vec<(DurabilityMode, u32)>,
-    /// The primary and one more host die then: in the middle of a change, as often as not.
+    /// When to kill the primary and one other host, often in the middle of a change.
     strike: Option<u64>,
 }
 
@@ -27,13 +27,13 @@ impl Files {
 }
 
 impl World {
-    /// An agent that starts reads its file.
+    /// Loads the agent's durability settings from its file.
     pub(crate) fn read_file(&mut self, i: usize) {
         let own = &mut self.agents[i].own;
         (own.durability, own.sync_replicas) = self.files.terms[i];
     }
 
-    /// At any moment; some agents read it at once, the others when they start next. In the end all have.
+    /// Edits the files at random times. Some agents reload at once, others at their next start. With `last`, all do.
     pub(crate) fn edit_files(&mut self, last: bool) {
         let Some(due) = self.files.next else { return };
         if last {
@@ -55,7 +55,7 @@ impl World {
         let reloaded: Vec<bool> = (0..self.plan.hosts).map(|_| chance.percent(60)).collect();
         self.files.strike = chance.percent(40).then(|| self.t + chance.between(0, 600));
         for (i, reads) in reloaded.iter().copied().enumerate() {
-            // An old file is left over on some host.
+            // Some hosts may keep an old file.
             if all || reads {
                 self.files.terms[i] = (mode, k);
             }

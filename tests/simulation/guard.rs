@@ -1,4 +1,4 @@
-//! The guard of a host: the shell of `src/guard` in simulated time, around `core::guard`.
+//! Simulates the I/O layer of `src/guard` around the real `core::guard`.
 
 use std::time::Duration;
 
@@ -11,8 +11,7 @@ use super::fence::{Climb, Climbed};
 use super::mysqld::uuid;
 use super::world::World;
 
-/// Between two looks, between a fence and the next look, one question's limit, and how often an idle guard uses its
-/// connections: milliseconds.
+/// In milliseconds: the poll interval, the delay after a fence, the query timeout and the keepalive interval.
 const LOOK: u64 = 100;
 const AGAIN: u64 = 50;
 const ASK: u64 = 200;
@@ -21,13 +20,13 @@ const KEEP_OPEN: u64 = 300;
 pub(crate) struct Guard {
     pub(crate) alive: bool,
     pub(crate) frozen: bool,
-    /// Since when it has been looking without a break.
+    /// When the guard last started or resumed.
     pub(crate) since: u64,
     memory: Memory,
     climb: Option<(Climb, Option<LeaseId>)>,
-    /// The server took no writes when the fence began.
+    /// The server was already read-only or down when the fence began.
     nothing_to_do: bool,
-    /// Since when a question waits for an answer.
+    /// When the pending query was sent.
     asking: Option<u64>,
     next: u64,
     kept: u64,
@@ -35,7 +34,7 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// `told`: what its predecessor's file says.
+    /// `told` is the fence report left by the previous guard.
     pub(crate) fn new(alive: bool, told: Told, now: u64) -> Self {
         let memory = Memory { told, ..Memory::default() };
         Self {
@@ -77,7 +76,7 @@ impl World {
         let now = self.now(i);
         match verdict.action {
             Action::Fence { within, lease } => {
-                // Before it and once more after it: the agent must not take this read-only for somebody else's.
+                // Report before and after the fence, so that the agent attributes read-only to the guard.
                 self.guards[i].memory.fence_begins(reason(lease.as_ref()), now + within);
                 self.tell(i);
                 let server = &self.servers[i];
@@ -117,18 +116,18 @@ impl World {
     }
 
     fn fence_ended(&mut self, i: usize, ended: Ended, lease: Option<LeaseId>) {
-        // Here, unlike in the world, the agent may have read the server at this very moment; before, since it came first.
+        // The agent runs first in a tick, so its reading at the same timestamp must count as earlier.
         let now = self.now(i) + Duration::from_nanos(1);
         self.guards[i].memory.fence_ended(ended, lease, now);
         self.tell(i);
     }
 
-    /// Its file.
+    /// Writes the guard's fence report.
     fn tell(&mut self, i: usize) {
         self.hosts[i].told.clone_from(&self.guards[i].memory.told);
     }
 
-    /// None while a question waits for its answer.
+    /// Returns the guard's decision, or `None` while a query is pending.
     fn verdict(&mut self, i: usize) -> Option<Verdict> {
         let now = self.now(i);
         let marker = if self.hosts[i].managed { Marker::Of(uuid(i)) } else { Marker::Absent };
@@ -166,13 +165,13 @@ impl World {
         match (server.up, server.frozen) {
             (false, _) => Answer::Down,
             (true, true) => Answer::Silent("no answer".into()),
-            // As the fence's look: a read-only that still waits for commits is none.
+            // As in the real fence, a server whose read-only statement is blocked counts as writable.
             _ if server.super_read_only => Answer::ReadOnly { uuid: uuid(i) },
             _ => Answer::Writable { uuid: uuid(i) },
         }
     }
 
-    /// Knows the server before it matters.
+    /// Queries the server while idle, so that the guard knows it before a fence is needed.
     fn keep_open(&mut self, i: usize) {
         if self.t < self.guards[i].kept + KEEP_OPEN || self.servers[i].frozen {
             return;

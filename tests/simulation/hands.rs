@@ -1,4 +1,4 @@
-//! Actions on MySQL, as `src/mysql` carries them out.
+//! Simulates the MySQL actions of `src/mysql`.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,10 @@ use mysql_ha_agent::core::view::Failure;
 use super::mysqld::{Replication, address, uuid};
 use super::world::World;
 
-/// A statement on a silent server is given up after this, milliseconds.
+/// The statement timeout, in milliseconds.
 const STEP: u64 = 1000;
 
-/// What one look at an action under way shows.
+/// The result of polling an action.
 enum Done {
     NotYet,
     Yes,
@@ -25,7 +25,7 @@ fn host_of(at: &str) -> usize {
 }
 
 impl World {
-    /// One tick of the MySQL lane.
+    /// Runs one tick of the MySQL executor.
     pub(crate) fn act(&mut self, i: usize) {
         let Some(doing) = &self.agents[i].doing else { return };
         if self.t < doing.ready {
@@ -94,7 +94,7 @@ impl World {
                 let applied = self.servers[i].executed.gtids().contains(set);
                 if applied || over(*limit) { Done::Yes } else { Done::NotYet }
             }
-            // No server of this world has a delay.
+            // Delayed replicas are not simulated.
             MysqlAction::LiftDelay => Done::Yes,
             MysqlAction::Fetch { from, set, limit } => {
                 let late = over(*limit);
@@ -111,7 +111,7 @@ impl World {
                     return Done::Failed("the source has purged it".into());
                 }
                 if !self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == source && channel.io) {
-                    // The agents' own account where ours is locked.
+                    // Fall back to the agent account if the replication account is locked.
                     let own = self.servers[i].user.clone();
                     let locked = self.servers[source].locked.contains_key(&own);
                     self.servers[i].replica_enabled = false;
@@ -174,7 +174,7 @@ impl World {
                     return Done::Failed("not everything received is applied".into());
                 }
                 let now = self.now(i);
-                // The source is forgotten later: nothing more is received from it.
+                // Stop receiving now. The channel is reset later.
                 self.stop_io(i);
                 let server = &mut self.servers[i];
                 if *acknowledgements > 0 {
@@ -220,13 +220,14 @@ impl World {
                 }
                 if self.reaches(i, old) && self.servers[old].answers() {
                     let server = &mut self.servers[old];
-                    // Nothing new, and what waits still gets its acknowledgements, for half of the time.
+                    // Block new writes, and give waiting commits half the timeout to be acknowledged.
                     if *acknowledged && !over(*limit / 2) && !server.waiting.is_empty() {
                         server.closing = true;
                         return Done::NotYet;
                     }
                     server.closing = false;
-                    // Round trips lie between offline and read-only: its own agent may open it in between.
+                    // `offline_mode` and read-only take separate round trips. The local agent may enable writes in
+                    // between.
                     let (t, doing) = (self.t, self.agents[i].doing.as_mut().unwrap());
                     if !doing.half_way {
                         (doing.half_way, doing.ready) = (true, t + 5);
@@ -238,8 +239,8 @@ impl World {
                     }
                 }
                 if late {
-                    // The statement that waits is killed, or ends with its connection. One of its own agent's, on a server that
-                    // this one never reached, does not.
+                    // Our blocked statement is killed or ends with its connection. On an unreachable server, the
+                    // pending statement is the local agent's and continues.
                     self.servers[old].closing &= !self.reaches(i, old);
                     return Done::Failed("no answer in time".into());
                 }
@@ -253,16 +254,16 @@ impl World {
                 self.servers[i].locked.retain(|_, of| of != member);
                 Done::Yes
             }
-            // Nobody asks for it here: live tests do.
+            // Only the live tests cover cloning.
             MysqlAction::Clone(_) | MysqlAction::EndCopy | MysqlAction::ForgetCopied { .. } => {
                 panic!("server {i} is rebuilt: {action:?}")
             }
-            // Asked for by whoever sees a replica refused with an error, or has read its binary log: there is neither here.
+            // These need replication errors or binary log contents, which are not simulated.
             MysqlAction::FindLocked | MysqlAction::GiveHeartbeats { .. } | MysqlAction::ReconcileNoOps { .. } => {
                 panic!("server {i}: {action:?}")
             }
             MysqlAction::DisconnectReplicas { .. } => panic!("server {i} has no unmanaged replicas"),
-            // Every server has them from its start.
+            // Simulated servers start with the plugins loaded.
             MysqlAction::LoadSemiSync { .. } => panic!("server {i} lacks plugins"),
             MysqlAction::FlushBinaryLog
             | MysqlAction::PersistReadOnly
@@ -271,7 +272,7 @@ impl World {
         }
     }
 
-    /// Locks, then ends what stands, then looks again.
+    /// Locks the accounts and kills their connections. Completes once a poll finds none.
     fn shut_out(&mut self, i: usize, member: &str, users: &BTreeSet<String>) -> Done {
         for user in users {
             self.servers[i].locked.insert(user.clone(), member.to_owned());
@@ -293,7 +294,7 @@ impl World {
         }
     }
 
-    /// As `mysql::follow`: what is held here and not there.
+    /// Returns the server's errant GTIDs relative to `primary`, as `mysql::follow` does.
     fn beyond(&self, i: usize, primary: usize, server_uuid: &str, promised: &GtidSet) -> GtidSet {
         let mut own = self.servers[i].received().subtract(promised);
         if self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == primary) {
@@ -302,7 +303,7 @@ impl World {
         own.subtract(&self.servers[primary].executed.gtids())
     }
 
-    /// Whether the first of an action's two statements is to have its effect now.
+    /// Returns whether the first of an action's two statements should take effect now.
     fn first_half(&mut self, i: usize, least: u64, most: u64) -> bool {
         let (t, takes) = (self.t, self.chance.between(least, most));
         let doing = self.agents[i].doing.as_mut().unwrap();
@@ -325,7 +326,7 @@ impl World {
         if !self.reaches(i, primary) || !self.servers[primary].answers() {
             return Done::Failed("cannot connect".into());
         }
-        // As `mysql::follow`: read-only first, which does not come while a commit waits.
+        // Like `mysql::follow`, set read-only first. A waiting commit blocks that.
         if !self.servers[i].super_read_only && !self.servers[i].waiting.is_empty() {
             return Done::Failed("commits wait".into());
         }
@@ -336,7 +337,7 @@ impl World {
             return Done::Diverged(extra);
         }
         self.servers[i].acknowledgements = 0;
-        // CHANGE REPLICATION SOURCE comes with the IO thread stopped, START REPLICA last.
+        // The IO thread is stopped for CHANGE REPLICATION SOURCE. START REPLICA comes last.
         if self.first_half(i, 10, 100) {
             self.stop_io(i);
             return Done::NotYet;

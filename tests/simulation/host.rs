@@ -1,11 +1,11 @@
-//! A host: what outlives its agent, its guard and its server.
+//! Host state that outlives the agent, the guard and mysqld.
 
 use mysql_ha_agent::core::fenced::Told;
 use mysql_ha_agent::core::guard;
 use mysql_ha_agent::core::reason::Reason;
 use support::rng::Chance;
 
-/// When what is down, cut off or frozen comes back.
+/// The time at which each failed component recovers.
 #[derive(Default)]
 pub(crate) struct Back {
     pub(crate) agent: Option<u64>,
@@ -19,7 +19,7 @@ pub(crate) struct Back {
 }
 
 impl Back {
-    /// No later than `t`.
+    /// Reschedules pending recoveries to `t`, except a mysqld restart.
     pub(crate) fn hurry(&mut self, t: u64) {
         for at in [
             &mut self.agent,
@@ -40,23 +40,23 @@ pub(crate) struct Host {
     pub(crate) zookeeper_cut: bool,
     pub(crate) network_cut: bool,
     pub(crate) boot: u32,
-    /// Its clock: reading at the start of the world, and its rate in millionths above the true one.
+    /// The clock's initial value. `rate` is its drift in parts per million.
     pub(crate) offset: u64,
     pub(crate) rate: i64,
-    /// `state_dir`: under our care, and why it was fenced.
+    /// Persisted in `state_dir`: whether the server is managed, and why it was fenced.
     pub(crate) managed: bool,
     pub(crate) fenced: Option<Reason>,
-    /// The same of a fence that has begun.
+    /// Persisted in `state_dir`: a fence has begun.
     pub(crate) fence_begun: bool,
-    /// The marker of the verb `fence`.
+    /// The marker left by the `fence` subcommand.
     pub(crate) fenced_by_hand: bool,
-    /// The lease file below `/run`; none: nothing was written since the boot.
+    /// The lease file in `/run`. `None` if it has not been written since boot.
     pub(crate) lease_file: Option<guard::Lease>,
-    /// The guard's own file below `/run`.
+    /// The guard's fence report in `/run`.
     pub(crate) told: Told,
     pub(crate) instances: u32,
     pub(crate) back: Back,
-    /// When its mysqld thawed last.
+    /// When mysqld last resumed.
     pub(crate) thawed: u64,
 }
 

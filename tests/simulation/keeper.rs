@@ -1,4 +1,4 @@
-//! The agent's side of ZooKeeper: connection, calls whose answers may be lost, and the lease as `LeaseKeeper` holds it.
+//! Simulates the agent's ZooKeeper client and `LeaseKeeper`, including lost replies.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::agent::{Agent, OP_TIMEOUT, RENEW};
 use super::ensemble::{GRANTED, Refused};
 use super::world::World;
 
-/// How often a member passes on which sessions are alive. Unit: milliseconds.
+/// How often a ZooKeeper member reports live sessions to its leader, in milliseconds.
 const PASSED_ON: u64 = 200;
 
 #[derive(Clone)]
@@ -37,9 +37,9 @@ pub(crate) struct Hold {
 #[derive(Default)]
 pub(crate) struct Keeper {
     hold: Option<Hold>,
-    /// A write that was to give us the lease, and as which version; nobody knows what became of it.
+    /// A claim with an unknown outcome, and the `lease` version that it would produce.
     claim: Option<(Attempt, i32)>,
-    /// As the core and the fencing task see it.
+    /// The lease as the core and the fencing task see it.
     pub(crate) held: Option<Held>,
 }
 
@@ -47,11 +47,11 @@ pub(crate) struct Keeper {
 enum Purpose {
     Renewal,
     Lane,
-    /// Its caller has given it up; it may land all the same.
+    /// The call has timed out, but may still be applied.
     Forgotten,
 }
 
-/// A transaction under way.
+/// A transaction in flight.
 pub(crate) struct Call {
     purpose: Purpose,
     session: i64,
@@ -61,7 +61,7 @@ pub(crate) struct Call {
     deadline: u64,
     lost: bool,
     result: Option<Result<(), Refused>>,
-    /// What it writes into `lease`, and as which version.
+    /// The record that this call writes to `lease`, and the resulting version.
     lease: Option<(Attempt, i32)>,
 }
 
@@ -74,7 +74,7 @@ enum Settled {
 impl Keeper {
     fn publish(&mut self) {
         self.held = self.hold.as_ref().map(|hold| {
-            // As the real keeper: from sending a shorter lease on nobody relies on more.
+            // As in the real keeper, a shorter lease applies as soon as it is sent.
             let pending = hold.pending.as_ref().map_or(hold.last.until(), Attempt::until);
             Held {
                 epoch: hold.last.record.epoch,
@@ -97,7 +97,7 @@ fn lease_of(ops: &[Op]) -> Option<&Lease> {
 }
 
 impl World {
-    /// The connection: made, lost, its session kept alive; the view read again after changes.
+    /// Connects or disconnects, keeps the session alive, and refreshes the snapshot after changes.
     pub(crate) fn link(&mut self, i: usize) {
         let (t, now) = (self.t, self.now(i));
         let up = self.hosts[i].up && !self.without_zookeeper(i);
@@ -106,7 +106,7 @@ impl World {
                 let known = self.agents[i].session.filter(|id| self.zk.sessions.contains_key(id));
                 let id = known.unwrap_or_else(|| self.zk.open_session(t));
                 let agent = &mut self.agents[i];
-                // A member that the session has left takes nothing more from it.
+                // Requests on the old connection are rejected once the session has moved.
                 agent.calls.retain(|call| call.purpose != Purpose::Forgotten);
                 (agent.session, agent.connected, agent.since) = (Some(id), true, now);
                 agent.ensemble.session = agent.session_state();
@@ -117,9 +117,9 @@ impl World {
             let agent = &mut self.agents[i];
             agent.heard = t;
             if let Some(heard) = agent.session.and_then(|id| self.zk.sessions.get_mut(&id)) {
-                // A member tells the leader of its sessions only now and then, and what it has not told dies with it: so a session may end up to that
-                // much earlier than T after its holder's last renewal, whose lease holds still. Not in a calm world, where members do not die: there a
-                // primary whose host is cut off in the midst of an outage, too, has just T to be back.
+                // A member that dies loses the session activity that it has not reported to the leader. A session can
+                // therefore expire up to `PASSED_ON` early, while its lease is still valid. Without faults no member
+                // dies, and a primary that is partitioned during an outage has the full TTL to return.
                 if !self.faults || t / PASSED_ON != *heard / PASSED_ON {
                     *heard = t;
                 }
@@ -166,7 +166,7 @@ impl World {
         let apply_at = t + self.chance.between(1, if slow { OP_TIMEOUT * 3 } else { 20 });
         let reply_at = apply_at + self.chance.between(1, 20);
         let Some(session) = self.agents[i].session else { return };
-        // One session, one connection: calls are executed in their order.
+        // ZooKeeper executes a session's calls in order.
         let apply_at = self.agents[i].calls.iter().map(|call| call.apply_at).fold(apply_at, u64::max);
         let reply_at = reply_at.max(apply_at + 1);
         let deadline = t + OP_TIMEOUT;
@@ -183,7 +183,7 @@ impl World {
         });
     }
 
-    /// Calls reach ZooKeeper: also what was on its way when the network was cut or the agent froze.
+    /// Delivers due calls to ZooKeeper, including those sent just before a partition or an agent stall.
     pub(crate) fn land(&mut self, i: usize) {
         for at in 0..self.agents[i].calls.len() {
             let call = &mut self.agents[i].calls[at];
@@ -193,7 +193,7 @@ impl World {
         }
     }
 
-    /// Answers reach the agent, or the time is over.
+    /// Delivers replies and timeouts to the agent.
     pub(crate) fn answers(&mut self, i: usize) {
         let t = self.t;
         let cut = self.without_zookeeper(i) || !self.agents[i].connected;
@@ -239,7 +239,7 @@ impl World {
         }))
     }
 
-    /// As the real keeper: whether a claim whose answer was lost has given us the lease. None: not known yet.
+    /// Returns whether a claim whose reply was lost has succeeded, or `None` if that is still unknown.
     fn pick_up(&mut self, i: usize) -> Option<bool> {
         let Some((attempt, version)) = self.agents[i].keeper.claim.clone() else { return Some(false) };
         let found = self.read_lease(i)?;
@@ -329,7 +329,7 @@ impl World {
         }
         let last = &hold.last.record;
         let watermark = last.watermark.union(&agent.watermark);
-        // As the real keeper: opened once is opened for the whole hold.
+        // As in the real keeper, `opened` stays set for as long as the lease is held.
         let opened = last.opened || opened;
         let pause = agent.decision.as_ref().and_then(|decision| decision.pause.clone());
         let granted = u64::try_from(GRANTED.as_millis()).unwrap();
@@ -359,7 +359,7 @@ impl World {
         self.send(i, Purpose::Renewal, ops, None);
     }
 
-    /// As the real keeper: whoever has taken the lease meanwhile is seen, and what we see is published beside it until then.
+    /// After a session change, checks whether another agent has taken the lease. Until then, keeps publishing status.
     fn in_another_session(&mut self, i: usize) {
         let version = self.agents[i].keeper.hold.as_ref().map(|hold| hold.version);
         match self.read_lease(i) {
@@ -369,7 +369,7 @@ impl World {
         }
     }
 
-    /// A new session needs its own node below `agents`; that of a former one of this host is replaced.
+    /// Creates `agents/<name>` for a new session, replacing a node left by an earlier session of the same boot.
     fn keep_name(&mut self, i: usize) {
         let path = self.own_node(i);
         let Some(session) = self.agents[i].session else { return };
@@ -409,7 +409,7 @@ impl World {
         }
     }
 
-    /// Sends what the lane holds, once the lease's mutex is free.
+    /// Sends the queued write once the lease mutex is free.
     pub(crate) fn start_write(&mut self, i: usize) {
         let (t, now) = (self.t, self.now(i));
         if self.agents[i].lane_rests_until > 0 {
@@ -502,7 +502,7 @@ impl World {
             }
         }
         if known.is_none() && self.agents[i].calls.iter().any(|call| call.result.is_none()) {
-            // `sync` and the reads behind it are answered only after what was sent before them.
+            // `sync` and the following reads are answered only after all earlier requests.
             self.agents[i].ensemble.complete = false;
             self.agents[i].refresh_at = Some(self.t + OP_TIMEOUT * 3);
         } else {

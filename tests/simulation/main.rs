@@ -1,15 +1,15 @@
 //! Runs the real decision core in a simulated environment. Runs are seeded, so failures are reproducible.
 //!
-//! Each seed is a world of its own (`plan.rs`): three hosts or five, one or two acknowledgements, `lossless` or `async`,
-//! with guards or without, `manual` here and there, an operator who pauses, fences and promotes, also with
-//! `--allow-data-loss`; and the faults that come (`faults.rs`). What must never be seen in any of them is in `promises.rs`.
+//! The seed selects the configuration (`plan.rs`): three or five hosts, the ack count, the durability and failover
+//! modes, and whether guards run. It also selects the faults (`faults.rs`) and operator commands, including `promote
+//! --allow-data-loss`. The invariants are in `promises.rs`.
 //!
 //! By default each test runs its regression seeds and a small sample. `SIM_SEEDS=standard` runs 3,700 seeds in total.
 //!
-//! `SIM_SEEDS=N` runs N seeds from 0 on, `SIM_FIRST=S` from S on, so that a long run can be cut into pieces; `SIM_SEED=S` runs one
-//! and prints what happened in it (`SIM_PLAIN=1`: in the plain world of the first seeds).
+//! `SIM_SEEDS=N` runs N seeds, starting at `SIM_FIRST` (default 0). `SIM_SEED=S` runs one seed and prints its trace.
+//! Add `SIM_PLAIN=1` to run it as `Story::Plain`.
 
-#![allow(clippy::unwrap_used)] // a test ends by it
+#![allow(clippy::unwrap_used)]
 
 mod agent;
 mod ensemble;
@@ -34,45 +34,60 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use world::{Story, World};
 
-/// Seeds of the plain world that once failed, kept for ever: a renewal behind a claim that took `opened` back (22, 128), a dropped action
-/// that looked like an operator's wish (156), a stray `master` removed that was the next holder's (1622), a diverged
-/// server left offline (2896), a restart of agent and mysqld that looked like read-only by hand (5799, 5938), commits
-/// that wait on a server fenced over the network (792 and the rest), an opened primary that died before it was named (450),
-/// a server whose transactions of its own are received and not applied (1280), a fetch
-/// beside a claim on its way (1612), a paused primary that was silent and named no more (2966), a primary on
-/// acknowledgements that reads of the next epoch in a session in which its name is not taken yet (601, 877).
+/// Regression seeds for `Story::Plain`:
+///
+/// - 22, 128: a renewal after a claim cleared `opened`.
+/// - 156: a dropped action looked like an operator's change.
+/// - 450: a primary enabled writes and died before it was published.
+/// - 601, 877: a failsafe primary saw the next epoch before registering its name in the new session.
+/// - 1280: errant transactions were received but not applied.
+/// - 1612: a fetch ran while a claim was in flight.
+/// - 1622: removing a stray `master` deleted the next holder's node.
+/// - 2896: a diverged server was left in `offline_mode`.
+/// - 2966: during a pause, an unresponsive primary was no longer named in `topology`.
+/// - 5799, 5938: a restart of agent and mysqld looked like a manual read-only.
+/// - 792 and the rest: commits were waiting on a remotely fenced server.
 const KEPT_PLAIN: &[u64] = &[
     22, 128, 156, 450, 601, 792, 877, 1249, 1280, 1612, 1622, 2662, 2844, 2896, 2966, 3738, 3912, 4516, 4668, 5588,
     5799, 5914, 5938,
 ];
 
-/// The same for the mixed worlds: a vote read before the voter's own fence had returned (270), fences that were not needed any
-/// more or came late over the network and left the primary offline (256, 287, 591, 1236, 2771), a switch that nobody could carry out any more
-/// (389), an `async` leader that stayed behind (400), an agent that died in the midst of its fence (1195), losses that a
-/// restarted winner had forgotten (7815, 9352, 17293), the end of being degraded that landed when nobody was waited for any more (11817), an agent that died in the midst of
-/// closing its server, which counted as closed by hand (31838 and the two after it), a primary whose restarted agent opened it in the
-/// midst of a fence over the network, which then looked closed by hand (70; first seen on five real hosts), a forced promotion that died
-/// before it opened, whose claim had told everybody else apart (304978),
-/// and whose next primary was kept out of the race after its own term for that (505313), a claimer told apart from one before it that never opened
-/// (21001246), a forced promotion that opened while a member that had not voted might just have acknowledged to the old primary (38977).
+/// Regression seeds for `Story::Mixed`:
+///
+/// - 70: a restarted agent enabled writes during a remote fence, which then looked manual (first seen on real hosts).
+/// - 256, 287, 591, 1236, 2771: an obsolete fence or a late remote fence left the primary in `offline_mode`.
+/// - 270: a vote was read before the voter's own fence had completed.
+/// - 389: no agent could complete a switchover.
+/// - 400: an `async` leader stayed behind.
+/// - 1195: an agent died during its fence.
+/// - 7815, 9352, 17293: a restarted winner forgot lost transactions.
+/// - 11817: the write that cleared `degraded` was applied after semi-sync was off again.
+/// - 31838, 32390, 32998: an agent died while disabling writes, which then looked manual.
+/// - 38977: a forced promotion enabled writes when a non-voter might just have acknowledged to the old primary.
+/// - 304978: a forced winner died before enabling writes, and its claim made all other members look diverged.
+/// - 505313: for the same reason, the next primary was excluded from the election after its own epoch.
+/// - 21001246: a claimant looked diverged from an earlier one that never enabled writes.
 const KEPT: &[u64] = &[
     70, 256, 270, 287, 389, 400, 591, 1195, 1236, 2771, 7815, 9352, 11817, 14529, 17293, 31838, 32390, 32998, 38977,
     304_978, 505_313, 21_001_246,
 ];
 
-/// The same of worlds whose hosts lose their power: acknowledged writes that are lost where a vote counts in whichever life it was
-/// cast (122, 615, 879, 1349, 1441, 1562, 1754, 1981), a fetch under way that brought more after the claim (269), a claim that was never
-/// opened, after which the last writer was told apart from it and nobody else's vote counted (288), a loss of power everywhere in the
-/// middle of a planned switch (1127).
+/// Regression seeds for `Story::Power`:
+///
+/// - 122, 615, 879, 1349, 1441, 1562, 1754, 1981: acknowledged writes are lost if votes from any incarnation count.
+/// - 269: a running fetch received more transactions after the claim.
+/// - 288: after a claim that never enabled writes, the last writer looked diverged and no other vote counted.
+/// - 1127: all hosts lost power during a switchover.
 const KEPT_POWER: &[u64] = &[122, 269, 288, 615, 879, 1127, 1349, 1441, 1562, 1754, 1981];
 
-/// The same of hosts that are away for long: an agent that froze in the midst of its claim and never published anything in its next
-/// session (105412; the simulated keeper lacked what the real one does), a primary on acknowledgements that found its lease lost and
-/// ZooKeeper lost again before it had read anything, with nobody to fence it (114791).
+/// Regression seeds for `Story::Absent`:
+///
+/// - 105412: an agent stalled during its claim and published nothing in its next session (a simulator bug).
+/// - 114791: a failsafe primary found its lease lost, lost ZooKeeper again before reading, and was never fenced.
 const KEPT_ABSENT: &[u64] = &[105_412, 114_791];
 
-/// The same: the network of the primary's host was gone for a moment, just as the ensemble was back (504397), and both replicas had stopped receiving by then
-/// (the others).
+/// Regression seeds for `Story::Calm`. The primary's host was briefly partitioned just as ZooKeeper returned (504397).
+/// In the other seeds, both replicas had also stopped their IO threads by then.
 const KEPT_CALM: &[u64] = &[504_397, 21_007_386, 21_007_567, 21_007_663, 21_009_841];
 
 // The number of seeds per test with `SIM_SEEDS=standard`.
@@ -98,8 +113,8 @@ struct Run {
 }
 
 impl Run {
-    /// What was wrong, the trace ahead of it, or how many promotions (in a calm world: outages; with absences: members shut out)
-    /// there were.
+    /// Returns the trace and the number of events that the scenario targets, such as promotions, outages or evictions.
+    /// On failure, returns the trace followed by the panic message.
     fn run(self) -> Result<(u64, String), String> {
         let mut world = World::new(self.seed, self.story);
         let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
@@ -130,7 +145,7 @@ fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("a number"))
 }
 
-/// The seed that is named; else those that are kept, and a range.
+/// Runs `SIM_SEED` if set, otherwise the regression seeds and a range of seeds.
 fn run_all(story: Story, kept: &[(Story, &[u64])], standard: u64) {
     if let Some(seed) = number("SIM_SEED") {
         let story = if number("SIM_PLAIN").is_some() { Story::Plain } else { story };
@@ -175,7 +190,7 @@ fn all_hold(all: &[Run]) {
     failed.sort_unstable();
     let first = failures.iter().min_by_key(|(run, _)| *run);
     assert!(failed.is_empty(), "{}\n{} of {seeds} seeds failed: {failed:?}", first.unwrap().1, failed.len());
-    // A simulation in which nothing happens shows nothing. (Of worlds with rooms one half counts.)
+    // Reject a vacuous simulation. Only half of the zone runs contribute to the count.
     let happened = happened.load(Ordering::Relaxed);
     assert!(happened > seeds / 4, "{happened} promotions or outages in {seeds} seeds: the faults do nothing");
 }
@@ -185,8 +200,8 @@ fn promises_hold_under_faults() {
     run_all(Story::Mixed, &[(Story::Plain, KEPT_PLAIN), (Story::Mixed, KEPT)], SEEDS);
 }
 
-/// Whoever is away for long leaves S, by its own account where its agent cannot say anything, and acknowledges nothing from then on,
-/// wherever and whenever it is back.
+/// A long-absent member leaves the sync set, by an account lock if its agent cannot confirm. It must not acknowledge
+/// while evicted, whenever it returns.
 #[test]
 fn interleaving_06_who_is_away_for_long_is_shut_out_and_let_in_again() {
     run_all(Story::Absent, &[(Story::Absent, KEPT_ABSENT)], ABSENT);

@@ -1,4 +1,4 @@
-//! A MySQL server: binary log, relay log, applier, semi-sync as source, read-only, death and return.
+//! A simulated MySQL server: binary log, relay log, applier, semi-sync, read-only, crashes and restarts.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -7,10 +7,10 @@ use std::time::Duration;
 use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::view::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
 
-/// Who numbered it, its number, when it was written (milliseconds).
+/// A transaction: originating server, sequence number and commit time in milliseconds.
 pub(crate) type Tx = (usize, u32, u64);
 
-/// A set of transactions that only grows, and its text form as of its last length.
+/// A grow-only set of transactions. Its `GtidSet` is cached by length.
 #[derive(Default)]
 pub(crate) struct Set {
     pub(crate) all: BTreeSet<Tx>,
@@ -63,24 +63,24 @@ pub(crate) struct Replication {
     pub(crate) io: bool,
     pub(crate) sql: bool,
     pub(crate) connected: bool,
-    /// Started as one that acknowledges.
+    /// The IO thread was started with semi-sync enabled.
     pub(crate) acknowledges: bool,
-    /// How much of the source's log has been asked for.
+    /// The read position in the source's log.
     pub(crate) position: usize,
     /// No transaction arrives before this time: a large one is in transit.
     pub(crate) first_arrival: u64,
-    /// The life of the source that has let it in: the connection stands, also while either is frozen or cut off for a while.
+    /// The source incarnation that accepted this connection. The connection survives short stalls and partitions.
     pub(crate) let_in: Option<u32>,
-    /// By which account.
+    /// The account used to connect.
     pub(crate) user: String,
 }
 
-/// A commit that waits for its acknowledgement, and whether somebody still waits for its answer.
+/// A commit that waits for acknowledgements. `client` says whether a client still waits for the result.
 pub(crate) struct Waiting {
     pub(crate) tx: Tx,
     pub(crate) at: usize,
     pub(crate) client: bool,
-    /// Who has acknowledged it.
+    /// The replicas that have acknowledged it.
     by: BTreeSet<usize>,
 }
 
@@ -100,15 +100,15 @@ pub(crate) struct Mysqld {
     pub(crate) channel: Option<Replication>,
     pub(crate) waiting: Vec<Waiting>,
     pub(crate) acknowledgements: u32,
-    /// Semi-sync's replica side: set, and as the IO thread that runs was started.
+    /// `rpl_semi_sync_replica_enabled`. It takes effect when the IO thread starts.
     pub(crate) replica_enabled: bool,
-    /// The replication account that its agent's file names.
+    /// The replication account in the agent's configuration.
     pub(crate) user: String,
-    /// Accounts that are locked here, and for whom.
+    /// Maps each locked account to its evicted member.
     pub(crate) locked: BTreeMap<String, String>,
     next: u32,
     pub(crate) slow: bool,
-    /// The applier stands still.
+    /// The applier is stalled.
     pub(crate) stalled: bool,
     pub(crate) newest: Option<u64>,
 }
@@ -160,13 +160,13 @@ impl Mysqld {
         self.answers() && !self.super_read_only && !self.offline && !self.closing
     }
 
-    /// Clients that wait are cut without an answer before anything can let their commits return.
+    /// Disconnects waiting clients, so that their commits can never return OK.
     pub(crate) fn go_offline(&mut self) {
         self.offline = true;
         self.waiting.iter_mut().for_each(|waiting| waiting.client = false);
     }
 
-    /// A commit: its transaction, and whether it is acknowledged at once.
+    /// Starts a commit, if writable. Returns the transaction and whether it completed immediately.
     pub(crate) fn commit(&mut self, now: u64, client: bool) -> Option<(Tx, bool)> {
         if !self.accepts() {
             return None;
@@ -187,7 +187,7 @@ impl Mysqld {
         self.newest = self.newest.max(Some(tx.2));
     }
 
-    /// A replica has received the log up to and with `position`: earlier commits are acknowledged with it.
+    /// Acknowledges all commits up to and including `position`. Returns the client commits that complete.
     pub(crate) fn acknowledged(&mut self, by: usize, position: usize) -> Vec<Tx> {
         for waiting in self.waiting.iter_mut().filter(|waiting| waiting.at <= position) {
             waiting.by.insert(by);
@@ -195,7 +195,7 @@ impl Mysqld {
         self.answer()
     }
 
-    /// Commits wait for so many acknowledgements from now on; what has them is answered.
+    /// Sets the ack count. Returns the client commits that complete as a result.
     pub(crate) fn wait_for(&mut self, acknowledgements: u32) -> Vec<Tx> {
         self.acknowledgements = acknowledgements;
         self.answer()
@@ -238,18 +238,18 @@ impl Mysqld {
         self.waiting.clear();
     }
 
-    /// The host lost its power: of what was received and not applied only so much had come to the disk. What was applied stands in
-    /// the binary log, which is synced.
+    /// Simulates a power failure that leaves only `kept` unapplied transactions in the relay log. Applied transactions
+    /// survive, because the binary log is synced.
     pub(crate) fn lose_unsynced(&mut self, kept: usize) {
         let lost = self.relay.split_off(kept.min(self.relay.len()));
         let retrieved = self.retrieved.all.iter().filter(|tx| !lost.contains(tx)).copied().collect();
         self.retrieved = Set { all: retrieved, ..Set::default() };
         if let Some(channel) = &mut self.channel {
-            channel.position = 0; // what is missing is asked for anew
+            channel.position = 0; // missing transactions are fetched again
         }
     }
 
-    /// Recovery commits what stands in the binary log; the server comes up read-only, replication stopped.
+    /// Starts read-only, with replication stopped. Crash recovery commits everything in the binary log.
     pub(crate) fn start(&mut self) {
         self.up = true;
         self.life += 1;

@@ -1,4 +1,4 @@
-//! The operator: pauses, resumes, fences, switches, promotes.
+//! Simulates operator commands: `pause`, `resume`, `fence` and `promote`.
 
 use mysql_ha_agent::core::action::{Op, Path, Record};
 use mysql_ha_agent::core::records::{Pause, Progress, SwitchoverRequest};
@@ -8,7 +8,7 @@ use super::plan::below;
 use super::world::World;
 
 impl World {
-    /// Something an operator does at any moment.
+    /// Runs a random operator command.
     pub(super) fn operator(&mut self, any: usize) {
         let what = match self.chance.between(0, 5) {
             0 => {
@@ -21,7 +21,7 @@ impl World {
                 "resumed"
             }
             2 => {
-                // The verb runs the whole ladder on the server itself.
+                // Only the marker is simulated. The real subcommand also fences the server.
                 self.hosts[any].fenced_by_hand = true;
                 "fenced by hand"
             }
@@ -58,7 +58,7 @@ impl World {
         let _ = self.zk.transact(session, &[Op::Delete(Path::Pause, version)]);
     }
 
-    /// As the verb: only where there is no primary, or its agent is gone.
+    /// Requests a promotion. Like the subcommand, does so only if the primary or its agent is gone.
     fn promote_after_loss(&mut self, to: usize) {
         let Some(topology) = self.topology() else { return };
         let (epoch, primary, last) = (topology.epoch, topology.primary.clone(), topology.last_writer.clone());
@@ -105,14 +105,14 @@ impl World {
         self.operations
     }
 
-    /// Where an agent waits to be told, somebody comes in the end.
+    /// In `manual` mode, eventually requests a promotion if there is no primary.
     pub(super) fn operator_watches(&mut self) {
         if !self.plan.waits_for_operator() || self.t < self.operator_looks {
             return;
         }
         self.operator_looks = self.t + 1_000;
         if self.topology().is_some_and(|topology| topology.primary.is_none()) {
-            // Longer than a request is valid, so that each is tried.
+            // Outlast the request's timeout, so that the next one does not overwrite it.
             self.operator_looks = self.t + 4_000;
             let to = below(&mut self.more, self.plan.hosts);
             self.say(to, "--- promote, since nobody takes writes".into());

@@ -1,46 +1,46 @@
 //! The whole ensemble fails and returns, while hosts and replication stay healthy (`docs/protocol.md#failsafe`).
 //!
-//! In one half of the cases nobody reaches it, and the sessions expire there; in the other it stands still, and every session begins
-//! anew when it goes on (a leader that was elected gives each its whole timeout).
+//! In half of the outages ZooKeeper is unreachable and sessions expire. In the others it stalls, and every session then
+//! gets a full timeout, as after a ZooKeeper leader election.
 //!
-//! In a calm world nothing else goes wrong but this: in one half of the outages the primary's host is cut off from the others for a
-//! moment. Its commits wait until it is over, and no longer: a replica that took it for dead hears it again.
+//! `Story::Calm` also briefly partitions the primary's host in half of the outages. Commits must resume as soon as the
+//! partition ends, even if a replica had considered the primary dead.
 
 use mysql_ha_agent::core::records::DurabilityMode;
 use support::rng::Chance;
 
 use super::world::World;
 
-/// How old a commit of a primary that is well may become before it is acknowledged, milliseconds.
+/// The maximum commit latency of a healthy primary, in milliseconds.
 const PROMPT: u64 = 1_000;
 
-/// How long such a moment is at the most, milliseconds: shorter than an acknowledged heartbeat proves anything (P), or the primary
-/// would rightly make itself read-only. The rest of P is for replicas that have to receive from it again (seed 21007663).
+/// The longest brief partition, in milliseconds. It must be shorter than the failsafe window, or the primary would
+/// correctly fence itself. Replicas need the rest of the window to resume replication (seed 21007663).
 const MOMENT: u64 = 600;
 
-/// How long an agent may take to connect once the ensemble is back: longer than others would hold back for it if it did not go on
-/// writing, milliseconds.
+/// The longest time an agent takes to reconnect after an outage, in milliseconds. It exceeds the time that the others
+/// would wait for a primary that had stopped writing.
 const FOUND_AGAIN: u64 = 1_500;
 
-/// When outages come, and the one that is going on.
+/// The outage schedule and the current outage.
 pub(crate) struct Outages {
     chance: Chance,
     next: u64,
     until: Option<u64>,
     stands_still: bool,
-    /// When the primary's host is cut off, and until when.
+    /// The start and end of the primary's brief partition.
     moment: Option<(u64, u64)>,
     moments: Chance,
-    /// When each agent finds a member again: they try now and then.
+    /// When each agent reconnects to ZooKeeper.
     back: Vec<u64>,
-    /// No agent is let in by another host's server: no fence over the network comes off, and P alone keeps two from writing.
+    /// Remote fences fail with "access denied", so only the failsafe window prevents a second writer.
     pub(crate) account_refused: bool,
-    /// How many there have been.
+    /// The number of outages so far.
     pub(crate) count: u64,
 }
 
 impl Outages {
-    /// A stream of its own: the other faults of a seed stay what they are.
+    /// Uses separate generators, so that a seed's other faults are unaffected.
     pub(crate) fn new(seed: u64, often: bool, hosts: usize) -> Self {
         let mut chance = Chance::new(seed ^ 0x5EED);
         let next = match often || chance.percent(40) {
@@ -57,14 +57,14 @@ impl Outages {
         self.until.is_some()
     }
 
-    /// No session ends while the ensemble stands still.
+    /// Returns whether the ensemble is stalled. No session expires meanwhile.
     pub(crate) fn stands_still(&self) -> bool {
         self.lasts() && self.stands_still
     }
 }
 
 impl World {
-    /// One tick of the ensemble. `last`: no outage begins or goes on after this time.
+    /// Starts and ends outages. None continues beyond the time `last`.
     pub(crate) fn outages(&mut self, last: u64) {
         let t = self.t;
         let outages = &mut self.outages;
@@ -75,7 +75,7 @@ impl World {
             if outages.stands_still {
                 self.zk.sessions.values_mut().for_each(|heard| *heard = t);
             }
-            // Cut short by the end of all faults: a moment that would begin only now belongs to no outage (5063, 6401).
+            // If the outage was cut short, cancel a partition that has not begun (seeds 5063, 6401).
             outages.moment = outages.moment.filter(|(begins, _)| *begins <= t);
             self.say(0, "--- the ensemble is back".into());
         } else if outages.until.is_none() && t >= outages.next && t < last {
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    /// One tick of the moments, in a calm world.
+    /// Starts and ends the brief partitions of `Story::Calm`.
     pub(crate) fn moments(&mut self) {
         let t = self.t;
         let Some((begins, ends)) = self.outages.moment else { return };
@@ -110,7 +110,7 @@ impl World {
         self.hosts[i].zookeeper_cut || self.outages.lasts() || self.t < self.outages.back[i]
     }
 
-    /// Nothing else goes wrong: no write fails or waits, and no role changes, however often ZooKeeper goes and comes.
+    /// Asserts that ZooKeeper outages cause no failed or blocked write and no role change.
     pub(crate) fn nothing_happens(&self) {
         let Some(topology) = self.topology().filter(|_| self.plan.durability == DurabilityMode::Lossless) else {
             return;

@@ -1,4 +1,4 @@
-//! What is special about a seed's world.
+//! The cluster configuration and fault types that a seed selects.
 
 use std::time::Duration;
 
@@ -23,33 +23,32 @@ pub(crate) struct Plan {
     pub(crate) modes: Vec<Mode>,
     /// A guard runs on each host.
     pub(crate) guards: bool,
-    /// The operator knows `--allow-data-loss`.
+    /// The operator may use `--allow-data-loss`.
     pub(crate) force: bool,
-    /// Agents, guards and hosts freeze, guards die, two hosts lose each other.
+    /// Adds stalled agents, guards and hosts, killed guards, and partitions between two hosts.
     pub(crate) more_faults: bool,
-    /// The room of each host; empty: none has one.
+    /// Each host's zone. Empty if zones are not configured.
     pub(crate) zones: Vec<&'static str>,
-    /// Nothing goes wrong but whole rooms.
+    /// Zone failures are the only faults.
     pub(crate) quiet: bool,
-    /// By which accounts the servers replicate.
     pub(crate) accounts: Accounts,
-    /// Hosts, or their agents alone, are away for long.
+    /// Adds long outages of hosts or agents.
     pub(crate) absences: bool,
 }
 
-/// By which accounts the servers replicate.
+/// How replication accounts are assigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Accounts {
-    /// Their agents do not tell, as those of an earlier version.
+    /// Agents do not publish their account, as in older versions.
     Unknown,
-    /// One for all.
+    /// All hosts share one account.
     Shared,
-    /// Each by its own.
+    /// Each host has its own account.
     Own,
 }
 
 impl Plan {
-    /// Three hosts and the faults that the first seeds of this simulation knew. Those that failed then run in it still.
+    /// Three hosts with only the basic faults. The oldest regression seeds depend on this plan.
     pub(crate) fn plain(chance: &mut Chance) -> Self {
         Self {
             hosts: 3,
@@ -68,7 +67,7 @@ impl Plan {
         }
     }
 
-    /// In `lossless`, somebody is away for longer than the others wait for it.
+    /// `lossless` mode, with outages long enough to cause evictions.
     pub(crate) fn absences(chance: &mut Chance) -> Self {
         let accounts = if chance.percent(90) { Accounts::Own } else { Accounts::Shared };
         let more_faults = chance.percent(40);
@@ -85,7 +84,7 @@ impl Plan {
         }
     }
 
-    /// Five hosts in three rooms, with or without other faults.
+    /// Five hosts in three zones, with or without other faults.
     pub(crate) fn rooms(chance: &mut Chance) -> Self {
         let [guards, more_faults, quiet] = [70, 50, 50].map(|percent| chance.percent(percent));
         let (hosts, zones) = (ZONES.len(), ZONES.to_vec());
@@ -93,7 +92,7 @@ impl Plan {
         Self { hosts, modes, guards, more_faults, zones, quiet, ..Self::plain(chance) }
     }
 
-    /// Any mixture of what an operator can set up.
+    /// A random combination of settings.
     pub(crate) fn mixed(chance: &mut Chance) -> Self {
         let durability = if chance.percent(80) { DurabilityMode::Lossless } else { DurabilityMode::Async };
         let hosts = if chance.percent(25) { 5 } else { 3 };
@@ -125,7 +124,7 @@ impl Plan {
         }
     }
 
-    /// The same where nothing acknowledged may be lost, whatever anybody does.
+    /// Like `mixed`, but always `lossless` and without forced promotions.
     pub(crate) fn lossless(chance: &mut Chance) -> Self {
         Self { durability: DurabilityMode::Lossless, force: false, ..Self::mixed(chance) }
     }
@@ -135,7 +134,7 @@ impl Plan {
         if self.durability == DurabilityMode::Lossless { self.k } else { 0 }
     }
 
-    /// Nobody takes over before somebody says so.
+    /// Returns whether any host is in `manual` mode.
     pub(crate) fn waits_for_operator(&self) -> bool {
         self.modes.contains(&Mode::Manual)
     }

@@ -6,7 +6,7 @@ use support::rng::Chance;
 use super::plan::below;
 use super::world::World;
 
-/// What this story's worlds know more than the mixed ones.
+/// The schedule of power failures.
 pub(crate) struct Power {
     chance: Chance,
     next: u64,
@@ -19,14 +19,14 @@ impl Power {
         Self { chance, next }
     }
 
-    /// How many of the transactions in a relay log had come to the disk.
+    /// Picks how many of a relay log's transactions had reached the disk.
     pub(crate) fn kept(&mut self, received: usize) -> usize {
         below(&mut self.chance, received + 1)
     }
 }
 
 impl World {
-    /// Appliers stand still, so that relay logs hold what is nowhere else; then the power goes.
+    /// Randomly cuts power, or stalls appliers so that relay logs hold unapplied transactions.
     pub(crate) fn power_fails(&mut self) {
         let (t, hosts) = (self.t, self.plan.hosts);
         let Some(power) = self.power.as_mut().filter(|power| t >= power.next) else { return };

@@ -1,8 +1,8 @@
-//! What must never be seen, and what must be seen in the end.
+//! Safety and liveness checks.
 //!
-//! `promote --allow-data-loss` gives two promises away, and no more than this is forgiven: what was acknowledged before
-//! and is not on the server so promoted, also by the old primary until it hears of it; and, where that one's lease was
-//! *paused*, that it takes writes until then.
+//! `promote --allow-data-loss` allows exactly two exceptions. Acknowledged writes that the promoted server lacks may be
+//! lost, including those that the old primary accepts until it learns of the promotion. If the old primary's lease was
+//! *paused*, it may also stay writable until then.
 
 use std::collections::BTreeMap;
 
@@ -15,40 +15,40 @@ use super::agent::BUDGET;
 use super::mysqld::Tx;
 use super::world::{TROUBLE, Transactions, World, host_of};
 
-/// What has been seen so far.
+/// The history that the checks need.
 #[derive(Default)]
 pub(crate) struct Seen {
     acknowledged: Transactions,
-    /// S a tick ago.
+    /// The sync set at the previous tick.
     sync: Vec<String>,
-    /// Under which promise each server takes writes: as recorded when it was last named.
+    /// The durability mode recorded when each server was last the primary.
     promised: BTreeMap<usize, DurabilityMode>,
-    /// The latest epoch that began, and the latest whose primary was named.
+    /// The latest claimed epoch, and the latest whose primary was published.
     began: u64,
     named: u64,
     /// The lease and the floor a tick ago.
     lease: Option<Lease>,
     floor: GtidSet,
-    /// By epoch: what its claimer knew to be acknowledged before.
+    /// For each epoch, the GTIDs that its claimant knew to be acknowledged.
     expected: BTreeMap<u64, GtidSet>,
     /// The epoch of the paused lease, seen a tick ago.
     paused: Option<u64>,
-    /// A forced epoch has begun and nobody has been named since.
+    /// A forced epoch has begun, and no primary has been published since.
     loss_allowed: bool,
-    /// The last primary, which a forced promotion went past, until it has heard of it.
+    /// The primary that a forced promotion replaced, until it learns of that.
     outcast: Option<Outcast>,
 }
 
 #[derive(Clone, Copy)]
 struct Outcast {
     host: usize,
-    /// Its lease was, so that it need not end.
+    /// Its lease was paused, so it may never expire.
     paused: bool,
 }
 
 impl Seen {
     pub(crate) fn acknowledged(&mut self, by: usize, tx: Tx) {
-        // `async` promises nothing for what an old primary takes after another was promoted.
+        // `async` does not protect writes that an old primary accepts after a promotion.
         let kept = self.promised.get(&by) != Some(&DurabilityMode::Async);
         if kept && self.outcast.is_none_or(|outcast| outcast.host != by) {
             self.acknowledged.insert(tx);
@@ -82,7 +82,7 @@ impl World {
             assert!(!over || fencing, "db{} takes writes without a lease", i + 1);
         }
         if self.primary().is_none() && self.seen.named == self.seen.began {
-            // Named, lost again, and perhaps without the moment that its history takes: who comes back knows nothing of it.
+            // The primary may have failed before writing its history record, and a restarted agent cannot complete it.
             self.seen.expected.remove(&self.seen.began);
         }
         if let Some(p) = self.primary().filter(|_| self.seen.began > self.seen.named) {
@@ -104,7 +104,7 @@ impl World {
         (agent.works() && long(agent.since_work)) || (guard.looks() && long(guard.since))
     }
 
-    /// The end of the lease as the agent knows it, or as it stands in the file where no agent works.
+    /// Returns the agent's lease deadline, or the lease file's if the agent is down or stalled.
     fn lease_until(&self, i: usize) -> Option<mysql_ha_agent::core::time::Moment> {
         let agent = &self.agents[i];
         if agent.works() {
@@ -113,7 +113,7 @@ impl World {
         self.hosts[i].lease_file.as_ref()?.until
     }
 
-    /// Whoever acknowledges to the primary is in S as it is recorded, at that very moment.
+    /// Asserts that a replica that acknowledges the primary's commits is in the recorded sync set.
     pub(crate) fn acknowledges_within(&self, by: usize, source: usize) {
         let Some(topology) = self.topology().filter(|_| self.primary() == Some(source)) else { return };
         let durability = &topology.durability;
@@ -130,7 +130,7 @@ impl World {
         self.seen.sync = sync;
     }
 
-    /// Notes what begins, and what was known just before.
+    /// Tracks new epochs and the state just before each.
     fn epochs(&mut self) {
         let Some(topology) = self.topology() else { return };
         let (epoch, forced, floor) = (topology.epoch, topology.forced, topology.durability.floor.clone());
@@ -152,7 +152,7 @@ impl World {
         (seen.lease, seen.floor) = (lease, floor);
     }
 
-    /// It has heard of it once it holds the role again or follows who does.
+    /// Ends the exemption of a forcibly replaced primary once it is a replica or the primary again.
     fn outcast(&mut self) {
         let Some(Outcast { host: i, .. }) = self.seen.outcast else { return };
         let primary = self.primary();
@@ -164,7 +164,7 @@ impl World {
 
     fn nothing_lost(&mut self, i: usize) {
         let server = &self.servers[i];
-        // What is in force counts, not what a file says.
+        // Use the recorded mode, not the configured one.
         if self.topology().is_some_and(|topology| topology.durability.mode == DurabilityMode::Async) {
             let kept: Transactions = self.seen.acknowledged.intersection(&server.executed.all).copied().collect();
             self.seen.acknowledged = kept;
@@ -184,11 +184,11 @@ impl World {
         }
     }
 
-    /// While the lease carries a pause, no epoch begins that nobody has asked for.
+    /// Asserts that only an operator command starts an epoch during an indefinite pause.
     fn what_the_operator_asked_for(&mut self) {
         let Some(lease) = self.lease() else { return };
         let carries = lease.paused.is_some() && !lease.released;
-        let over = lease.ttl_ms < Lease::FOREVER_MS; // it may have run out by itself
+        let over = lease.ttl_ms < Lease::FOREVER_MS; // the pause may have expired
         let epoch = lease.epoch;
         let Some(topology) = self.topology() else { return };
         let by_hand = [Reason::Switchover, Reason::SwitchoverUndone, Reason::PromotedByHand, Reason::Forced];
@@ -200,7 +200,7 @@ impl World {
         self.seen.paused = (carries && !over && epoch == began).then_some(epoch);
     }
 
-    /// One primary, all others follow it, except what holds transactions of its own.
+    /// Returns whether there is one primary, and every server without errant transactions replicates from it.
     pub(crate) fn healed(&mut self) -> bool {
         if self.t < TROUBLE || self.faults {
             return false;
@@ -209,7 +209,7 @@ impl World {
         let follows = |i: usize| {
             let server = &self.servers[i];
             let named = !self.agents[i].server.errant.is_empty();
-            // Received and not applied (its applier stands still) counts as held.
+            // Include transactions that were received but not applied.
             let extra = || {
                 let mut held = server.executed.all.union(&server.retrieved.all);
                 held.any(|tx| !self.servers[p].executed.all.contains(tx))

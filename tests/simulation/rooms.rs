@@ -1,4 +1,4 @@
-//! Three rooms, two hosts in two of them and one in the third (m4): whole rooms die or are cut off, the primary's above all.
+//! Five hosts in three zones. Whole zones crash or are partitioned, usually the primary's.
 //!
 //! Half of these runs have no other fault. In those, another zone must take over automatically if the sync set excluded
 //! the primary's zone when it failed (`docs/protocol.md#zones`).
@@ -10,24 +10,24 @@ use super::ensemble::T;
 use super::plan::below;
 use super::world::{TROUBLE, World, host_of};
 
-/// The room of each host.
+/// Each host's zone.
 pub(crate) const ZONES: [&str; 5] = ["a", "a", "b", "b", "c"];
 
-/// How long the others may take when nothing else is wrong: the lease, the session's end, votes, a fence that finds nobody; milliseconds.
+/// The failover deadline in milliseconds. It covers lease and session expiry, votes and a failed remote fence.
 const TAKE_OVER: u64 = 3 * T;
 
-/// When rooms are lost, and the loss that is going on.
+/// The schedule of zone failures.
 pub(crate) struct Rooms {
     chance: Chance,
     next: u64,
-    /// Another room must have taken over by then: the epoch that is lost, the room, and the time.
+    /// The epoch and zone that failed, and the deadline for another zone to take over.
     due: Option<(u64, &'static str, u64)>,
-    /// How often another room has taken over as promised.
+    /// The number of required zone failovers that completed in time.
     pub(crate) kept: u64,
 }
 
 impl Rooms {
-    /// A stream of its own: the other faults of a seed stay what they are.
+    /// Uses a separate generator, so that a seed's other faults are unaffected.
     pub(crate) fn new(seed: u64, rooms: bool) -> Self {
         let mut chance = Chance::new(seed ^ 0x2008);
         let next = if rooms { chance.between(7_000, 14_000) } else { u64::MAX };
@@ -36,7 +36,7 @@ impl Rooms {
 }
 
 impl World {
-    /// One tick.
+    /// Checks the pending zone failover, and injects the next zone failure when due.
     pub(crate) fn rooms(&mut self) {
         self.another_room_takes_over();
         if self.t < self.rooms.next || self.t >= TROUBLE {
@@ -80,7 +80,7 @@ impl World {
     }
 }
 
-/// Whatever is acknowledged is on a server outside the room.
+/// Returns whether every acknowledged write is on a server outside the zone.
 fn left_out(topology: &Topology, room: &str) -> bool {
     let durability = &topology.durability;
     !durability.degraded

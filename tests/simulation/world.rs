@@ -1,4 +1,4 @@
-//! Hosts with a server, an agent and perhaps a guard each, ZooKeeper, clients, and time.
+//! The simulation's state and main loop: hosts, ZooKeeper, clients and time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,32 +23,32 @@ use super::rooms::Rooms;
 
 /// One tick, milliseconds.
 const TICK: u64 = 10;
-/// Faults come until then.
+/// The time at which fault injection stops.
 pub(crate) const TROUBLE: u64 = 25_000;
-/// By then everything must have healed.
+/// The time by which the cluster must have recovered.
 const END: u64 = 75_000;
 
-/// What a seed's world is about.
+/// A fault scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Story {
-    /// The faults that the first seeds knew.
+    /// The basic faults, on three hosts.
     Plain,
-    /// All of them.
+    /// All general faults, with random settings.
     Mixed,
-    /// Nothing goes wrong but outages of the whole ensemble.
+    /// ZooKeeper outages, some with a brief partition of the primary.
     Calm,
-    /// Whole rooms go wrong, in one half of the seeds nothing else.
+    /// Zone failures. Half of the seeds have no other faults.
     Rooms,
-    /// All of them, and hosts that lose their power, and with it what was not synced.
+    /// Like `Mixed`, plus power failures that lose unsynced data.
     Power,
-    /// As [`Story::Mixed`], and hosts or their agents are away for long.
+    /// Like [`Story::Mixed`], plus long outages of hosts or agents.
     Absent,
 }
 
 pub(crate) struct World {
     pub(crate) t: u64,
     pub(crate) chance: Chance,
-    /// For what the first seeds did not know: they run as they did.
+    /// A second generator for newer features, so that old regression seeds replay unchanged.
     pub(crate) more: Chance,
     pub(crate) plan: Plan,
     pub(crate) files: Files,
@@ -56,7 +56,7 @@ pub(crate) struct World {
     pub(crate) outages: Outages,
     pub(crate) rooms: Rooms,
     pub(crate) power: Option<Power>,
-    /// Nothing goes wrong but outages of the whole ensemble.
+    /// Whether the scenario is `Story::Calm`.
     pub(crate) calm: bool,
     /// Nothing can be fetched from this server.
     pub(crate) purged: Option<usize>,
@@ -66,26 +66,26 @@ pub(crate) struct World {
     pub(crate) hosts: Vec<Host>,
     pub(crate) agents: Vec<Agent>,
     pub(crate) guards: Vec<Guard>,
-    /// Answers may be lost and late.
+    /// ZooKeeper replies may be lost or delayed.
     pub(crate) faults: bool,
     pub(crate) next_fault: u64,
     pub(crate) next_other_fault: u64,
     pub(crate) next_absence: u64,
-    /// How often a member was shut out of S.
+    /// The number of evictions.
     pub(crate) shut_out: u64,
-    /// Two hosts that do not reach each other, and until when.
+    /// Two hosts that are partitioned from each other, and when that ends.
     pub(crate) apart: Option<(usize, usize, u64)>,
     pub(crate) operations: u32,
-    /// When a failover that waits for the operator is to be looked at again.
+    /// When the operator next checks whether a manual promotion is needed.
     pub(crate) operator_looks: u64,
     pub(crate) seen: Seen,
     healed_since: Option<u64>,
     pub(crate) trace: Vec<String>,
-    /// For the test's own sake.
+    /// Counted to detect a vacuous run.
     pub(crate) promotions: u64,
 }
 
-/// In every fourth world one server gives nobody what it has: as if it had been cloned, its binary logs begin now.
+/// For a quarter of the seeds, picks a server without old binary logs, as after a clone. Fetches from it fail.
 fn purged(seed: u64, hosts: usize) -> Option<usize> {
     let mut chance = Chance::new(seed ^ 0x0BAD_109C);
     let host = usize::try_from(chance.between(0, u64::try_from(hosts).unwrap())).unwrap();
@@ -178,11 +178,11 @@ impl World {
             for i in 0..self.plan.hosts {
                 if self.agents[i].works() && self.hosts[i].up {
                     self.agent(i);
-                    // Noted beside.
+                    // Persist the fence state.
                     let server = &self.agents[i].server;
                     (self.hosts[i].fenced, self.hosts[i].fence_begun) = (server.fenced, server.fence_begun.is_some());
                 } else {
-                    // What was sent before it froze.
+                    // Requests sent before the agent stopped still arrive.
                     self.land(i);
                 }
                 if self.guards[i].looks() && self.hosts[i].up {
@@ -218,7 +218,7 @@ impl World {
         if !self.chance.percent(25) {
             return;
         }
-        // The worst of clients: it writes wherever it is let in.
+        // A worst-case client, which writes to any server that allows it.
         let i = below(&mut self.chance, self.plan.hosts);
         if let Some((tx, true)) = self.servers[i].commit(self.t, true) {
             self.acknowledge(i, tx);
@@ -244,7 +244,7 @@ impl World {
                 continue;
             }
             if self.chance.percent(10) {
-                continue; // a moment's delay on the way
+                continue;
             }
             let channel = self.servers[i].channel.as_mut().unwrap();
             if self.t < channel.first_arrival {
@@ -273,7 +273,7 @@ impl World {
         }
     }
 
-    /// A connection that stands needs no account any more; a new one is refused by a lock.
+    /// Returns whether the source accepts the replica. An account lock rejects only new connections.
     fn is_let_in(&mut self, i: usize, source: usize) -> bool {
         let life = self.servers[source].life;
         let user = &self.servers[i].channel.as_ref().unwrap().user;
@@ -299,16 +299,15 @@ impl World {
         }
     }
 
-    /// The host that `topology` names.
+    /// Returns the primary named in `topology`.
     pub(crate) fn primary(&self) -> Option<usize> {
         self.topology()?.primary.as_deref().map(host_of)
     }
 }
 
-/// The host of a name.
+/// Converts a name such as `db1` to a host index.
 pub(crate) fn host_of(name: &str) -> usize {
     name[2..].parse::<usize>().unwrap() - 1
 }
 
-/// What a transaction set of a test is compared by.
 pub(crate) type Transactions = BTreeSet<Tx>;

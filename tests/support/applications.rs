@@ -1,4 +1,4 @@
-//! Applications that write all the while, one through the client library and one through the router.
+//! Applications that write continuously, one through the client library and one through the router.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,14 +15,14 @@ use tokio::task::JoinHandle;
 use crate::manual_topology::{LIMIT, app, options};
 use crate::{Cluster, Router, wait_for};
 
-/// One of each.
+/// The two running applications.
 pub struct Applications {
     progress: [Arc<Progress>; 2],
     tasks: [JoinHandle<()>; 2],
 }
 
 impl Applications {
-    /// Starts both, and a router for the one. `pause`: between two writes of each.
+    /// Starts both applications and a router. Each sleeps for `pause` between writes.
     pub async fn start(cluster: &Cluster, pause: Duration) -> Self {
         let progress = [Progress::new(pause), Progress::new(pause)];
         let [by_library, by_router] = progress.clone();
@@ -52,7 +52,7 @@ impl Applications {
         }
     }
 
-    /// Ends them after the write that is under way; panics where an error has reached one.
+    /// Stops both after their current write. Panics if either saw an unexpected error.
     pub async fn stop(self) -> [Arc<Progress>; 2] {
         self.progress.iter().for_each(|progress| progress.ends.store(true, Ordering::Relaxed));
         for application in self.tasks {
@@ -62,9 +62,9 @@ impl Applications {
     }
 }
 
-/// What an application has written, and whether it is to end.
+/// An application's progress and stop flag.
 pub struct Progress {
-    /// Its rows are its own: this one and those after it.
+    /// The first row id of this application's range.
     first: u64,
     pause: Duration,
     answers: Mutex<Vec<Instant>>,
@@ -90,7 +90,7 @@ impl Progress {
         self.answers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How often a server that was just being closed has answered with an error, which the application has seen.
+    /// Returns the number of errors received from a server that was disabling writes.
     pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
@@ -99,7 +99,7 @@ impl Progress {
         self.answers().len() as u64
     }
 
-    /// How many of its rows a server has.
+    /// Returns a query that counts this application's rows.
     pub fn count(&self) -> String {
         format!("SELECT COUNT(*) FROM app.t WHERE id BETWEEN {} AND {}", self.first, self.first + self.so_far() - 1)
     }
@@ -108,7 +108,7 @@ impl Progress {
         self.ends.load(Ordering::Relaxed)
     }
 
-    /// The connection has ended, or the server says itself that it is just being closed, which `topology` does not know yet.
+    /// Returns whether the connection was lost, or the server is disabling writes before `topology` shows it.
     fn is_closing(&self, error: &Error) -> bool {
         let Error::Server(said) = error else { return error.is_fatal() };
         self.refused.fetch_add(1, Ordering::Relaxed);
@@ -125,7 +125,7 @@ impl Progress {
     }
 }
 
-/// An application with the library: no error at all may reach it.
+/// Writes through the client library, which must hide every error.
 async fn with_the_library(pool: ConnectionPool, progress: Arc<Progress>) {
     while !progress.is_over() {
         let row = progress.next();
@@ -138,8 +138,7 @@ async fn with_the_library(pool: ConnectionPool, progress: Arc<Progress>) {
     }
 }
 
-/// An application with the router: its connection ends, and the next one leads to the next primary. It does again what it has no answer
-/// to.
+/// Writes through the router. When the primary changes, reconnects and repeats the unconfirmed write.
 async fn with_the_router(router: Router, progress: Arc<Progress>) {
     while !progress.is_over() {
         let mut conn = match router.writes().await {

@@ -1,4 +1,4 @@
-//! A real HAProxy in front of a cluster, with the configuration that is packaged: only addresses and ports are other ones.
+//! A real HAProxy with the packaged configuration. Only addresses, the lag limit and logging are changed.
 
 use std::net::Ipv4Addr;
 
@@ -8,22 +8,22 @@ use super::program::Program;
 use super::sql;
 use super::stage::repository;
 
-/// Where it takes writes.
+/// The port for writes.
 const WRITES: u16 = 3307;
-/// Where it takes reads.
+/// The port for reads.
 const READS: u16 = 3308;
 
-/// A running HAProxy. Ends when dropped.
+/// A running HAProxy. Killed on drop.
 pub struct Balancer {
     program: Program,
     address: Ipv4Addr,
 }
 
 impl Balancer {
-    /// Starts it where the test lives, beside no server.
+    /// Starts HAProxy in the test's own network namespace.
     pub async fn start(cluster: &Cluster) -> Self {
         let network = cluster.stage.network();
-        // The first cluster of a test: no test has two and a balancer.
+        // Tests with a balancer have only one cluster.
         let address = network.own_address(0);
         let packaged = repository().join("packaging/haproxy.cfg");
         let mut text = std::fs::read_to_string(&packaged).expect("it is packaged");
@@ -31,7 +31,7 @@ impl Balancer {
             assert!(text.contains(from), "{} names no {from}", packaged.display());
             text = text.replace(from, &format!("{}:{MYSQL_PORT}", host.address));
         }
-        // Half of it still outlasts a failover, and a test waits until a replica lags so far.
+        // Halve the lag limit, because a test waits for a replica to exceed it. It still outlasts a failover.
         assert!(text.contains("lag=30s"), "{} has another lag", packaged.display());
         text = text.replace("lag=30s", "lag=15s");
         for port in [WRITES, READS] {
@@ -45,7 +45,7 @@ impl Balancer {
         Self { program: cluster.start_program("haproxy", &cluster.stage.servers("bin/haproxy"), &words), address }
     }
 
-    /// A client's connection to whoever takes writes. None where HAProxy has nobody.
+    /// Connects to the primary through HAProxy. Fails if no backend is up.
     pub async fn for_writes(&self) -> Result<mysql_async::Conn, sql::Failure> {
         sql::connect_app_at(self.address, WRITES).await
     }
@@ -55,7 +55,7 @@ impl Balancer {
         sql::connect_app_at(self.address, READS).await
     }
 
-    /// What it has said, for a failure's report.
+    /// Returns HAProxy's log.
     pub fn log(&self) -> String {
         self.program.log()
     }

@@ -1,14 +1,14 @@
-//! Certificates for tests, made anew by each of them: an authority and what it signs, good and bad.
+//! Generates certificate authorities and valid or expired certificates for tests.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, date_time_ymd};
 
-/// An authority that signs.
+/// A certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its own certificate: the content of a `ca_file`.
+    /// The CA certificate, for use as a `ca_file`.
     pub pem: String,
 }
 
@@ -19,7 +19,7 @@ pub struct Signed {
 }
 
 impl Authority {
-    /// A new one that nobody knows yet.
+    /// Creates a self-signed CA.
     pub fn new(name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -35,12 +35,12 @@ impl Authority {
         self.sign_until(names, SystemTime::now() + Duration::from_secs(365 * 24 * 3600))
     }
 
-    /// One that has expired.
+    /// Issues an expired certificate.
     pub fn sign_expired(&self, names: &[&str]) -> Signed {
         self.sign_until(names, SystemTime::now() - Duration::from_secs(24 * 3600))
     }
 
-    /// One that expires then.
+    /// Issues a certificate that expires at `end`.
     pub fn sign_until(&self, names: &[&str], end: SystemTime) -> Signed {
         let mut params = CertificateParams::new(names.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap();
         params.distinguished_name.push(DnType::CommonName, names[0]);
@@ -53,19 +53,19 @@ impl Authority {
 }
 
 impl Signed {
-    /// Certificate and key in one text, as ZooKeeper's PEM key stores have them.
+    /// Concatenates key and certificate, as ZooKeeper's PEM key store expects.
     pub fn together(&self) -> String {
         format!("{}{}", self.key, self.certificate)
     }
 
-    /// As `<name>-cert.pem` and `<name>-key.pem` in a folder.
+    /// Writes `<name>-cert.pem` and `<name>-key.pem`, and returns their paths.
     pub fn write(&self, folder: &Path, name: &str) -> (PathBuf, PathBuf) {
         let certificate = write(folder, &format!("{name}-cert.pem"), &self.certificate);
         (certificate, write(folder, &format!("{name}-key.pem"), &self.key))
     }
 }
 
-/// Writes a text, and gives its path.
+/// Writes a file and returns its path.
 pub fn write(folder: &Path, name: &str, text: &str) -> PathBuf {
     let path = folder.join(name);
     std::fs::write(&path, text).unwrap();

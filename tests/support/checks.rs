@@ -7,8 +7,8 @@ use super::cluster::Cluster;
 use super::host::Host;
 use super::writer::Written;
 
-/// Waits until `condition` gives a value, asking again and again; panics with what it said last when `limit` passes. The
-/// limit says when a test gives up, not how fast something has to be.
+/// Polls `condition` until it returns `Ok`. Panics with its last error after `limit`, which is a test timeout and not a
+/// performance requirement.
 pub async fn wait_for<T>(what: &str, limit: Duration, mut condition: impl AsyncFnMut() -> Result<T, String>) -> T {
     let since = Instant::now();
     loop {
@@ -20,8 +20,7 @@ pub async fn wait_for<T>(what: &str, limit: Duration, mut condition: impl AsyncF
     }
 }
 
-/// Panics when a write that was acknowledged to the client is not on the server that now takes writes, or does not arrive on
-/// one that follows it.
+/// Asserts that every acknowledged write is on the primary and reaches all its replicas.
 pub async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
     let acknowledged = written.acknowledged_ids();
     let primary = cluster.writable_host().await;
@@ -44,14 +43,14 @@ pub async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
     }
 }
 
-/// Waits until the agent of the primary has committed its next heartbeat: the one after that is half a second away. A
-/// commit that waits for its acknowledgement when its server dies may come back as a transaction of that server's own.
+/// Waits for the primary's next heartbeat, which leaves half a second without one. A heartbeat that is in flight when
+/// the server dies may become an errant transaction.
 pub async fn next_heartbeat(host: &Host) {
     const SEQUENCE: &str = "SELECT MAX(sequence) FROM mysql_ha.heartbeat WHERE server_uuid = @@server_uuid";
     let before: Option<u64> = host.value(SEQUENCE).await;
     wait_for(&format!("a heartbeat is committed on {}", host.name), Duration::from_secs(30), async || {
         match host.try_query::<(Option<u64>,)>(SEQUENCE).await?.first() {
-            // Not only more: an agent that was started anew counts from the beginning.
+            // Any change counts, because a restarted agent resets the sequence.
             Some((now,)) if *now != before => Ok(()),
             _ => Err(format!("still {before:?}")),
         }
@@ -59,7 +58,7 @@ pub async fn next_heartbeat(host: &Host) {
     .await;
 }
 
-/// Which of the ids the server does not have.
+/// Returns the row ids that the server lacks.
 pub async fn missing(host: &Host, ids: &BTreeSet<u64>) -> Result<BTreeSet<u64>, String> {
     let present: BTreeSet<u64> =
         host.try_query::<(u64,)>("SELECT id FROM app.t").await?.into_iter().map(|row| row.0).collect();

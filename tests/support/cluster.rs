@@ -1,4 +1,4 @@
-//! A running cluster, from nothing to "replication runs and semi-sync acknowledges".
+//! Starts a test cluster with replication and semi-sync.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -20,20 +20,20 @@ use super::stage::{LEFT_RUNNING, Stage};
 use super::tree::Tree;
 use super::verbs::binary;
 
-/// How long a server may take to start, or a replica to connect, on a machine that has other things to do as well.
+/// The timeout for a server to start or a replica to connect on a busy machine.
 const START: Duration = Duration::from_secs(60);
 
-/// Held by the test whose servers start. That takes both cores of a small machine for seconds, in which a running cluster beside it would
-/// lose its sessions; what runs mostly waits.
+/// Serializes cluster startup. One startup saturates two cores for seconds, and more load could expire the sessions of
+/// a running cluster.
 static STARTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
-/// A running cluster. Ends with all its processes when dropped, unless the stage is to be kept.
+/// A running cluster. Its processes are killed on drop, unless it was started under `run_kept`.
 pub struct Cluster {
-    /// How it was asked for.
+    /// The options that the cluster was started with.
     pub options: ClusterOptions,
     /// The hosts, db1 first.
     pub hosts: Vec<Arc<Host>>,
-    /// The hosts with a member of ZooKeeper: the same ones, or one more that has nothing else ([`ClusterOptions::standalone`]).
+    /// The hosts that run ZooKeeper: all of `hosts`, or one dedicated host ([`ClusterOptions::standalone`]).
     pub members: Vec<Arc<Host>>,
     /// A reader of the tree in ZooKeeper.
     pub tree: Arc<Tree>,
@@ -41,7 +41,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts ZooKeeper and MySQL on every host, replication from db1 and semi-sync, as the options say; no agents.
+    /// Starts ZooKeeper and MySQL, and sets up replication from db1 as configured. Does not start the agents.
     pub async fn start(stage: &Stage, options: ClusterOptions) -> Self {
         let number = stage.next_cluster();
         stage.network().add_bridge(number);
@@ -78,7 +78,7 @@ impl Cluster {
         cluster
     }
 
-    /// They reach the others by replication.
+    /// Creates the per-host replication accounts on db1, from where they replicate.
     async fn make_own_accounts(&self) {
         for host in self.hosts.iter().filter(|_| self.options.own_accounts) {
             let user = self.options.account(&host.name);
@@ -87,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// The ensemble as agents and clients name it: `host:port` of each member.
+    /// Returns the `host:port` of each ZooKeeper member.
     pub fn ensemble(&self) -> Vec<String> {
         self.members.iter().map(|member| format!("{}:{ZOOKEEPER_PORT}", member.address)).collect()
     }
@@ -105,7 +105,7 @@ impl Cluster {
         }
     }
 
-    /// Another machine takes the place and the name of a host that is gone. Its server runs, read-only, with nothing that the old one had.
+    /// Replaces a host with a fresh one of the same name and address. Its mysqld starts read-only.
     pub async fn replace_host(&self, name: &str) {
         let host = self.host(name);
         self.kill_host(name);
@@ -115,8 +115,8 @@ impl Cluster {
             emptied.unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
         }
         fill_data_directory(host, &self.stage.servers("data-template"));
-        // As `SET PERSIST` writes it; 9.7 passes over one with a time that is no plausible number of microseconds. A statement after its start
-        // would come too late: a probe that finds it writable before is right to raise an alarm.
+        // Start read-only, or the probe could see a second writer. This is the format of `SET PERSIST`. MySQL 9.7
+        // ignores an entry whose timestamp is not a plausible number of microseconds.
         let on = r#"{"Value": "ON", "Metadata": {"Host": "localhost", "User": "root", "Timestamp": 1797715594473782}}"#;
         let persisted =
             format!(r#"{{"Version": 2, "mysql_dynamic_variables": {{"read_only": {on}, "super_read_only": {on}}}}}"#);
@@ -145,9 +145,8 @@ impl Cluster {
         .await;
     }
 
-    /// Semi-sync by hand, the source's side: this server waits without end for one acknowledgement of each commit. Holds
-    /// until its next start. For the primary alone: on a replica the applier would wait too, for ever (seen on 9.7), so a test
-    /// that makes a primary a replica calls [`Cluster::stop_waiting`].
+    /// Enables source-side semi-sync with no timeout, until the next restart. Use it only on the primary: a replica's
+    /// applier would block forever (seen on 9.7). Call [`Cluster::stop_waiting`] when demoting the server.
     pub async fn wait_for_acknowledgements(&self, host: &str) {
         self.host(host)
             .execute(&[
@@ -163,13 +162,12 @@ impl Cluster {
         self.host(host).execute(&["SET GLOBAL rpl_semi_sync_source_enabled = OFF"]).await;
     }
 
-    /// Semi-sync by hand, the replica's side: from the next start of its IO thread this server acknowledges what it receives.
-    /// Holds until the server's next start.
+    /// Enables replica-side semi-sync until the next restart. It takes effect when the IO thread next starts.
     pub async fn acknowledge(&self, host: &str) {
         self.host(host).execute(&["SET GLOBAL rpl_semi_sync_replica_enabled = ON"]).await;
     }
 
-    /// Makes `host` replicate from `source` from now on, by hand.
+    /// Manually makes `host` replicate from `source`.
     pub async fn follow(&self, host: &str, source: &str) {
         let change = format!(
             "CHANGE REPLICATION SOURCE TO SOURCE_HOST='{}', SOURCE_PORT={MYSQL_PORT}, SOURCE_USER='repl', \
@@ -193,7 +191,7 @@ impl Cluster {
         .await;
     }
 
-    /// The hosts that follow `primary` with both threads running.
+    /// Returns the hosts that replicate from `primary` with both threads running.
     pub async fn replicas_of(&self, primary: &str) -> Vec<Arc<Host>> {
         let address = self.host(primary).address.to_string();
         let mut all = Vec::new();
@@ -206,7 +204,7 @@ impl Cluster {
         all
     }
 
-    /// The host whose server takes writes; panics unless there is exactly one.
+    /// Returns the writable host. Panics unless there is exactly one.
     pub async fn writable_host(&self) -> Arc<Host> {
         let mut all = Vec::new();
         for host in &self.hosts {
@@ -245,7 +243,7 @@ impl Cluster {
         .await
     }
 
-    /// The hosts whose ZooKeeper members hold a connection from `host`; needs namespaces, where addresses tell.
+    /// Returns the ZooKeeper members that `host` is connected to. Needs namespaces to tell clients apart by address.
     pub async fn members_used_by(&self, host: &str) -> Vec<String> {
         let from = format!("/{}:", self.host(host).address);
         let mut all = Vec::new();
@@ -266,7 +264,7 @@ impl Cluster {
     /// The ephemeral nodes in the data of a ZooKeeper member.
     pub async fn ephemerals(&self, host: &str, port: u16) -> Result<BTreeSet<String>, String> {
         let answer = self.four_letters_at(host, port, "dump").await?;
-        // One that does not serve yet answers as well.
+        // A member that is not serving yet also replies.
         if !answer.contains("ephemeral nodes dump") {
             return Err(answer);
         }
@@ -302,7 +300,7 @@ impl Cluster {
         .await;
     }
 
-    /// Sets replication from db1 and semi-sync up by hand; the others take no writes.
+    /// Sets up replication from db1 and semi-sync, and makes the replicas read-only.
     async fn replicate(&self) {
         self.on_each(async |cluster, host| {
             if cluster.options.semi_sync {
@@ -321,7 +319,7 @@ impl Cluster {
         }
     }
 
-    /// Does the same on all hosts at once.
+    /// Runs `action` on all hosts concurrently.
     async fn on_each(&self, action: impl AsyncFn(&Self, &Host)) {
         futures_util::future::join_all(self.hosts.iter().map(|host| action(self, host))).await;
     }
@@ -363,7 +361,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Makes the folder, the files and the namespace of a host; starts nothing on it.
+/// Creates a host's directory, files and namespace, without starting its servers.
 fn make_host(
     stage: &Stage,
     options: &ClusterOptions,
@@ -412,7 +410,7 @@ fn make_host(
     }
 }
 
-/// How mysqld is started. Read-only stands nowhere here: on the command line it would beat what the agent persists.
+/// Returns mysqld's command line. Read-only is omitted, because it would override the setting that the agent persists.
 fn mysqld(
     stage: &Stage,
     options: &ClusterOptions,
@@ -427,7 +425,7 @@ fn mysqld(
         "--enforce-gtid-consistency=ON",
         "--sync-binlog=1",
         "--innodb-flush-log-at-trx-commit=1",
-        // A replica must not throw away after a crash what it has acknowledged.
+        // A replica must keep acknowledged transactions after a crash.
         "--relay-log=relay",
         "--relay-log-recovery=OFF",
         "--plugin-load-add=rpl_semi_sync_source=semisync_source.so",
@@ -451,8 +449,8 @@ fn mysqld(
     (stage.servers("bin/mysqld"), arguments)
 }
 
-/// Copies the data directory and names the server. Left to themselves, servers that make their UUIDs at the same instant on
-/// one network interface make the same one (seen on 9.7), and then refuse to replicate from each other.
+/// Copies the data template and assigns a random `server_uuid`. Servers that start simultaneously on one network
+/// interface can generate the same UUID (seen on 9.7), and then refuse to replicate from each other.
 fn fill_data_directory(host: &Host, template: &Path) {
     let to = host.data_directory();
     let script = format!(

@@ -14,7 +14,7 @@ pub struct Bind {
     pub port: u16,
 }
 
-/// `tsig-keygen mysql-ha`, of a secret that is none.
+/// A test-only key in the format of `tsig-keygen mysql-ha`.
 const KEY: &str = "key \"mysql-ha\" { algorithm hmac-sha256; secret \"bm90IGEgc2VjcmV0IGF0IGFsbCwgYnV0IGxvbmc=\"; };\n";
 const ZONE: &str = "$TTL 60\n@ SOA ns hostmaster 1 60 60 60 60\n@ NS ns\nns A 127.0.0.1\ndb A 192.0.2.9\n";
 
@@ -56,7 +56,7 @@ impl Bind {
         self.folder.path().join(name)
     }
 
-    /// What a client gets for a name of the zone.
+    /// Resolves a name in the zone.
     pub fn address(&self, name: &str) -> String {
         let output = Command::new(repository().join("target/servers/bin/dig"))
             .args(["@127.0.0.1", "-p", &self.port.to_string(), "+short", "+timeout=1", "+tries=1"])
@@ -74,7 +74,7 @@ impl Drop for Bind {
     }
 }
 
-/// Free for both protocols.
+/// Returns a port that is free for both TCP and UDP.
 fn free_port() -> u16 {
     loop {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

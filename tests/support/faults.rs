@@ -29,13 +29,12 @@ impl Cluster {
         self.namespace(host).drop_traffic_to(Some(self.host(member).address), ZOOKEEPER_PORT);
     }
 
-    /// Drops what goes one way between this host's clients of ZooKeeper and all members: its requests (`Out`), or the answers
-    /// to them (`In`).
+    /// Drops one direction of this host's ZooKeeper client traffic: requests (`Out`) or replies (`In`).
     pub fn cut_zookeeper_one_way(&self, host: &str, way: Way) {
         self.namespace(host).drop_packets(way, None, End::Theirs, ZOOKEEPER_PORT);
     }
 
-    /// Drops what goes `ways` between this host and `peer` of MySQL's traffic, whoever of the two has connected.
+    /// Drops MySQL traffic between `host` and `peer` in the given directions, whichever side connected.
     pub fn cut_mysql(&self, host: &str, peer: &str, ways: &[Way]) {
         let address = self.host(peer).address;
         for way in ways {
@@ -45,7 +44,7 @@ impl Cluster {
         }
     }
 
-    /// The host's virtual machine stands still: nothing runs, nothing is answered.
+    /// Simulates a suspended VM: pauses all processes and takes the link down.
     pub fn freeze_host(&self, host: &str) {
         let host = self.host(host);
         host.pause_all();
@@ -54,7 +53,7 @@ impl Cluster {
         }
     }
 
-    /// It goes on. The cable first: what has waited for it meanwhile comes in as its processes wake up.
+    /// Resumes the host. The link comes up first, so that pending traffic arrives as the processes wake.
     pub fn thaw_host(&self, host: &str) {
         let host = self.host(host);
         if let Some(namespace) = &host.namespace {
@@ -63,7 +62,7 @@ impl Cluster {
         host.resume_all();
     }
 
-    /// Puts mysqld's data directory on a disk of its own, before anything is in it.
+    /// Mounts a separate disk on mysqld's data directory, which must still be empty.
     pub(super) fn mount_data_disk(&self, host: &str, megabytes: u32) {
         let place = self.host(host).data_directory();
         std::fs::create_dir_all(&place).unwrap_or_else(|error| panic!("cannot make {}: {error}", place.display()));
@@ -73,12 +72,12 @@ impl Cluster {
         }
     }
 
-    /// Gives the agent's `state_dir` a small disk of its own, before the agent starts.
+    /// Mounts a small tmpfs on `state_dir`. Call it before the agent starts.
     pub fn mount_state_disk(&self, host: &str) {
         self.namespace(host).mount_small_disk(&self.host(host).state_directory(), 1);
     }
 
-    /// The same, and the disk can be made to hang.
+    /// Mounts an ext4 image, which can be frozen, on `state_dir`.
     pub fn mount_state_file_system(&self, host: &str) {
         let host = self.host(host);
         self.namespace(&host.name).mount_file_system(
@@ -88,28 +87,28 @@ impl Cluster {
         );
     }
 
-    /// The disk under the agent's `state_dir` hangs, until what is returned is dropped.
+    /// Blocks writes to `state_dir` until the returned value is dropped.
     pub fn freeze_state_disk(&self, host: &str) -> FrozenDisk {
         self.namespace(host).freeze_disk(&self.host(host).state_directory())
     }
 
-    /// That disk can only be read from now on, as a file system makes itself after an error. Nobody may have a file open there for writing.
+    /// Remounts `state_dir` read-only, as after a file system error. No file there may be open for writing.
     pub fn protect_state_disk(&self, host: &str) {
         let host = self.host(host);
         host.run(&["mount", "-o", "remount,bind,ro", &host.state_directory().display().to_string()]);
     }
 
-    /// Fills that disk to its last byte.
+    /// Fills the disk of `state_dir`.
     pub fn fill_state_disk(&self, host: &str) {
         fill(self.host(host), &self.host(host).state_directory());
     }
 
-    /// Fills the disk of `host` to its last byte (`small_disks`).
+    /// Fills mysqld's data disk. Requires `small_disks`.
     pub fn fill_disk(&self, host: &str) {
         fill(self.host(host), &self.host(host).data_directory());
     }
 
-    /// The same but for so much.
+    /// Fills mysqld's data disk, except for `megabytes_left`.
     pub fn nearly_fill_disk(&self, host: &str, megabytes_left: u32) {
         let host = self.host(host);
         let place = host.data_directory();
@@ -121,13 +120,13 @@ impl Cluster {
         host.run(&["sh", "-c", &script]);
     }
 
-    /// Makes room again, unless somebody has.
+    /// Deletes the file that fills the data disk, if it exists.
     pub fn empty_disk(&self, host: &str) {
         let host = self.host(host);
         host.run(&["rm", "-f", &format!("{}/ballast", host.data_directory().display())]);
     }
 
-    /// Pulls the host's cable out. What runs on it goes on.
+    /// Takes the host's link down. Its processes keep running.
     pub fn cut_host(&self, host: &str) {
         self.namespace(host).set_cable(false);
     }
@@ -137,12 +136,12 @@ impl Cluster {
         self.namespace(host).throttle(megabits);
     }
 
-    /// Undoes every cut of the host.
+    /// Ends all of the host's network partitions.
     pub fn heal(&self, host: &str) {
         self.namespace(host).heal();
     }
 
-    /// The power goes: the cable first, so that no process says good-bye, then every process at once.
+    /// Simulates a power failure. The link goes down before the processes die, so that peers see no connection close.
     pub fn kill_host(&self, host: &str) {
         let host = self.host(host);
         if let Some(namespace) = &host.namespace {
@@ -151,8 +150,8 @@ impl Cluster {
         host.kill_all();
     }
 
-    /// The power is back: the cable, ZooKeeper, the agent if `agent`, and mysqld (waits until it answers). In this order, the worst that a boot may
-    /// choose: the agent finds no server yet.
+    /// Boots the host: the link, ZooKeeper, the agent if `agent` is set, then mysqld. This is the worst order, because
+    /// the agent finds no server. Waits until mysqld responds.
     pub async fn start_host(&self, host: &str, agent: bool) {
         let host = self.host(host);
         if let Some(namespace) = &host.namespace {

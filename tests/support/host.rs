@@ -1,4 +1,4 @@
-//! One host: its processes, its folder, its SQL.
+//! A test host: process control, files and SQL access.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// All of them.
+    /// All process kinds.
     pub const ALL: [Self; 4] = [Self::Zookeeper, Self::Mysqld, Self::Agent, Self::Guard];
 
     /// The name of the log in the host's folder.
@@ -36,7 +36,7 @@ impl Kind {
     }
 }
 
-/// Where a ZooKeeper member listens that was started by itself.
+/// The client port of a ZooKeeper member that was restarted in standalone mode.
 pub const ALONE_PORT: u16 = 22181;
 
 /// The data directory's name in the host's folder.
@@ -45,7 +45,7 @@ pub(super) const DATA: &str = "mysql";
 /// How a process is started: program and arguments.
 pub(super) type Launch = (PathBuf, Vec<String>);
 
-/// One host. Everything is by pid: a process that has ended is never signalled.
+/// A test host. Processes are tracked by PID and never signalled after they exit.
 pub struct Host {
     /// Its name: db1, db2, ….
     pub name: String,
@@ -56,11 +56,11 @@ pub struct Host {
     pub(super) bond: Bond,
     /// None with loopback addresses.
     pub(super) namespace: Option<Namespace>,
-    /// By [`Kind`].
+    /// Indexed by [`Kind`].
     pub(super) launches: [Launch; 4],
-    /// What the agent, the guard and verbs have in their environment.
+    /// Extra environment variables for the agent, the guard and subcommands.
     pub(super) environment: Vec<(String, String)>,
-    /// Whether its server lets clients in with TLS alone.
+    /// Whether mysqld requires TLS.
     pub(super) secure: bool,
     pub(super) processes: Mutex<[Option<Process>; 4]>,
 }
@@ -75,7 +75,7 @@ impl Host {
         self.start_with(kind, &[]);
     }
 
-    /// The same with more in its environment.
+    /// Like `start`, with extra environment variables.
     pub fn start_with(&self, kind: Kind, more: &[(String, String)]) {
         let slot = &mut self.processes()[kind as usize];
         let running = slot.as_mut().is_some_and(Process::is_running);
@@ -83,14 +83,13 @@ impl Host {
         *slot = Some(self.spawn(kind, &self.launches[kind as usize].1, more));
     }
 
-    /// Its program with these arguments.
     fn spawn(&self, kind: Kind, arguments: &[String], more: &[(String, String)]) -> Process {
         let (program, _) = &self.launches[kind as usize];
         let namespace = self.namespace.as_ref().map(Namespace::pid);
         Process::start(self.bond, namespace, program, arguments, &[&self.environment, more].concat(), &self.log(kind))
     }
 
-    /// Starts the killed ZooKeeper member by itself, as an ensemble of one with the data that it has, where no agent looks for it.
+    /// Restarts a killed ZooKeeper member in standalone mode with its existing data, on a port that no agent uses.
     pub fn start_zookeeper_alone(&self) {
         let text = std::fs::read_to_string(self.folder.join("zoo.cfg")).expect("it was written");
         let text: String =
@@ -102,7 +101,7 @@ impl Host {
         self.processes()[Kind::Zookeeper as usize] = Some(process);
     }
 
-    /// Takes everything from the ZooKeeper member: started anew, it has what its leader has.
+    /// Restarts the ZooKeeper member without its data, so that it resyncs from the leader.
     pub fn empty_zookeeper(&self) {
         self.kill(Kind::Zookeeper);
         let data = self.folder.join("zookeeper/version-2");
@@ -110,26 +109,26 @@ impl Host {
         self.start(Kind::Zookeeper);
     }
 
-    /// SIGKILL, and waits until it is gone. Nothing happens when it does not run.
+    /// Sends SIGKILL and waits for the exit. Does nothing if the process is not running.
     pub fn kill(&self, kind: Kind) {
         if let Some(process) = &mut self.processes()[kind as usize] {
             process.kill();
         }
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the exit.
     pub async fn stop(&self, kind: Kind) -> ExitStatus {
         let process = self.processes()[kind as usize].take();
         let mut process = process.unwrap_or_else(|| panic!("{kind:?} on {} was never started", self.name));
         process.terminate(&format!("{kind:?} on {}", self.name), Duration::from_secs(30)).await
     }
 
-    /// Freezes it: it keeps its connections and answers nothing.
+    /// Sends SIGSTOP. The process keeps its connections but does not respond.
     pub fn pause(&self, kind: Kind) {
         self.signal(kind, Signal::STOP);
     }
 
-    /// Lets a frozen one go on.
+    /// Sends SIGCONT.
     pub fn resume(&self, kind: Kind) {
         self.signal(kind, Signal::CONT);
     }
@@ -142,31 +141,31 @@ impl Host {
         }
     }
 
-    /// Sends a signal if it runs: for faults that may meet a process which another fault has ended.
+    /// Sends a signal unless the process has exited, for example because of another fault.
     pub fn signal_if_running(&self, kind: Kind, signal: Signal) {
         if let Some(process) = &mut self.processes()[kind as usize] {
             process.signal(signal);
         }
     }
 
-    /// Starts it unless it runs: what systemd does for a service that has ended.
+    /// Starts the process if it is not running, as systemd would.
     pub fn start_if_ended(&self, kind: Kind) {
         if !self.is_running(kind) {
             self.start(kind);
         }
     }
 
-    /// Whether it was ever started here.
+    /// Returns whether the process was started and `stop` has not been called since.
     pub fn was_started(&self, kind: Kind) -> bool {
         self.processes()[kind as usize].is_some()
     }
 
-    /// Whether it was started and has not ended.
+    /// Returns whether the process is running.
     pub fn is_running(&self, kind: Kind) -> bool {
         self.processes()[kind as usize].as_mut().is_some_and(Process::is_running)
     }
 
-    /// How it ended by itself, if it has.
+    /// Returns the exit status if the process has exited.
     pub fn exit_status(&self, kind: Kind) -> Option<ExitStatus> {
         self.processes()[kind as usize].as_mut().and_then(Process::exit_status)
     }
@@ -176,17 +175,17 @@ impl Host {
         self.processes()[kind as usize].as_ref().map(Process::pid)
     }
 
-    /// Freezes everything that runs here, as when its virtual machine stands still.
+    /// Pauses all processes, as in a suspended VM.
     pub fn pause_all(&self) {
         self.processes().iter_mut().flatten().for_each(|process| process.signal(Signal::STOP));
     }
 
-    /// Lets everything go on.
+    /// Resumes all processes.
     pub fn resume_all(&self) {
         self.processes().iter_mut().flatten().for_each(|process| process.signal(Signal::CONT));
     }
 
-    /// Kills everything that runs here at one stroke: first all signals, then the waiting.
+    /// Kills all processes at once, by signalling all of them before waiting for any.
     pub fn kill_all(&self) {
         let mut processes = self.processes();
         for process in processes.iter_mut().flatten() {
@@ -197,7 +196,7 @@ impl Host {
         }
     }
 
-    /// Runs a short command as on the host, which sees the host's own disks; panics when it fails.
+    /// Runs a command in the host's namespaces and returns its stdout. Panics if it fails.
     pub fn run(&self, words: &[&str]) -> String {
         match &self.namespace {
             Some(namespace) => namespace.run(words),
@@ -225,12 +224,12 @@ impl Host {
         self.folder.join("agent.yaml")
     }
 
-    /// Changes a key of its agent's configuration, for its next start.
+    /// Changes a key in the agent's configuration file, without reloading.
     pub fn configure(&self, key: &str, value: impl Into<serde_json::Value>) {
         super::options::change(&self.config(), key, value.into());
     }
 
-    /// Changes a key of its agent's configuration and lets the running agent read it again.
+    /// Changes a key in the agent's configuration file and sends SIGHUP.
     pub fn reload_with(&self, key: &str, value: impl Into<serde_json::Value>) {
         self.configure(key, value);
         self.signal(Kind::Agent, Signal::HUP);
@@ -241,23 +240,23 @@ impl Host {
         &self.socket
     }
 
-    /// Rows of a statement as root, or why there are none.
+    /// Runs a query as root.
     pub async fn try_query<T: FromRow + Send + 'static>(&self, statement: &str) -> Result<Vec<T>, sql::Failure> {
         sql::query(&self.socket, statement).await.map_err(|failure| format!("{}: {failure}", self.name))
     }
 
-    /// Rows of a statement as root; panics when it fails.
+    /// Runs a query as root. Panics on failure.
     pub async fn query<T: FromRow + Send + 'static>(&self, statement: &str) -> Vec<T> {
         self.try_query(statement).await.unwrap_or_else(|failure| panic!("{failure}"))
     }
 
-    /// The one value of a statement as root; panics when it fails or has none.
+    /// Runs a single-value query as root. Panics if it fails or returns no row.
     pub async fn value<T: mysql_async::prelude::FromValue + Send + 'static>(&self, statement: &str) -> T {
         let rows: Vec<(T,)> = self.query(statement).await;
         rows.into_iter().next().unwrap_or_else(|| panic!("{}: `{statement}` has no row", self.name)).0
     }
 
-    /// Statements as root, one connection for all.
+    /// Runs statements as root on one connection.
     pub async fn execute(&self, statements: &[&str]) {
         use mysql_async::prelude::Queryable;
         let mut conn =
@@ -268,7 +267,8 @@ impl Host {
         let _ = conn.disconnect().await;
     }
 
-    /// Who is connected to its server and what is replicated there, for a test that failed. By a program: it is asked for where no task can run any more.
+    /// Returns the process list and replication status for a failure report. Uses the `mysql` client, because the
+    /// caller cannot run async code.
     pub fn what_its_server_does(&self) -> String {
         const ALL: &str = "SELECT PROCESSLIST_ID AS ID, PROCESSLIST_USER AS USER, PROCESSLIST_HOST AS HOST, PROCESSLIST_COMMAND AS COMMAND, \
                            PROCESSLIST_TIME AS TIME, PROCESSLIST_STATE AS STATE, LEFT(SQL_TEXT, 100) AS LAST_STATEMENT \
@@ -290,12 +290,12 @@ impl Host {
         )
     }
 
-    /// A connection as root, or as a client over TCP. An error when the server does not let it in.
+    /// Connects as the application over TCP if `client` is set, otherwise as root through the socket.
     pub async fn connect(&self, client: bool) -> Result<mysql_async::Conn, sql::Failure> {
         if client { sql::connect_app(self.address, self.secure).await } else { sql::connect_root(&self.socket).await }
     }
 
-    /// A connection as root on which this statement has been executed, for what lasts as long as its session (locks).
+    /// Runs a statement as root and returns the open connection, for example to hold a lock.
     pub async fn hold(&self, statement: &str) -> mysql_async::Conn {
         use mysql_async::prelude::Queryable;
         let mut conn =
@@ -312,7 +312,7 @@ impl Host {
 
     /// The last lines of a log, for a failure's report.
     pub fn log_tail(&self, kind: Kind, lines: usize) -> String {
-        // A pipe that nobody reads is not read here either.
+        // Skip a FIFO, which a test uses to block logging.
         let text = Some(self.log(kind)).filter(|path| path.is_file()).and_then(|path| std::fs::read(path).ok());
         let text = text.unwrap_or_default();
         let text = String::from_utf8_lossy(&text);

@@ -1,4 +1,4 @@
-//! What the agents say over HTTP: requests as bytes, answers as they come.
+//! A minimal HTTP client for the agents' API.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::host::Host;
 /// The port of `http.listen` on every host.
 const PORT: u16 = 8008;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone)]
 pub struct Said {
     /// The status code.
@@ -26,7 +26,7 @@ impl Said {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("no JSON ({error}): {}", self.body))
     }
 
-    /// Reads an answer to its end.
+    /// Reads a response until the connection closes.
     pub async fn read(mut stream: TcpStream) -> Result<Self, String> {
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).await.map_err(|error| error.to_string())?;
@@ -42,12 +42,12 @@ pub async fn open_connection(host: &Host) -> Result<TcpStream, String> {
     TcpStream::connect((host.address, PORT)).await.map_err(|error| error.to_string())
 }
 
-/// GET, within two seconds.
+/// Sends a GET request to the host's agent, with a 2 s timeout.
 pub async fn ask(host: &Host, target: &str) -> Result<Said, String> {
     ask_at((host.address, PORT), target).await.map_err(|error| format!("{}: {error}", host.name))
 }
 
-/// The same anywhere.
+/// Like `ask`, for any address.
 pub(super) async fn ask_at(address: impl ToSocketAddrs, target: &str) -> Result<Said, String> {
     let exchange = async {
         let mut stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;

@@ -1,14 +1,14 @@
-//! Ctrl-C, SIGTERM and a closed terminal: the demo ends in good order, and takes everything with it.
+//! Lets the demo clean up and exit on SIGINT, SIGTERM or SIGHUP.
 
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-/// Asks the demo to end. Cheap to clone.
+/// A handle for requesting shutdown. Cheap to clone.
 #[derive(Clone)]
 pub struct Interrupt(watch::Sender<Option<i32>>);
 
 impl Interrupt {
-    /// Listens for signals from now on, on a thread of its own: it has to work before the demo's runtime is there.
+    /// Listens for signals on a separate thread, because the demo's runtime may not exist yet.
     pub fn listen() -> Self {
         let interrupt = Self(watch::channel(None).0);
         let (ours, (ready, listening)) = (interrupt.clone(), std::sync::mpsc::channel());
@@ -21,7 +21,7 @@ impl Interrupt {
                     (open(SignalKind::interrupt()), open(SignalKind::terminate()), open(SignalKind::hangup()));
                 let _ = ready.send(());
                 loop {
-                    // 128 + the signal's number is what a shell reports for a program that was ended by one.
+                    // By shell convention, the exit code is 128 plus the signal number.
                     let code = tokio::select! {
                         _ = int.recv() => 130,
                         _ = term.recv() => 143,
@@ -35,7 +35,7 @@ impl Interrupt {
         interrupt
     }
 
-    /// Ends the demo with this exit code; the first one counts.
+    /// Requests shutdown with this exit code. The first request wins.
     pub fn raise(&self, code: i32) {
         self.0.send_if_modified(|now| {
             let first = now.is_none();
@@ -44,17 +44,17 @@ impl Interrupt {
         });
     }
 
-    /// Whether it was asked to end.
+    /// Returns whether shutdown was requested.
     pub fn is_raised(&self) -> bool {
         self.0.borrow().is_some()
     }
 
-    /// Waits until it is asked to end; the exit code.
+    /// Waits for a shutdown request and returns its exit code.
     pub async fn raised(&self) -> i32 {
         let mut receiver = self.0.subscribe();
         match receiver.wait_for(Option::is_some).await {
             Ok(code) => (*code).unwrap_or(1),
-            // Cannot be: we hold a sender.
+            // Unreachable, because we hold a sender.
             Err(_) => 1,
         }
     }

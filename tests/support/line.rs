@@ -1,5 +1,4 @@
-//! One connection of the writer to one server, kept open and opened again when lost. A server that hangs holds up its own
-//! line alone.
+//! The writer's connection to one server. It reconnects automatically, and a hung server blocks no other connection.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -16,26 +15,26 @@ use super::writer::{Log, Outcome, Write, entries};
 pub(super) struct Order {
     /// The row's id.
     pub(super) id: u64,
-    /// Who waits for the answer, unless he has gone on.
+    /// Receives the result, unless the worker has moved on.
     pub(super) reply: oneshot::Sender<Answer>,
-    /// Held until the write is over: shows that one is in flight.
+    /// Held while the write is in flight.
     pub(super) open: OwnedRwLockReadGuard<()>,
 }
 
-/// What the worker is told.
+/// The result reported to the worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
     /// OK.
     Acknowledged,
-    /// Anything else, also when nothing was sent for want of a connection.
+    /// Any other result, including a failure to connect.
     Other,
 }
 
-/// A line; closed when dropped.
+/// A connection handle. The connection closes on drop.
 pub(super) struct Line(mpsc::Sender<Order>);
 
 impl Line {
-    /// Opens a line to a host's server.
+    /// Spawns the task that connects to the host's server.
     pub(super) fn open(host: &Host, log: &Log, timeout: Duration) -> Self {
         let (sender, orders) = mpsc::channel(1);
         let task = Task {
@@ -50,7 +49,7 @@ impl Line {
         Self(sender)
     }
 
-    /// Hands an order over; false while the line still has one before it.
+    /// Queues a write. Returns false if another is still queued.
     pub(super) fn send(&self, order: Order) -> bool {
         self.0.try_send(order).is_ok()
     }
@@ -68,7 +67,7 @@ struct Task {
 impl Task {
     async fn work(mut self, mut orders: mpsc::Receiver<Order>) {
         loop {
-            // A connection that was cut while it was idle is noticed by a ping, not by the first write after a switch.
+            // Ping while idle, so that the first write after a role change does not hit a dead connection.
             let idle = Duration::from_millis(if self.conn.is_some() { 250 } else { 20 });
             match tokio::time::timeout(idle, orders.recv()).await {
                 Ok(Some(order)) => self.write(order).await,
@@ -118,7 +117,7 @@ impl Task {
     }
 }
 
-/// Only an error that is given before anything is done makes a write certain to be nowhere.
+/// Classifies an error. Only a rejection before execution proves that the write was not committed.
 fn judge(error: &mysql_async::Error) -> Outcome {
     const READ_ONLY: u16 = 1290;
     const READ_ONLY_TRANSACTION: u16 = 1836;

@@ -10,7 +10,7 @@ use zookeeper_client::{Acls, CreateMode, Error};
 
 use crate::{Cluster, ClusterOptions, Stage, wait_for};
 
-/// When a test gives up.
+/// The test timeout.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
 pub struct Hand {
@@ -38,7 +38,7 @@ impl Hand {
         Self::with(stage, Vec::new()).await
     }
 
-    /// `mysqld`: more options for both servers.
+    /// Starts both servers with the extra options in `mysqld`.
     pub async fn with(stage: &Stage, mysqld: Vec<String>) -> Self {
         let options = ClusterOptions { hosts: 2, semi_sync: false, mysqld, ..ClusterOptions::default() };
         let cluster = Cluster::start(stage, options).await;
@@ -56,14 +56,14 @@ impl Hand {
         hand
     }
 
-    /// The next epoch: the states of db1 and db2.
+    /// Publishes the states of db1 and db2 under the next epoch, and returns that epoch.
     pub async fn publish(&self, states: [&'static str; 2]) -> u64 {
         let epoch = self.epoch.fetch_add(1, Ordering::Relaxed) + 1;
         self.publish_under(epoch, states).await;
         epoch
     }
 
-    /// The same under any epoch.
+    /// Publishes the states under the given epoch.
     pub async fn publish_under(&self, epoch: u64, states: [&'static str; 2]) {
         let member = |at: usize| {
             let host = &self.cluster.hosts[at];
@@ -79,14 +79,14 @@ impl Hand {
         self.cluster.tree.put("topology", &topology.to_string()).await;
     }
 
-    /// The same `topology`, by which its primary is about to be switched.
+    /// Sets `closing` in `topology`, which tells clients to drain before a switchover.
     pub async fn lead_away(&self) {
         let mut topology = self.cluster.tree.get("topology").await.expect("it can be read").expect("it is there");
         topology["closing"] = json!(true);
         self.cluster.tree.put("topology", &topology.to_string()).await;
     }
 
-    /// A follower that has seen the newest `topology`.
+    /// Returns a watcher that has seen the latest `topology`.
     pub async fn watcher(&self) -> ZkWatcher {
         let watcher = ZkWatcher::start(options(&self.cluster));
         self.followed(&watcher).await;
@@ -102,7 +102,7 @@ impl Hand {
         .await;
     }
 
-    /// Whatever takes writes.
+    /// Returns a data source that selects the primary.
     pub async fn primary(&self) -> GroupDataSource {
         GroupDataSource::new(&self.watcher().await, app(), ActiveDsSelector)
     }

@@ -1,4 +1,4 @@
-//! A mysqld of its own for a test.
+//! A standalone mysqld for one test.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -9,7 +9,7 @@ use mysql_ha_agent::mysql::connect::{Connection, Place, Row, Target};
 
 use crate::{mysqld_options, ports, process};
 
-/// For whatever is expected to come; only a broken test waits that long.
+/// A timeout that only a failing test reaches.
 pub const LONG: Duration = Duration::from_secs(30);
 static NEXT_ID: AtomicU32 = AtomicU32::new(1);
 
@@ -21,24 +21,23 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts one that takes writes and holds nothing but the template's accounts.
+    /// Starts a writable server from the data template.
     pub async fn start() -> Self {
         Self::start_with(|_| Vec::new()).await
     }
 
-    /// The same with other options, given the folder of its files.
+    /// Like `start`, with extra options. The closure receives the server's directory.
     pub async fn start_with(options: impl FnOnce(&Path) -> Vec<String>) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let template = path("MYSQLD_TEMPLATE", "target/servers/data-template");
-        // Three quarters of it are zeros.
+        // Copy sparsely: three quarters of the template are zeros.
         let copied = Command::new("cp")
             .args(["-a", "--reflink=auto", "--sparse=always"])
             .arg(template)
             .arg(folder.path().join("data"))
             .status();
         assert!(copied.unwrap().success(), "no data template: run tests/servers first");
-        // Named by us: servers with the same UUID do not replicate from each other, and two that start at the same
-        // moment may make the same one.
+        // Servers that start simultaneously may generate the same UUID, which prevents replication between them.
         let uuid = mysql_ha_agent::host::clock::new_instance().unwrap();
         std::fs::write(folder.path().join("data/auto.cnf"), format!("[auto]\nserver-uuid={uuid}\n")).unwrap();
         let port = ports::free();
@@ -50,12 +49,12 @@ impl Server {
         server
     }
 
-    /// Starts it again after [`Server::kill`].
+    /// Restarts the server after [`Server::kill`].
     pub async fn restart(&mut self) {
         self.restart_with(&[]).await;
     }
 
-    /// The same with other options.
+    /// Like `restart`, with extra options.
     pub async fn restart_with(&mut self, options: &[&str]) {
         self.child = launch(self.folder.path(), self.port, self.id, options);
         self.ready().await;
@@ -66,22 +65,22 @@ impl Server {
         self.child.wait().unwrap();
     }
 
-    /// Where it keeps its files.
+    /// Returns the data directory.
     pub fn data(&self) -> PathBuf {
         self.folder.path().join("data")
     }
 
-    /// What it has logged in all its lives.
+    /// Returns the error log, including earlier runs.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.folder.path().join("log.err")).unwrap()
     }
 
-    /// Starts it again without waiting until it answers, since it will not.
+    /// Restarts the server without waiting, for tests in which it never becomes ready.
     pub fn begin_start(&mut self) {
         self.child = launch(self.folder.path(), self.port, self.id, &[]);
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the server to exit.
     pub async fn ended(&mut self) -> ExitStatus {
         let ended = async {
             loop {
@@ -94,13 +93,13 @@ impl Server {
         tokio::time::timeout(LONG, ended).await.expect("mysqld did not end")
     }
 
-    /// Tells it to end and sees how it did; one that has ended before says how that was.
+    /// Sends SIGTERM and returns the exit status, even if the server had already exited.
     pub async fn terminate(&mut self) -> ExitStatus {
         self.signal("TERM");
         self.ended().await
     }
 
-    /// Sends a signal. After `STOP` nothing runs there any more: each thread ends first what it does in the kernel.
+    /// Sends a signal. For `STOP`, waits until all threads have stopped, since each first finishes its kernel work.
     pub fn signal(&self, name: &str) {
         let sent = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
         assert!(sent.unwrap().success());
@@ -120,7 +119,7 @@ impl Server {
         }
     }
 
-    /// Where its folder is.
+    /// Returns the server's temporary directory.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
@@ -145,9 +144,8 @@ impl Server {
         Target::new(Place::Socket(self.socket()), "app", "app-secret")
     }
 
-    /// Logs in as root, again where that failed: a fence cuts also an administrator whose login is under way, and the server may hand the next
-    /// login the greeting that was meant for one that it has just cut (see `fence_remote` in `src/mysql/close.rs`). Both sides then wait for
-    /// the other.
+    /// Connects as root, with retries. A fence also kills administrator logins in progress. The next login may then get
+    /// the killed connection's handshake and hang (see `fence_remote` in `src/mysql/close.rs`).
     pub async fn login(&self) -> Connection {
         for _ in 0..2 {
             if let Ok(connection) = Connection::open(&self.root(), LONG / 3).await {
@@ -157,7 +155,7 @@ impl Server {
         Connection::open(&self.root(), LONG).await.unwrap()
     }
 
-    /// Statements of root, each to its end.
+    /// Runs statements in order as root.
     pub async fn root_runs(&self, statements: &[&str]) {
         let mut root = self.login().await;
         for sql in statements {
@@ -165,7 +163,7 @@ impl Server {
         }
     }
 
-    /// Ends all sessions of `user`. Whoever has gone since they were listed needs no end.
+    /// Kills all sessions of `user`, ignoring those that have already ended.
     pub async fn kill_sessions_of(&self, user: &str) {
         const NO_SUCH_THREAD: u16 = 1094;
         let mut root = self.login().await;
@@ -182,12 +180,12 @@ impl Server {
         self.login().await.row(sql, LONG).await.unwrap()
     }
 
-    /// One value as text.
+    /// Evaluates an SQL expression as text.
     pub async fn value(&self, expression: &str) -> String {
         value(&mut self.login().await, expression).await
     }
 
-    /// Takes writes and lets everybody in again, as before a fence.
+    /// Undoes a fence: enables writes and clears `offline_mode`.
     pub async fn reopen(&self) {
         self.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"]).await;
     }
@@ -196,14 +194,15 @@ impl Server {
         self.value("@@server_uuid").await
     }
 
-    /// Waits for a condition, given as a query for a truth.
+    /// Waits until an SQL condition is true.
     pub async fn until(&self, condition: &str) {
         until(&mut self.login().await, condition).await;
     }
 
-    /// Replicates from `source` by hand, and everything is applied. It connects again within a second, as the agent's replicas
-    /// do: one that a fence cut off would else stay away for a minute if its first try came while the source was still offline. And it goes
-    /// on trying: its default ends after ten times (9.x), and a busy machine may need longer for what a test does while it is kept out.
+    /// Starts replicating from `source` and waits to catch up.
+    ///
+    /// The replica reconnects every second, like those that the agent configures. By default it would wait a minute
+    /// after finding a fenced source offline. The default of ten retries (9.x) is also too few on a busy machine.
     pub async fn replicate_from(&self, source: &Server) {
         let change = format!(
             "CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', SOURCE_PORT={}, SOURCE_USER='repl', \
@@ -221,13 +220,13 @@ impl Server {
     }
 }
 
-/// One value as text.
+/// Evaluates an SQL expression as text.
 async fn value(connection: &mut Connection, expression: &str) -> String {
     let sql = format!("SELECT CAST({expression} AS CHAR) AS v");
     connection.row(&sql, LONG).await.unwrap().text_or_empty("v")
 }
 
-/// Waits for a condition, given as a query for a truth, on a connection that is there already.
+/// Waits until an SQL condition is true, using an existing connection.
 pub async fn until(connection: &mut Connection, condition: &str) {
     let waiting = async {
         while value(connection, condition).await != "1" {
@@ -244,7 +243,7 @@ impl Drop for Server {
     }
 }
 
-/// Options of a server that encrypts its binary log, and the files with its key below `folder`.
+/// Writes a keyring configuration in `folder` and returns the options for binary log encryption.
 pub fn encrypted(folder: &Path) -> Vec<String> {
     let (keys, data) = (folder.join("keys"), folder.join("data"));
     std::fs::write(data.join("mysqld.my"), r#"{"components": "file://component_keyring_file"}"#).unwrap();
@@ -255,7 +254,7 @@ pub fn encrypted(folder: &Path) -> Vec<String> {
 
 fn launch(folder: &Path, port: u16, id: u32, options: &[&str]) -> Child {
     let at = |name: &str| folder.join(name).display().to_string();
-    // Dies with the test, however that dies.
+    // The parent-death signal kills mysqld however the test exits.
     Command::new("setpriv")
         .args(["--pdeathsig", "KILL"])
         .arg(path("MYSQLD", "target/servers/bin/mysqld"))
@@ -264,7 +263,7 @@ fn launch(folder: &Path, port: u16, id: u32, options: &[&str]) -> Child {
         .args(["--bind-address=127.0.0.1", "--gtid-mode=ON", "--enforce-gtid-consistency=ON", "--log-bin=binlog"])
         .args(["--relay-log=relay", "--relay-log-recovery=OFF", "--event-scheduler=OFF"])
         .args(mysqld_options::QUICK)
-        // Nobody here looks at past statements either.
+        // These tests do not use the statement history.
         .args(["", "-long"].map(|which| format!("--performance-schema-events-statements-history{which}-size=0")))
         .arg("--plugin-load-add=rpl_semi_sync_source=semisync_source.so;rpl_semi_sync_replica=semisync_replica.so")
         .args(options)

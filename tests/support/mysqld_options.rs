@@ -1,14 +1,14 @@
-//! What every mysqld under test is started with: small, and quick to start.
+//! Options that make every test mysqld small and quick to start.
 
-/// Before the options of its own, which beat these.
+/// Passed first, so that a test's own options override them.
 pub(crate) const QUICK: [&str; 11] = [
     "--innodb-buffer-pool-size=32M",
-    // The data template's redo log is as large: another size would have it made anew. The log's buffer is filled at the start, too.
+    // Match the template's redo log size, or mysqld recreates the log. The log buffer is also initialized at startup.
     "--loose-innodb-redo-log-capacity=8M",
     "--innodb-log-buffer-size=1M",
     "--mysqlx=OFF",
     "--skip-name-resolve",
-    // What nobody here asks the performance schema for: filling the memory for it takes a third of a start (9.7).
+    // Disable unused performance schema data. Initializing its memory takes a third of the startup time (9.7).
     "--performance-schema-digests-size=0",
     "--performance-schema-error-size=0",
     "--performance-schema-max-memory-classes=0",

@@ -1,8 +1,7 @@
 //! Hosts as network namespaces on a bridge, or as loopback addresses.
 //!
-//! A namespace here has no name: it belongs to a process that does nothing else (its holder) and vanishes with it, cables
-//! included. The holders are bound to the test's process, so that nothing is left behind however it ends, and two
-//! tests at once cannot get in each other's way.
+//! Namespaces are anonymous. Each belongs to an idle holder process, and disappears with it, along with its veth pair.
+//! Holders die with the test process, so nothing is left behind and concurrent tests cannot interfere.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -13,24 +12,24 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::process::{Bond, Process, command};
 
-/// Where hosts live.
+/// The kind of network that connects the hosts.
 pub(crate) enum Network {
-    /// The hub's holder: the bridges stand in its namespace, and so do the test's own sockets.
+    /// The holder of the hub namespace, which contains the bridges and the test's own sockets.
     Namespaces(Process),
     /// The second and third byte of all addresses, different for each test: 127.x.y.z.
     Loopback(u8, u8),
 }
 
-/// The ports are the same everywhere; the addresses differ. Not the usual ones: on loopback addresses a MySQL or ZooKeeper of
-/// the machine that listens on all addresses would be in the way.
+/// MySQL's port on every host. The ports are non-standard, because in loopback mode they could conflict with a local
+/// MySQL or ZooKeeper that listens on all addresses.
 pub const MYSQL_PORT: u16 = 13306;
 /// ZooKeeper's client port.
 pub const ZOOKEEPER_PORT: u16 = 12181;
-/// The same with TLS, where a cluster has it ([`super::ClusterOptions::secure`]).
+/// ZooKeeper's TLS client port ([`super::ClusterOptions::secure`]).
 pub(crate) const ZOOKEEPER_SECURE_PORT: u16 = 12281;
 
 impl Network {
-    /// Namespaces where the machine lets us make some, else loopback addresses; `MYSQL_HA_NET=loopback` asks for those.
+    /// Uses namespaces if possible, otherwise loopback addresses. `MYSQL_HA_NET=loopback` forces the latter.
     pub(crate) fn new(bond: Bond) -> Self {
         let asked = std::env::var("MYSQL_HA_NET").is_ok_and(|value| value == "loopback");
         let able = rustix::process::geteuid().is_root()
@@ -49,7 +48,7 @@ impl Network {
         Self::Namespaces(hub)
     }
 
-    /// Moves the calling thread into the hub; threads that it starts from then on are there too.
+    /// Moves the calling thread into the hub namespace. Threads that it spawns later inherit it.
     pub(crate) fn enter(&self) {
         let Self::Namespaces(hub) = self else { return };
         let path = format!("/proc/{}/ns/net", hub.pid());
@@ -58,7 +57,7 @@ impl Network {
             .unwrap_or_else(|error| panic!("cannot enter the namespace {path}: {error}"));
     }
 
-    /// The process in whose network the test itself lives; none with loopback addresses.
+    /// Returns the PID of the hub's holder, or `None` in loopback mode.
     pub(super) fn hub(&self) -> Option<u32> {
         match self {
             Self::Namespaces(hub) => Some(hub.pid()),
@@ -82,7 +81,7 @@ impl Network {
         }
     }
 
-    /// Makes the bridge of a cluster. With loopback addresses there is nothing to make.
+    /// Creates a cluster's bridge. Does nothing in loopback mode.
     pub(crate) fn add_bridge(&self, cluster: u8) {
         let Self::Namespaces(hub) = self else { return };
         let script = format!(
@@ -91,7 +90,7 @@ impl Network {
         within(hub.pid(), &["sh", "-c", &script]);
     }
 
-    /// Makes the namespace of a host and its cable to the bridge.
+    /// Creates a host's namespace and connects it to the bridge.
     pub(crate) fn add_host(&self, bond: Bond, cluster: u8, number: u8) -> Option<Namespace> {
         let Self::Namespaces(hub) = self else { return None };
         let holder = holder(bond);
@@ -108,7 +107,7 @@ impl Network {
     }
 }
 
-/// One host's namespaces: the network's, and one of mounts, so that what is mounted for the host (a small disk) is gone with it.
+/// A host's network and mount namespaces. Its mounts disappear with it.
 pub(crate) struct Namespace {
     holder: Process,
     bond: Bond,
@@ -117,12 +116,12 @@ pub(crate) struct Namespace {
 }
 
 impl Namespace {
-    /// The process whose namespace it is.
+    /// Returns the holder's PID.
     pub(crate) fn pid(&self) -> u32 {
         self.holder.pid()
     }
 
-    /// Pulls the cable out (or plugs it in again): everything on the host still reaches the host itself.
+    /// Sets the host's link up or down. Traffic within the host is unaffected.
     pub(crate) fn set_cable(&self, plugged: bool) {
         within(self.hub, &["ip", "link", "set", &self.cable, if plugged { "up" } else { "down" }]);
     }
@@ -133,14 +132,14 @@ impl Namespace {
         within(self.hub, &["sh", "-c", &format!("tc qdisc replace dev {} root {queue}", self.cable)]);
     }
 
-    /// Drops the packets that go `way` between the host and `peer` (or everyone) of connections to `port` on `end`.
+    /// Drops packets in direction `way` for connections to `port` on `end`. A `peer` of `None` matches all peers.
     pub(crate) fn drop_packets(&self, way: Way, peer: Option<Ipv4Addr>, end: End, port: u16) {
         let (peer, port) = (peer.map(|peer| peer.to_string()), port.to_string());
         let (chain, side) = match way {
             Way::Out => ("OUTPUT", "-d"),
             Way::In => ("INPUT", "-s"),
         };
-        // Packets to whoever listens carry the port as their destination, those from there as their source.
+        // The listener's port is the destination of requests and the source of replies.
         let ports = match (way, end) {
             (Way::Out, End::Theirs) | (Way::In, End::Ours) => "--dport",
             (Way::In, End::Theirs) | (Way::Out, End::Ours) => "--sport",
@@ -159,13 +158,13 @@ impl Namespace {
         }
     }
 
-    /// Gives the host a disk of its own at `place`, of `megabytes`: a file system in memory that vanishes with the host.
+    /// Mounts a tmpfs of the given size at `place`.
     pub(crate) fn mount_small_disk(&self, place: &Path, megabytes: u32) {
         let options = format!("size={megabytes}m,mode=755");
         self.run(&["mount", "-t", "tmpfs", "-o", &options, "tmpfs", &place.display().to_string()]);
     }
 
-    /// The same as a real file system, which [`Namespace::freeze_disk`] can hold.
+    /// Mounts an ext4 image, which [`Namespace::freeze_disk`] can freeze.
     pub(crate) fn mount_file_system(&self, place: &Path, image: &Path, megabytes: u32) {
         let (place, image) = (place.display(), image.display());
         self.run(&[
@@ -178,25 +177,25 @@ impl Namespace {
         ]);
     }
 
-    /// Whoever writes to that disk waits, as where a controller or a network behind it hangs. It goes on when what is returned is dropped.
+    /// Blocks writes to the disk, like a hung controller, until the returned value is dropped.
     pub(crate) fn freeze_disk(&self, place: &Path) -> FrozenDisk {
         self.run(&["fsfreeze", "--freeze", &place.display().to_string()]);
         FrozenDisk { host: self.pid(), place: place.to_owned() }
     }
 
-    /// Runs a command as on the host: in its network, with its disks.
+    /// Runs a command in the host's namespaces.
     pub(crate) fn run(&self, words: &[&str]) -> String {
         within(self.pid(), words)
     }
 
-    /// Lets everything through again and plugs the cable in.
+    /// Removes all packet filters and brings the link up.
     pub(crate) fn heal(&self) {
         within(self.pid(), &["iptables", "-w", "-F"]);
         self.set_cable(true);
     }
 }
 
-/// A disk that hangs. While it does, not even SIGKILL ends who waits for it, so that nothing may leave it so.
+/// A frozen file system. It is thawed on drop, because not even SIGKILL ends a process that is blocked on it.
 pub struct FrozenDisk {
     host: u32,
     place: PathBuf,
@@ -218,7 +217,7 @@ pub enum Way {
 }
 
 impl Way {
-    /// Either.
+    /// Both directions.
     pub const BOTH: [Self; 2] = [Self::Out, Self::In];
 }
 
@@ -231,8 +230,7 @@ pub(crate) enum End {
     Theirs,
 }
 
-/// The namespace vanishes with its last process. The kernel would end the holder too, a moment after us: whoever looks
-/// right after a test would still find it.
+/// Kills the holder now. The parent-death signal would come slightly later, and the namespace would look leaked.
 impl Drop for Namespace {
     fn drop(&mut self) {
         if self.bond == Bond::Bound {
@@ -247,16 +245,16 @@ fn within(pid: u32, words: &[&str]) -> String {
     command(&[&["nsenter", &entry[0], &entry[1]], words].concat())
 }
 
-/// The words by which `nsenter` enters the namespaces of a holder.
+/// Returns the `nsenter` arguments for a holder's namespaces.
 pub(super) fn enter(pid: u32) -> [String; 2] {
     [format!("--net=/proc/{pid}/ns/net"), format!("--mount=/proc/{pid}/ns/mnt")]
 }
 
-/// Starts a process with namespaces of its own (network, mounts), and waits until it has them.
+/// Starts a process in new network and mount namespaces, and waits until they exist.
 fn holder(bond: Bond) -> Process {
     let words = ["--net", "--mount", "sleep", "infinity"].map(String::from);
     let holder = Process::start(bond, None, Path::new("unshare"), &words, &[], Path::new("/dev/null"));
-    // When it has become what it is for good, both namespaces are there and nothing mounted in them is seen outside.
+    // Once `unshare` has executed `sleep`, both namespaces exist and mounts are private.
     let name = format!("/proc/{}/comm", holder.pid());
     let since = Instant::now();
     while std::fs::read_to_string(&name).map_or(true, |name| name.trim() != "sleep") {

@@ -1,4 +1,4 @@
-//! What the operator decides, since the product rightly does not.
+//! Manual recovery procedures that the agent leaves to an operator.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use super::host::Kind;
 use super::network::MYSQL_PORT;
 
 impl Cluster {
-    /// Transactions that a server alone holds keep it out until an operator decides. Here the operator says that they may stay: the primary
-    /// gets empty transactions of these names. How many there were.
+    /// Commits an empty transaction on `primary` for each errant GTID of `old`, so that it can rejoin. Returns the
+    /// count.
     pub async fn absolve(&self, old: &str, primary: &str) -> usize {
         let primary = self.host(primary);
         let of_primary: String = primary.value("SELECT @@global.gtid_executed").await;
@@ -23,9 +23,8 @@ impl Cluster {
         all.len()
     }
 
-    /// Waits until the server of `old` follows `primary`, as far as its agent says, with an operator's help: where it is kept out for
-    /// transactions of its own, it is absolved. How many those were. For the few cases in which it may truly have some; in all others a
-    /// server comes back by itself ([`Cluster::comes_back`]).
+    /// Waits until `old` is a replica of `primary`, calling `absolve` if it has diverged. Returns the number of errant
+    /// transactions. Use [`Cluster::comes_back`] unless errant transactions are legitimate in the test.
     pub async fn takes_back(&self, old: &str, primary: &str, limit: Duration) -> usize {
         let mut absolved = 0;
         wait_for(&format!("{old} follows {primary}"), limit, async || {
@@ -47,15 +46,14 @@ impl Cluster {
     }
 }
 
-/// How long a copy of the whole primary may take.
+/// The timeout for cloning the primary.
 const CLONE: Duration = Duration::from_secs(60);
 
 impl Cluster {
-    /// Rebuilds the server of `host` from `primary` with the CLONE plugin: all that it had is gone. mysqld ends by itself
-    /// when the copy is complete; whoever keeps it running starts it again. An error where the copy did not come about.
+    /// Replaces the data of `host` with a clone of `primary`. mysqld then exits, and the caller must restart it.
     ///
-    /// CLONE is refused under `super_read_only` (seen on 9.7), so that is lifted, `read_only` alone stays: its agent, which would
-    /// fence it for that, is not to run.
+    /// CLONE fails under `super_read_only` (seen on 9.7), so this leaves only `read_only` set. The host's agent must be
+    /// stopped, or it would fence the server.
     pub async fn rebuild(&self, host: &str, primary: &str) -> Result<(), String> {
         use mysql_async::prelude::Queryable;
         let (host, donor) = (self.host(host), format!("{}:{MYSQL_PORT}", self.host(primary).address));
@@ -69,7 +67,7 @@ impl Cluster {
             ))
             .await
         };
-        // 3707: cloned, and nobody there to restart it.
+        // Error 3707: the clone succeeded, but mysqld has no supervisor to restart it.
         const SHUT_DOWN: u16 = 3707;
         match tokio::time::timeout(CLONE, copy).await {
             Ok(Ok(())) => Ok(()),
@@ -80,7 +78,7 @@ impl Cluster {
     }
 }
 
-/// `uuid:1:5-7,uuid:…` one by one.
+/// Expands a GTID set such as `uuid:1:5-7` into single GTIDs.
 fn single_gtids(set: &str) -> Vec<String> {
     let mut all = Vec::new();
     for part in set.split(',').map(str::trim).filter(|part| !part.is_empty()) {

@@ -1,4 +1,4 @@
-//! What a test may choose about its cluster, and the two configuration files that follow from it.
+//! Test cluster options, and the agent and ZooKeeper configurations generated from them.
 
 use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt;
@@ -9,37 +9,35 @@ use serde_json::{Map, Value, json};
 use super::certificates::{self, Authority};
 use super::network::{MYSQL_PORT, ZOOKEEPER_PORT, ZOOKEEPER_SECURE_PORT};
 
-/// What a test may choose about its cluster. The defaults are those of most live tests: three hosts, semi-synchronous
-/// replication, a session timeout of 3 s.
+/// Options for a test cluster. The defaults are three hosts, semi-sync and a 3 s session timeout.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
     /// The cluster's name: its folder, and its node in ZooKeeper.
     pub name: String,
     /// How many hosts, named db1, db2, …; db1 starts as the primary.
     pub hosts: u8,
-    /// Whether the others replicate from db1, which is writable, at the start. Without, every server is writable.
+    /// Whether the other hosts initially replicate from db1. If false, every server is writable.
     pub replicate: bool,
-    /// Whether semi-sync is switched on by hand at the start: db1 waits, the others (and db1 as a replica) acknowledge.
+    /// Whether the harness enables semi-sync at startup: the source side on db1, and the replica side everywhere.
     pub semi_sync: bool,
-    /// Whether each host has a replication account of its own (`repl_db1`, …), named in its agent's file. Replication is set up by
-    /// hand with the one for all, as in a cluster that has run before: the agents go over to their own.
+    /// Whether each agent has its own replication account (`repl_db1`, …). Replication starts with the shared account,
+    /// as in an existing cluster, and the agents switch to their own.
     pub own_accounts: bool,
-    /// Whether everything goes over TLS: the agents know ZooKeeper's secure ports and MySQL's certificates alone, mysqld lets nobody
-    /// in over TCP without, and replication uses it. ZooKeeper's plain ports stay open for the test itself.
+    /// Whether agents, MySQL clients and replication must use TLS. ZooKeeper's plain ports stay open for the test.
     pub secure: bool,
-    /// What the agents, the guards and verbs have in their environment.
+    /// Extra environment variables for agents, guards and subcommands.
     pub environment: Vec<(String, String)>,
-    /// Whether ZooKeeper is one member, on a host of its own, instead of one on each ([`ClusterOptions::standalone`]).
+    /// Whether ZooKeeper runs on one dedicated host instead of on every host ([`ClusterOptions::standalone`]).
     pub standalone: bool,
-    /// ZooKeeper's tick in ms: sessions are expired in steps of it.
+    /// ZooKeeper's `tickTime`, the granularity of session expiry.
     pub tick_ms: u32,
-    /// Gives every mysqld a disk of its own of so many MB for its data directory; needs namespaces.
+    /// Puts each data directory on a separate disk of this size in MB. Needs namespaces.
     pub small_disks: Option<u32>,
     /// Whether those disks are ext4 images in the test's directory instead of a tmpfs.
     pub ext4: bool,
-    /// More options for every mysqld; a later one beats an earlier.
+    /// Extra options for every mysqld. Later options override earlier ones.
     pub mysqld: Vec<String>,
-    /// Changes to the agents' configuration, in order ([`ClusterOptions::set`]): host (`*` for all), key with dots, value.
+    /// Agent configuration overrides, in order ([`ClusterOptions::set`]): host (`*` for all), dotted key, value.
     pub settings: Vec<(String, String, Value)>,
 }
 
@@ -77,8 +75,8 @@ impl Default for ClusterOptions {
 }
 
 impl ClusterOptions {
-    /// With one member of ZooKeeper, on a host that is never lost, for tests that are not about the ensemble: the others' Java takes a third of
-    /// what a cluster's start costs.
+    /// Uses a single ZooKeeper member on a dedicated host. This saves a third of the startup cost in tests that do not
+    /// need an ensemble.
     pub fn standalone(self) -> Self {
         Self { standalone: true, ..self }
     }
@@ -96,17 +94,17 @@ impl ClusterOptions {
         self
     }
 
-    /// The replication account in the file of a host's agent.
+    /// Returns the replication account configured for a host.
     pub fn account(&self, host: &str) -> String {
         if self.own_accounts { format!("repl_{host}") } else { "repl".into() }
     }
 
-    /// The node in ZooKeeper below which the cluster's tree stands.
+    /// Returns the cluster's root path in ZooKeeper.
     pub fn node(&self) -> String {
         format!("/mysql-ha/{}", self.name)
     }
 
-    /// The text of `agent.yaml` for one host, which has its folder and socket.
+    /// Returns a host's `agent.yaml`.
     pub(super) fn agent_yaml(
         &self,
         host: &str,
@@ -150,7 +148,7 @@ impl ClusterOptions {
     pub(super) fn zoo_cfg(&self, ensemble: &[Ipv4Addr], address: Ipv4Addr, folder: &Path) -> String {
         let servers: String =
             (1..).zip(ensemble).map(|(id, member)| format!("server.{id}={member}:12888:13888\n")).collect();
-        // A member that waits long for a dead one would make an election last longer than what is tested.
+        // Short timeouts keep a dead member from prolonging ZooKeeper's leader election.
         format!(
             "dataDir={}\ntickTime={}\ninitLimit=50\nsyncLimit=10\ncnxTimeout=500\n\
              minSessionTimeout={}\nmaxSessionTimeout=60000\nclientPort={ZOOKEEPER_PORT}\nclientPortAddress={address}\n\
@@ -174,7 +172,7 @@ impl ClusterOptions {
         )
     }
 
-    /// Certificates of a host and its agent, in its folder.
+    /// Writes the certificates of a host and its agent.
     pub(super) fn write_certificates(&self, authority: &Authority, address: Ipv4Addr, folder: &Path) {
         let folder = folder.join("tls");
         std::fs::create_dir_all(&folder).expect("a folder for the certificates can be made");
@@ -186,7 +184,7 @@ impl ClusterOptions {
         std::fs::set_permissions(key, std::fs::Permissions::from_mode(0o600)).expect("its mode can be set");
     }
 
-    /// What mysqld is told of TLS.
+    /// Returns mysqld's TLS options.
     pub(super) fn secure_mysqld(&self, folder: &Path) -> Vec<String> {
         let at = |name: &str| folder.join("tls").join(name).display().to_string();
         match self.secure {
@@ -210,7 +208,7 @@ impl ClusterOptions {
     }
 }
 
-/// Changes a key of an agent's configuration file, in one piece: a verb may read it at this moment.
+/// Changes a key in an agent's configuration file. The write is atomic, because a subcommand may be reading it.
 pub(super) fn change(file: &Path, key: &str, value: Value) {
     let text = std::fs::read_to_string(file).expect("the configuration can be read");
     let mut tree: Value = serde_yaml::from_str(&text).expect("the configuration is YAML");
@@ -219,7 +217,7 @@ pub(super) fn change(file: &Path, key: &str, value: Value) {
     std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, file)).expect("it can be written");
 }
 
-/// Sets `key` (with dots) in a tree of objects, making those that are missing; null removes it.
+/// Sets a dotted `key`, creating missing parents. A null value removes the key.
 pub(super) fn put(tree: &mut Value, key: &str, value: Value) {
     match key.split_once('.') {
         None if value.is_null() => drop(tree.as_object_mut().map(|object| object.remove(key))),

@@ -1,16 +1,16 @@
-//! Were ever two servers writable at once? A probe that never raises a false alarm.
+//! Detects two servers that are writable at once, without false positives.
 //!
-//! Every 10 ms it asks each server, over a connection kept open through the socket, whether it takes writes and how many
-//! SET statements it has executed so far. An answer "yes" says only that the server was writable at *some* instant between
-//! asking and answering. What is certain follows from two answers in a row over one connection: when both say
-//! "yes" and no SET was executed between them (nothing else changes these variables, and a restart would have cut
-//! the connection), then the server was writable *throughout*, from the first answer's arrival to the second question's
-//! sending. Such stretches are joined to **spans**. Two servers were certainly writable at one instant when
-//! - a span of one meets a span of the other, or
-//! - an answer "yes" of one was asked for and arrived within a span of the other.
+//! Every 10 ms the probe samples whether each server is writable and how many SET statements it has executed. One
+//! sample proves only that the server was writable at *some* instant during the query. Two consecutive writable samples
+//! on one connection, with no SET between them, prove more: only SET changes these variables, and a restart would close
+//! the connection. The server was then writable *throughout*, from the first reply to the second query. Adjacent
+//! intervals are merged into **spans**. Two servers were writable at once if:
 //!
-//! What this cannot see: an overlap shorter than about two rounds (20 ms), and one during which SETs are executed all the
-//! while on both. "Writable" means neither `read_only` (which `super_read_only` implies) nor `offline_mode`.
+//! - their spans overlap, or
+//! - a writable sample of one lies entirely within a span of the other.
+//!
+//! The probe misses overlaps shorter than about two rounds (20 ms), and those during which both servers execute SETs
+//! continuously. "Writable" means neither `read_only` (which `super_read_only` implies) nor `offline_mode`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,13 +26,13 @@ use super::host::Host;
 use super::sql::connect_root;
 
 const ROUND: Duration = Duration::from_millis(10);
-/// A server that takes longer for an answer is frozen or gone.
+/// A server that takes longer to reply is treated as paused or down.
 const PATIENCE: Duration = Duration::from_millis(250);
 const QUESTION: &str = "SELECT NOT @@global.read_only AND NOT @@global.offline_mode, \
     (SELECT COUNT_STAR FROM performance_schema.events_statements_summary_global_by_event_name \
      WHERE EVENT_NAME = 'statement/sql/set_option')";
 
-/// One answer.
+/// The result of one probe query.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     pub asked: Instant,
@@ -40,11 +40,11 @@ pub struct Sample {
     pub writable: bool,
     /// SET statements executed up to now; `None` if `performance_schema` returned no row.
     pub sets: Option<u64>,
-    /// Counts the connections: an answer over another one follows from nothing before.
+    /// The connection's number. Samples from different connections cannot form a span.
     pub connection: u32,
 }
 
-/// A stretch of time, ends included.
+/// A closed time interval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     /// Its first instant.
@@ -58,7 +58,7 @@ impl Span {
         self.from <= other.from && other.to <= self.to
     }
 
-    /// What both have of time.
+    /// Returns the intersection of two spans.
     pub fn common(self, other: Self) -> Option<Self> {
         let both = Self { from: self.from.max(other.from), to: self.to.min(other.to) };
         (both.from <= both.to).then_some(both)
@@ -83,7 +83,7 @@ impl ReadOnlyProbe {
         Self { started: Instant::now(), stop, tasks }
     }
 
-    /// Ends it and gives what was seen.
+    /// Stops probing and returns the samples.
     pub async fn stop(mut self) -> Probed {
         self.stop.send_replace(true);
         let mut samples = BTreeMap::new();
@@ -116,26 +116,26 @@ async fn probe(host: Arc<Host>, stopped: watch::Receiver<bool>) -> (String, Vec<
                 samples.push(Sample { asked, answered: Instant::now(), writable, sets, connection });
                 conn = Some(open);
             }
-            // Dropped: a later answer over it would be taken for that to a later question.
+            // Drop the connection, so that a late reply is not matched to a later query.
             _ => connection += 1,
         }
     }
     (host.name.clone(), samples)
 }
 
-/// What a probe has seen.
+/// The samples collected by a probe.
 pub struct Probed {
     pub started: Instant,
     pub samples: BTreeMap<String, Vec<Sample>>,
 }
 
 impl Probed {
-    /// The stretches in which the host's server was certainly writable throughout.
+    /// Returns the spans in which the server was provably writable.
     pub fn writable_spans(&self, host: &str) -> Vec<Span> {
         self.samples.get(host).map(|samples| spans(samples)).unwrap_or_default()
     }
 
-    /// How many answers the host's server gave. A verdict over none is worth nothing.
+    /// Returns the number of samples from a host. Without samples, the probe proves nothing.
     pub fn answers(&self, host: &str) -> usize {
         self.samples.get(host).map_or(0, Vec::len)
     }
@@ -146,12 +146,12 @@ impl Probed {
         before.map(|span| span.to.min(limit)).max()
     }
 
-    /// The first overlap of two servers that were certainly writable at one instant: both names, and when.
+    /// Returns the names and time of the first two servers that were provably writable at once.
     pub fn overlap(&self) -> Option<(String, String, Span)> {
         self.overlaps().into_iter().min_by_key(|(_, _, span)| span.from)
     }
 
-    /// All of them; one stretch may be shown by several proofs.
+    /// Returns all overlaps. The same one may appear more than once.
     pub fn overlaps(&self) -> Vec<(String, String, Span)> {
         let mut all = Vec::new();
         for one in self.samples.keys() {
@@ -165,14 +165,14 @@ impl Probed {
         all
     }
 
-    /// The stretches throughout which both were writable.
+    /// Returns the spans in which both servers were writable.
     fn met(&self, one: &str, other: &str) -> Vec<Span> {
         let (spans, others) = (self.writable_spans(one), self.writable_spans(other));
         spans.iter().flat_map(|span| others.iter().filter_map(|its| span.common(*its))).collect()
     }
 
-    /// For how long two servers were certainly writable at once, stretch by stretch joined. A single answer within another's
-    /// stretch proves an instant, which has no length: it counts among the overlaps alone.
+    /// Returns the total time for which two servers were provably writable at once. An overlap shown by a single sample
+    /// has no length and adds nothing.
     pub fn overlapping(&self) -> Duration {
         let names = || self.samples.keys();
         let pairs = names().flat_map(|one| names().filter(move |other| *other > one).map(move |other| (one, other)));
@@ -186,7 +186,7 @@ impl Probed {
         total
     }
 
-    /// The same without what `host` answered within `span`: the one second that a thawed host has to fence itself.
+    /// Discards the samples of `host` within `span`, such as the second that a resumed host has to fence itself.
     pub fn without(mut self, host: &str, span: Span) -> Self {
         if let Some(samples) = self.samples.get_mut(host) {
             samples.retain(|sample| sample.answered < span.from || sample.asked > span.to);
@@ -194,7 +194,7 @@ impl Probed {
         self
     }
 
-    /// Panics when two servers were certainly writable at one instant, or when hardly anything was seen.
+    /// Panics if two servers were provably writable at once, or if there are no usable samples.
     pub fn assert_one_writer(&self) {
         let all = self.samples.values().flatten().filter(|sample| sample.sets.is_some()).count();
         assert!(all > 0, "the probe had no answer from any server: it proves nothing");
@@ -205,10 +205,10 @@ impl Probed {
     }
 }
 
-/// Joins what two answers in a row prove.
+/// Merges consecutive samples into writable spans.
 pub fn spans(samples: &[Sample]) -> Vec<Span> {
     let mut all: Vec<Span> = Vec::new();
-    // Whether the last span ends at the question of the sample before.
+    // Whether the last span extends to the previous sample.
     let mut joined = false;
     for pair in samples.windows(2) {
         let [before, after] = pair else { continue };

@@ -1,4 +1,4 @@
-//! Processes of a cluster: started so that none outlives the test, ended by pid.
+//! Child processes that do not outlive the test.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt;
@@ -12,20 +12,19 @@ use rustix::process::{Pid, Signal, kill_process_group};
 /// What may happen to a process when the test's own process ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bond {
-    /// Killed by the kernel with it, even when that was killed itself.
+    /// The kernel kills it, even if the test was killed.
     Bound,
-    /// Goes on (`tests/demo --keep`).
+    /// It keeps running (`tests/demo --keep`).
     Free,
 }
 
-/// A running or ended child in a process group of its own.
+/// A child process in its own process group.
 pub(crate) struct Process {
     child: Child,
 }
 
 impl Process {
-    /// Starts `program` with `arguments` and more of an environment (inside the namespaces of the process `namespace`, if any)
-    /// with both outputs appended to `log`.
+    /// Starts `program`, in the namespaces of the PID `namespace` if given. Appends stdout and stderr to `log`.
     pub(crate) fn start(
         bond: Bond,
         namespace: Option<u32>,
@@ -58,36 +57,34 @@ impl Process {
         Self { child: spawn_in_nursery(command) }
     }
 
-    /// The process's id.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Whether it has not ended yet.
     pub(crate) fn is_running(&mut self) -> bool {
         self.exit_status().is_none()
     }
 
-    /// How it ended, if it has.
+    /// Returns the exit status if the process has exited.
     pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("waiting for an own child cannot fail")
     }
 
-    /// Sends `signal` to the whole group; nothing happens when the process has ended (its id may be another's by now).
+    /// Signals the process group. Does nothing if the process has exited, because its PID may have been reused.
     pub(crate) fn signal(&mut self, signal: Signal) {
         if self.is_running() {
-            // It may end between the look and the signal: it stays a zombie of ours then, so the id is still its own.
+            // If the process exits after the check, it remains our zombie and keeps its PID.
             let _ = kill_process_group(Pid::from_child(&self.child), signal);
         }
     }
 
-    /// SIGKILL, also where it is stopped, and waits until it is gone.
+    /// Sends SIGKILL, which also works on a stopped process, and waits for the exit.
     pub(crate) fn kill(&mut self) {
         self.signal(Signal::KILL);
         let _ = self.child.wait();
     }
 
-    /// SIGTERM, and waits for the end; panics when `limit` passes first.
+    /// Sends SIGTERM and waits for the exit. Panics after `limit`.
     pub(crate) async fn terminate(&mut self, what: &str, limit: Duration) -> ExitStatus {
         self.signal(Signal::TERM);
         let since = Instant::now();
@@ -101,8 +98,8 @@ impl Process {
     }
 }
 
-/// The kernel sends the parent-death signal when the *thread* that forked ends, and threads of an async runtime come and
-/// go. So one thread, which lives as long as the process, forks every child.
+/// Spawns every child from one permanent thread. The kernel sends the parent-death signal when the forking *thread*
+/// exits, and an async runtime's threads can exit early.
 fn spawn_in_nursery(command: Command) -> Child {
     type Order = (Command, mpsc::Sender<std::io::Result<Child>>);
     static NURSERY: OnceLock<Mutex<mpsc::Sender<Order>>> = OnceLock::new();
@@ -134,7 +131,7 @@ pub fn resident_kb(pid: u32) -> u64 {
     line.trim().trim_end_matches(" kB").parse().expect("a size is a number")
 }
 
-/// Runs a short command to its end and returns its output; panics with its words when it fails.
+/// Runs a command and returns its stdout. Panics if it fails.
 pub(crate) fn command(words: &[&str]) -> String {
     let output = Command::new(words[0])
         .args(&words[1..])
@@ -152,7 +149,7 @@ pub(crate) fn command(words: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Whether no thread of it runs any more. After `STOP` one of them takes the signal first, and each ends first what it does in the kernel.
+/// Returns whether all threads have stopped. SIGSTOP is asynchronous: each thread first finishes its kernel work.
 pub(crate) fn stands_still(pid: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("it has not ended");
     let mut states = threads.flatten().map(|thread| std::fs::read_to_string(thread.path().join("stat")));

@@ -1,18 +1,18 @@
-//! Programs beside the servers: they run where the test itself does, as applications would.
+//! Client-side programs, which run in the test's own network namespace.
 
 use std::path::{Path, PathBuf};
 
 use super::cluster::Cluster;
 use super::process::Process;
 
-/// A running program; it ends with this value.
+/// A running program. Killed on drop.
 pub struct Program {
     process: Process,
     log: PathBuf,
 }
 
 impl Cluster {
-    /// Starts `program` with these words. What it says stands in `<name>.log` in the folder of the test.
+    /// Starts `program` with the arguments `words`. Its output goes to `<name>.log` in the test's directory.
     pub fn start_program(&self, name: &str, program: &Path, words: &[&str]) -> Program {
         let log = self.stage.folder().join(format!("{name}.log"));
         let words: Vec<String> = words.iter().map(ToString::to_string).collect();
@@ -32,7 +32,7 @@ impl Program {
         self.process.is_running()
     }
 
-    /// What it has said.
+    /// Returns the program's output.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }

@@ -1,4 +1,4 @@
-//! `mysql-ha-agent route` beside the test itself, where an application would have it.
+//! Runs `mysql-ha-agent route` next to the test, as on an application host.
 
 use std::path::PathBuf;
 
@@ -11,10 +11,10 @@ use super::ports::free;
 use super::program::Program;
 use super::verbs::binary;
 
-/// A running router; it ends with this value. It takes writes at a port, reads at a socket.
+/// A running router, killed on drop. It accepts writes on a TCP port and reads on a Unix socket.
 pub struct Router {
     program: Program,
-    /// For writes, on 127.0.0.1.
+    /// The port for writes, on 127.0.0.1.
     pub port: u16,
     reads: PathBuf,
     http: u16,
@@ -23,7 +23,7 @@ pub struct Router {
 }
 
 impl Cluster {
-    /// Starts a router for this cluster. `settings`: what else stands below `route`.
+    /// Starts a router for this cluster. `settings` overrides keys in the `route` section.
     pub fn start_router(&self, settings: Value) -> Router {
         let (writes, http) = (free(), free());
         let reads = self.stage.sockets().join(format!("router-{writes}.sock"));
@@ -46,12 +46,12 @@ impl Cluster {
 }
 
 impl Router {
-    /// An application's connection for writes, by one attempt.
+    /// Opens a connection for writes, without retrying.
     pub async fn writes(&self) -> mysql_async::Result<Conn> {
         Conn::new(app().ip_or_hostname("127.0.0.1").tcp_port(self.port).prefer_socket(false)).await
     }
 
-    /// An application's connection for reads, by one attempt.
+    /// Opens a connection for reads, without retrying.
     pub async fn reads(&self) -> mysql_async::Result<Conn> {
         Conn::new(app().socket(Some(self.reads.display().to_string()))).await
     }
@@ -61,7 +61,7 @@ impl Router {
         self.program.pid()
     }
 
-    /// What it says over HTTP.
+    /// Sends a GET request to the router's HTTP API.
     pub async fn ask(&self, target: &str) -> Result<Said, String> {
         ask_at(("127.0.0.1", self.http), target).await
     }

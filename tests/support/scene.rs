@@ -1,4 +1,4 @@
-//! A cluster under its agents, with a client and a probe, and the checks that every live test ends with.
+//! A cluster with agents, a writing client and a probe, and the checks that end every live test.
 
 use std::time::{Duration, Instant};
 
@@ -9,16 +9,16 @@ use crate::{
     wait_for,
 };
 
-/// When a test gives up. Not how fast something has to be: the benchmark measures that.
+/// The test timeout. Speed is measured by the benchmarks, not here.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-/// How long something goes on that may: `usual` has to be longer than any limit it could run into. `LASTING=60` for the minute that was promised,
-/// as in `tests/run --full`.
+/// Returns how long to sustain a condition that the cluster must tolerate. `usual` must exceed every relevant timeout.
+/// `LASTING` overrides it in seconds; `tests/run --full` uses 60.
 pub fn lasting(usual: Duration) -> Duration {
     std::env::var("LASTING").map_or(usual, |seconds| Duration::from_secs(seconds.parse().expect("a number")))
 }
 
-/// The options of most tests: acknowledged writes must survive. Semi-sync is the agents' business.
+/// Returns the options of most tests: `lossless` mode, with semi-sync left to the agents.
 pub fn lossless() -> ClusterOptions {
     ClusterOptions { semi_sync: false, ..ClusterOptions::default() }.set("*", "failover.durability", "lossless")
 }
@@ -33,18 +33,18 @@ pub struct Scene {
 }
 
 impl Scene {
-    /// Starts everything and waits until the replica set is adopted and at rest.
+    /// Starts everything and waits until the replica set is adopted and stable.
     pub async fn start(stage: &Stage, options: ClusterOptions) -> Self {
         Self::of(Cluster::start(stage, options).await).await
     }
 
-    /// The same with servers that run already, without their agents.
+    /// Like `start`, for a running cluster without agents.
     pub async fn of(cluster: Cluster) -> Self {
-        // Enough to tell what is lost, and half of the work.
+        // Half the default rate is enough to detect lost writes.
         Self::with(cluster, WriterOptions { rate: Some(100), ..WriterOptions::default() }).await
     }
 
-    /// The same with this client.
+    /// Like `of`, with the given writer options.
     pub async fn with(cluster: Cluster, client: WriterOptions) -> Self {
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
@@ -54,7 +54,7 @@ impl Scene {
         Self { cluster, writer, probe, forgiven: Vec::new(), others: Vec::new() }
     }
 
-    /// Waits until another server than `old` takes writes, and the client's writes go there.
+    /// Waits until a primary other than `old` accepts the client's writes, and returns its name.
     pub async fn failed_over_from(&self, old: &str) -> String {
         let topology = self
             .cluster
@@ -66,23 +66,23 @@ impl Scene {
         topology["primary"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// Waits until the server of `old` is back as a replica of `primary`, by itself, and everything is at rest.
+    /// Waits until `old` has automatically rejoined as a replica of `primary` and the cluster is stable.
     pub async fn returns(&self, old: &str, primary: &str) {
         self.cluster.comes_back(old, primary, LIMIT).await;
         at_rest(&self.cluster, primary).await;
     }
 
-    /// A stretch in which this server may seem writable beside another: the second that a thawed host has to fence itself.
+    /// Exempts `host` from the single-writer check during `span`. A resumed host has one second to fence itself.
     pub fn forgive(&mut self, host: &str, span: Span) {
         self.forgiven.push((host.to_owned(), span));
     }
 
-    /// What another client has written is to be there in the end, too.
+    /// Includes another client's writes in the final check.
     pub fn remember(&mut self, written: Written) {
         self.others.push(written);
     }
 
-    /// Ends client and probe and checks what every test promises: one writer at every instant, nothing lost.
+    /// Stops the client and the probe. Asserts that there was never a second writer and no acknowledged write was lost.
     pub async fn end(self) -> (Cluster, Written) {
         self.writer.wait_for_acknowledged(20).await;
         let written = self.writer.stop().await;
@@ -98,7 +98,7 @@ impl Scene {
     }
 }
 
-/// For what is to be tried while time passes: two leases, longer than any session lasts.
+/// Waits for two lease TTLs (6 s), long enough for a session to expire.
 pub async fn two_leases_pass() {
     let since = Instant::now();
     wait_for("two leases have passed", LIMIT, async || match since.elapsed() {
@@ -108,8 +108,8 @@ pub async fn two_leases_pass() {
     .await;
 }
 
-/// Waits until `primary` is named, all others follow it, and everything has been seen once: heartbeats on the
-/// replicas, read-only persisted on all.
+/// Waits until `primary` is published, all replicas have seen a heartbeat, the sync set is complete, and read-only is
+/// persisted everywhere.
 pub async fn at_rest(cluster: &Cluster, primary: &str) {
     wait_for(&format!("{primary} is the primary and all others follow"), LIMIT, async || {
         let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
@@ -142,8 +142,7 @@ pub async fn at_rest(cluster: &Cluster, primary: &str) {
     .await;
 }
 
-/// Who belongs into the sync set, in the record's order: all replicas, without those of the primary's room where enough stand in
-/// others.
+/// Returns the expected sync set in recorded order. It excludes the primary's zone if enough replicas are elsewhere.
 pub async fn in_sync_set(cluster: &Cluster, primary: &str, topology: &Value) -> Result<Vec<String>, String> {
     let agents = cluster.tree.children("agents").await?;
     let room = |name: &str| agents.get(name).map_or(Value::Null, |agent| agent["zone"].clone());
@@ -152,7 +151,7 @@ pub async fn in_sync_set(cluster: &Cluster, primary: &str, topology: &Value) -> 
     let elsewhere: Vec<String> = replicas.iter().filter(|name| room(name) != room(primary)).cloned().collect();
     let k = topology["durability"]["sync_replicas"].as_u64().unwrap_or(1);
     let mut expected = if elsewhere.len() as u64 >= k { elsewhere } else { replicas };
-    // Whoever joined later stands later.
+    // The record lists members in the order they joined.
     let recorded = topology["durability"]["sync"].as_array().cloned().unwrap_or_default();
     expected.sort_by_key(|name| recorded.iter().position(|member| member == name));
     Ok(expected)
@@ -179,19 +178,19 @@ async fn persisted(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
-/// The epoch now.
+/// Returns the current epoch.
 pub async fn epoch(cluster: &Cluster) -> u64 {
     let topology = cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
     topology["epoch"].as_u64().expect("the epoch is a number")
 }
 
-/// The number of the lease's last renewal.
+/// Returns the lease's sequence number.
 async fn sequence(cluster: &Cluster) -> Result<u64, String> {
     let lease = cluster.tree.get("lease").await?.ok_or("there is no lease")?;
     lease["sequence"].as_u64().ok_or_else(|| format!("no sequence in {lease}"))
 }
 
-/// Waits until the lease has been renewed so many times.
+/// Waits for `times` more lease renewals.
 pub async fn renewed(cluster: &Cluster, times: u64) {
     let start = wait_for("the lease can be read", LIMIT, async || sequence(cluster).await).await;
     wait_for("the lease goes on being renewed", LIMIT, async || match sequence(cluster).await? {
@@ -201,14 +200,14 @@ pub async fn renewed(cluster: &Cluster, times: u64) {
     .await;
 }
 
-/// What the agent of a host says now: reason and text.
+/// Returns the reason code and detail that a host's agent publishes.
 async fn said(cluster: &Cluster, host: &str) -> Result<(String, String), String> {
     let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("its agent is missing")?;
     let word = |key: &str| agent[key].as_str().unwrap_or_default().to_owned();
     Ok((word("reason"), word("detail")))
 }
 
-/// Waits until the agent of `host` gives this reason.
+/// Waits until the agent of `host` publishes this reason code.
 pub async fn says(cluster: &Cluster, host: &str, reason: &str) {
     wait_for(&format!("{host} says {reason}"), LIMIT, async || match said(cluster, host).await? {
         (now, _) if now == reason => Ok(()),
@@ -217,7 +216,7 @@ pub async fn says(cluster: &Cluster, host: &str, reason: &str) {
     .await;
 }
 
-/// Ends a test in which nothing may have happened: no role changed since the epoch `before`, no write failed.
+/// Ends the test, and asserts that the epoch is still `before` and that no write failed.
 pub async fn nothing_happened(scene: Scene, before: u64) {
     assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
     let (_, written) = scene.end().await;

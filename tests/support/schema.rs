@@ -1,24 +1,23 @@
-//! Whether JSON is as `packaging/status.schema.json` says.
+//! Validates JSON against `packaging/status.schema.json`.
 //!
-//! Not a validator for any schema: it knows the keywords that this file uses and panics at another, so that nothing in the file goes
-//! unchecked. A crate for all of JSON Schema brings some twenty others, for one file.
+//! Supports only the keywords that this schema uses and panics on others, so nothing goes unchecked. A full JSON Schema
+//! crate would add about twenty dependencies.
 
 use serde_json::Value;
 
-/// `packaging/status.schema.json`.
 fn schema() -> Value {
     let path = crate::repository().join("packaging/status.schema.json");
     let text = std::fs::read_to_string(path).expect("the schema can be read");
     serde_json::from_str(&text).expect("the schema is JSON")
 }
 
-/// Panics with the place and the fault where `status --json` or `/status` is not as the schema says.
+/// Asserts that the output of `status --json` or `/status` matches the schema.
 #[track_caller]
 pub fn assert_is_status(json: &Value) {
     let root = schema();
     let mut faults = Vec::new();
     check(&root, &root, json, "status", &mut faults);
-    // What the schema does not name nobody can rely on: a new field goes into it.
+    // New fields must be added to the schema, so that users can rely on them.
     for (place, part, json) in [("status", &root, json), ("member", &root["$defs"]["member"], &json["members"][0])] {
         let fields = json.as_object().expect("an object");
         let unknown = fields.keys().filter(|name| part["properties"].get(name.as_str()).is_none());
@@ -27,7 +26,7 @@ pub fn assert_is_status(json: &Value) {
     assert!(faults.is_empty(), "{}\n{json:#}", faults.join("\n"));
 }
 
-/// Adds what is wrong with `json`, found at `place`.
+/// Appends the schema violations in `json` to `faults`. `place` is the path used in messages.
 fn check(root: &Value, schema: &Value, json: &Value, place: &str, faults: &mut Vec<String>) {
     for (keyword, says) in schema.as_object().expect("a schema is an object") {
         match keyword.as_str() {

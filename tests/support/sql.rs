@@ -8,12 +8,11 @@ use mysql_async::{Conn, OptsBuilder, SslOpts};
 
 use super::network::MYSQL_PORT;
 
-/// Why a statement did not give an answer, in words.
+/// An error message.
 pub(crate) type Failure = String;
 
-/// Connects as root through the socket: works whatever is cut off on the network, and under `offline_mode`. Once more where that failed: a
-/// server that has just cut its clients may hand a login the greeting that was meant for one of them (see `fence_remote` in
-/// `src/mysql/close.rs`), and both sides then wait for the other.
+/// Connects as root through the socket, which works in a partition and under `offline_mode`. Retries once: just after a
+/// fence, a login may get a killed connection's handshake and hang (see `fence_remote` in `src/mysql/close.rs`).
 pub(crate) async fn connect_root(socket: &Path) -> Result<Conn, Failure> {
     let login = || connect(OptsBuilder::default().user(Some("root")).socket(socket.to_str()), Duration::from_secs(2));
     match login().await {
@@ -24,12 +23,12 @@ pub(crate) async fn connect_root(socket: &Path) -> Result<Conn, Failure> {
 
 /// Connects as the applications do, over TCP.
 pub(crate) async fn connect_app(address: std::net::Ipv4Addr, secure: bool) -> Result<Conn, Failure> {
-    // As a careless application: whose certificate it is, is the agents' business to check.
+    // Only the agents' certificate verification is under test.
     let tls = secure.then(|| SslOpts::default().with_danger_accept_invalid_certs(true));
     connect(app(address, MYSQL_PORT).ssl_opts(tls), Duration::from_millis(500)).await
 }
 
-/// The same at another port: what a load balancer leads to.
+/// Connects as the application to another port, such as a load balancer's, without TLS.
 pub(crate) async fn connect_app_at(address: std::net::Ipv4Addr, port: u16) -> Result<Conn, Failure> {
     connect(app(address, port), Duration::from_millis(500)).await
 }
@@ -44,7 +43,7 @@ fn app(address: std::net::Ipv4Addr, port: u16) -> OptsBuilder {
 }
 
 async fn connect(options: OptsBuilder, limit: Duration) -> Result<Conn, Failure> {
-    // The library has no limit of its own: a frozen server accepts and says nothing.
+    // The driver has no connect timeout, and a paused server accepts connections without replying.
     match tokio::time::timeout(limit, Conn::new(options)).await {
         Ok(Ok(conn)) => Ok(conn),
         Ok(Err(error)) => Err(format!("cannot connect: {error}")),
@@ -52,13 +51,13 @@ async fn connect(options: OptsBuilder, limit: Duration) -> Result<Conn, Failure>
     }
 }
 
-/// The rows of one statement, on a new connection of root.
+/// Runs a query as root on a new connection.
 pub(crate) async fn query<T: FromRow + Send + 'static>(socket: &Path, sql: &str) -> Result<Vec<T>, Failure> {
     let mut conn = connect_root(socket).await?;
     let limit = Duration::from_secs(20);
     match tokio::time::timeout(limit, conn.query(sql)).await {
         Ok(Ok(rows)) => {
-            // A connection that is merely dropped stays open until a background task has said good-bye.
+            // A dropped connection would stay open until a background task closes it.
             let _ = conn.disconnect().await;
             Ok(rows)
         }

@@ -1,4 +1,4 @@
-//! What a test stands on: its folder, its network, its runtime.
+//! A test's environment: its directory, network and async runtime.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,22 +7,21 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use super::network::Network;
 use super::process::{Bond, command};
 
-/// The stage of one test: where its files lie and where its hosts live. Cheap to clone.
+/// The directory and network of one test. Cheap to clone.
 #[derive(Clone)]
 pub struct Stage(Arc<Inner>);
 
 struct Inner {
     folder: PathBuf,
-    /// Unix sockets have a folder of their own, since the path of one may have no more than 107 bytes.
+    /// A separate directory, because a Unix socket path is limited to 107 bytes.
     sockets: PathBuf,
     network: Network,
     bond: Bond,
     clusters: AtomicU8,
 }
 
-/// Runs a test's body on a stage of its own. Its files are removed when the body returns, and kept when it panics (until
-/// the same test runs again). `cargo test --test … -- --test-threads=2`: more clusters at once are too much for a
-/// small machine.
+/// Runs a test in a new environment. Its files are removed on success, and kept after a panic until the test runs
+/// again. Use `--test-threads=2` on a small machine.
 pub fn run<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
     run_bound(name, "target/live", Bond::Bound, body)
 }
@@ -32,7 +31,7 @@ pub fn run_on_disk<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Sen
     run_bound(name, "target/live-disk", Bond::Bound, body)
 }
 
-/// Like [`run`], but all that was started stays, with its files, unless the body panics.
+/// Like [`run`], but keeps the files and leaves the processes running, unless the body panics.
 pub fn run_kept<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
     run_bound(name, "target/live", Bond::Free, body)
 }
@@ -40,8 +39,7 @@ pub fn run_kept<T: Send>(name: &str, body: impl AsyncFnOnce(Stage) -> T + Send) 
 fn run_bound<T: Send>(name: &str, parent: &str, bond: Bond, body: impl AsyncFnOnce(Stage) -> T + Send) -> T {
     let perform = move || {
         let stage = Stage::new(name, parent, bond);
-        // Before any other thread is started from here: threads inherit the namespace, and sockets are made in that of
-        // the thread that makes them.
+        // Enter before spawning threads. They inherit the namespace, and create their sockets in it.
         stage.network().enter();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(4)
@@ -50,13 +48,13 @@ fn run_bound<T: Send>(name: &str, parent: &str, bond: Bond, body: impl AsyncFnOn
             .expect("a runtime can be built");
         runtime.block_on(body(stage))
     };
-    // A thread of its own, whatever thread the test runner uses: the namespace must not stick to that one.
+    // Use a new thread, so that the test runner's thread stays in its own namespace.
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name(name.into()).spawn_scoped(scope, perform);
         thread.expect("one more thread can be started").join()
     })
     .unwrap_or_else(|panic| {
-        // Once more after all that was said on the way out: the end of a long output is what is read, and often all that is kept.
+        // Repeat the message after the diagnostics, because often only the end of a log is read or kept.
         let reason =
             panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
         eprintln!("\n{name} failed: {}", reason.unwrap_or("for a reason that is no text"));
@@ -70,7 +68,7 @@ impl Stage {
         let live = repository().join(parent);
         sweep(&live, name);
         let folder = live.join(format!("{name}-{}", std::process::id()));
-        // Numbered: tests of one program may run side by side.
+        // Tests in one process may run concurrently.
         static NUMBER: AtomicU8 = AtomicU8::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let sockets = std::env::temp_dir().join(format!("{SOCKETS}{number}-{}", std::process::id()));
@@ -80,12 +78,12 @@ impl Stage {
         Self(Arc::new(Inner { folder, sockets, network: Network::new(bond), bond, clusters: AtomicU8::new(0) }))
     }
 
-    /// Where everything of this test lies.
+    /// Returns the test's directory.
     pub fn folder(&self) -> &Path {
         &self.0.folder
     }
 
-    /// Where the Unix sockets lie.
+    /// Returns the directory for Unix sockets.
     pub fn sockets(&self) -> &Path {
         &self.0.sockets
     }
@@ -112,7 +110,7 @@ impl Stage {
         self.0.clusters.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// What `tests/servers` made, by its name below `target/servers`.
+    /// Returns a path in `target/servers`, which `tests/servers` populates.
     pub(super) fn servers(&self, name: &str) -> PathBuf {
         repository().join("target/servers").join(name)
     }
@@ -144,8 +142,7 @@ pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/support")
 }
 
-/// Removes what runs that are dead left behind (they were killed), and what an earlier failure of this test kept. Their
-/// processes and namespaces ended with them.
+/// Removes files left by killed runs and by earlier failures of this test. Their processes and namespaces are gone.
 fn sweep(live: &Path, name: &str) {
     for (folder, prefix) in [(live.to_path_buf(), ""), (std::env::temp_dir(), SOCKETS)] {
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {

@@ -1,6 +1,6 @@
-//! How figures are summed up.
+//! Summary statistics.
 
-/// The value below which this share of the values lies (nearest rank).
+/// Returns the nearest-rank percentile for a `share` between 0 and 1.
 pub fn percentile(values: &mut [f64], share: f64) -> f64 {
     values.sort_by(f64::total_cmp);
     #[allow(

@@ -1,5 +1,5 @@
-//! A systemd for one host, on a machine that itself need not run under one: in namespaces of process ids, mounts and control groups,
-//! with nothing but mysqld's unit and the shipped drop-ins.
+//! A nested systemd for one host, in PID, mount and cgroup namespaces. It has only mysqld's unit and the packaged
+//! drop-ins. The test machine need not be running systemd.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use super::verbs::binary;
 
 const SYSTEMD: &str = "/lib/systemd/systemd";
 
-/// Run twice: outside, where it makes a control group of its own, and as the first process inside.
+/// Runs twice: outside the namespaces to join the cgroup, then inside as PID 1.
 const BOOT: &str = r#"set -e
 if [ "$1" = outside ]; then
     echo $$ > "$2/cgroup.procs"
@@ -26,7 +26,7 @@ export container=test SYSTEMD_UNIT_PATH="$2"
 exec /lib/systemd/systemd --system --unit=idle.target --log-target=console --show-status=no
 "#;
 
-/// Ends with all that it runs when dropped.
+/// A nested systemd. It is killed with its services on drop.
 pub struct Systemd {
     process: Process,
     /// Its control group, seen from outside.
@@ -44,9 +44,9 @@ impl Systemd {
         assert!(able, "this test needs root, {SYSTEMD} and cgroup v2");
     }
 
-    /// Starts one on `host` with mysqld's unit, which is not started. `systemctl` in `folder` asks it, from wherever it is run.
+    /// Starts systemd on `host`, without starting mysqld. Writes a `systemctl` wrapper for it to `folder`.
     pub async fn start(host: &Host, folder: &Path) -> Self {
-        // One of its own: a systemd ends what it finds in its group and did not start, also the mysqld of another test.
+        // Use a separate cgroup. systemd kills unknown processes in its group, which could be another test's mysqld.
         let stage = folder.parent().and_then(Path::file_name).expect("a stage has a folder").display();
         let group = groups().expect("it was asked before").join(format!("mysql-ha-live-{stage}"));
         for path in [folder, &group] {
@@ -82,7 +82,7 @@ impl Systemd {
         systemd
     }
 
-    /// Installs a drop-in of mysqld's unit as it is shipped, but for where the program and its file are on this host.
+    /// Installs a packaged drop-in for mysqld's unit, adjusting only the binary and configuration paths.
     pub fn install(&self, host: &Host, drop_in: &str) {
         let shipped = std::fs::read_to_string(repository().join("packaging").join(drop_in)).expect("it is shipped");
         let (program, file) = (binary().display().to_string(), host.config().display().to_string());
@@ -94,7 +94,7 @@ impl Systemd {
         self.ctl(&["daemon-reload"]);
     }
 
-    /// What `systemctl` says; panics when it fails.
+    /// Runs `systemctl` and returns its stdout. Panics if it fails.
     pub fn ctl(&self, words: &[&str]) -> String {
         let program = self.folder.join("systemctl").display().to_string();
         command(&[&[program.as_str()], words].concat())
@@ -109,7 +109,7 @@ impl Systemd {
 impl Drop for Systemd {
     fn drop(&mut self) {
         self.process.kill();
-        // The kernel ends what ran in there a moment after its first process.
+        // The kernel kills the namespace's other processes shortly after PID 1.
         let since = Instant::now();
         while self.group.exists() && since.elapsed() < Duration::from_secs(10) {
             let group = self.group.display().to_string();
@@ -119,14 +119,14 @@ impl Drop for Systemd {
     }
 }
 
-/// Where control groups of version 2 are mounted.
+/// Returns the cgroup v2 mount point.
 fn groups() -> Option<PathBuf> {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let mut mounts = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
     mounts.find(|words| words.get(2) == Some(&"cgroup2")).map(|words| PathBuf::from(words[1]))
 }
 
-/// Writes a file that may be run.
+/// Writes an executable file.
 fn write(folder: &Path, name: &str, text: &str) {
     let path = folder.join(name);
     std::fs::write(&path, text).unwrap_or_else(|error| panic!("cannot write {}: {error}", path.display()));

@@ -12,17 +12,17 @@ use zookeeper_client::{Client, Error};
 
 use super::checks::wait_for;
 
-/// How long one call may take before it counts as failed: calls of this client wait without bound for a connection.
+/// The timeout for one call. The client would otherwise wait indefinitely for a connection.
 const CALL: Duration = Duration::from_secs(2);
 
-/// How long a member may stand still until a node is written.
+/// How long to retry a write while a ZooKeeper member is stalled.
 const ANSWERS: Duration = Duration::from_secs(30);
 
-/// Reads the tree, with a session of the test's own that is made anew when it was lost.
+/// Reads the tree through the test's own session, which is recreated if lost.
 pub struct Tree {
     members: String,
     base: String,
-    /// User and password, where the nodes are not open to all.
+    /// Digest user and password, if the nodes have ACLs.
     auth: Option<(String, String)>,
     client: Mutex<Option<Client>>,
 }
@@ -33,7 +33,7 @@ impl Tree {
         Self { members, base, auth, client: Mutex::new(None) }
     }
 
-    /// A node's content; none where there is no such node. An error when ZooKeeper does not answer.
+    /// Returns a node's content, or `None` if it does not exist. Fails if ZooKeeper does not reply.
     pub async fn get(&self, node: &str) -> Result<Option<Value>, String> {
         let client = self.client().await?;
         let path = format!("{}/{node}", self.base);
@@ -47,7 +47,7 @@ impl Tree {
     /// Deletes a node, whatever its version.
     pub async fn delete(&self, node: &str) {
         let path = format!("{}/{node}", self.base);
-        // Again where the answer is lost, since a member stands still: it is gone then.
+        // A stalled member can lose the reply. `NoNode` on a retry means success.
         wait_for(&format!("{path} is deleted"), ANSWERS, async || {
             let client = self.client().await?;
             match limited(client.delete(&path, None)).await {
@@ -61,7 +61,7 @@ impl Tree {
     /// Overwrites a node, whatever its version.
     pub async fn put(&self, node: &str, content: &str) {
         let path = format!("{}/{node}", self.base);
-        // Again where the answer is lost, since a member stands still: it says the same.
+        // A stalled member can lose the reply. Repeating the write is harmless.
         wait_for(&format!("{path} is written"), ANSWERS, async || {
             let client = self.client().await?;
             limited(client.set_data(&path, content.as_bytes(), None)).await.map(drop).map_err(|error| error.to_string())
@@ -80,7 +80,7 @@ impl Tree {
         };
         let mut all = BTreeMap::new();
         for name in names {
-            // One that vanished since is none.
+            // Skip a child that was deleted after the listing.
             if let Some(value) = self.get(&format!("{node}/{name}")).await? {
                 all.insert(name, value);
             }
@@ -88,7 +88,7 @@ impl Tree {
         Ok(all)
     }
 
-    /// Everything in the ensemble as text, ZooKeeper's own nodes too: paths and contents.
+    /// Dumps the path and content of every node, including ZooKeeper's own.
     pub async fn everything(&self) -> Result<String, String> {
         let client = self.client().await?;
         let (mut text, mut nodes) = (String::new(), vec![String::from("/")]);
@@ -96,7 +96,7 @@ impl Tree {
             let read = async { Ok::<_, Error>((client.list_children(&node).await?, client.get_data(&node).await?.0)) };
             let (names, data) = match limited(read).await {
                 Ok(read) => read,
-                // It has vanished since its parent was asked.
+                // Deleted after its parent was listed.
                 Err(CallError::Answer(Error::NoNode)) => continue,
                 Err(error) => return Err(format!("cannot read {node}: {error}")),
             };
@@ -106,8 +106,8 @@ impl Tree {
         Ok(text)
     }
 
-    /// Follows `topology` as the product's own programs do, the receiver always holds its newest content: with the crate's own
-    /// session a client may find the way back to the ensemble seconds after its leader was lost. Ends when all receivers are dropped.
+    /// Watches `topology` until all receivers are dropped. Uses the agent's session code, because a plain
+    /// `zookeeper_client` session can take seconds to reconnect after ZooKeeper loses its leader.
     pub fn follow_topology(&self) -> watch::Receiver<Option<Value>> {
         let (root, cluster) = self.base.rsplit_once('/').expect("a cluster stands below a root");
         let options = session::Options {
@@ -137,7 +137,7 @@ impl Tree {
         receiver
     }
 
-    /// The session, made anew where there is none or the last one ended.
+    /// Returns the client, opening a new session if necessary.
     pub async fn client(&self) -> Result<Client, String> {
         let mut slot = self.client.lock().await;
         if let Some(client) = slot.as_ref().filter(|client| !client.state().is_terminated()) {
@@ -157,7 +157,7 @@ impl Tree {
     }
 }
 
-/// Content that is no JSON is a fault of the product, but for the nodes that carry none.
+/// Parses a node as JSON, or as null if it is empty. Panics on other content, which is a bug in the agent.
 fn parse(path: &str, data: &[u8]) -> Value {
     if data.is_empty() {
         return Value::Null;

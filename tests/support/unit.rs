@@ -1,4 +1,4 @@
-//! mysqld's own unit, with the drop-ins that the package ships.
+//! Emulates mysqld's systemd unit with the packaged drop-ins.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::verbs::VerbOutput;
 const HELD: Duration = Duration::from_secs(90);
 
 impl Cluster {
-    /// Runs `prestart` again and again while it says not yet, as the drop-in does.
+    /// Repeats `prestart` while it asks for a retry (exit code 7), as the drop-in does.
     pub async fn may_start(&self, host: &str) -> VerbOutput {
         wait_for(&format!("mysqld of {host} may start"), HELD, async || {
             match self.verb(host, &["--json", "prestart"]).await {
@@ -22,22 +22,22 @@ impl Cluster {
         .await
     }
 
-    /// Starts a mysqld that has ended, whatever comes of `prestart`.
+    /// Runs `prestart`, then starts mysqld regardless of the result.
     pub async fn restart_mysqld(&self, host: &str) {
         let said = self.may_start(host).await;
-        // Where the server does not come back by itself, this is the reason.
+        // This output explains a later failure to rejoin.
         eprintln!("prestart on {host}: {}", said.stdout.trim_end());
         self.start_mysqld(host).await;
     }
 
-    /// Waits until the server of `old` follows `primary`, as far as its agent says. It is back by itself: a mysqld that has ended is started
-    /// again by its unit, and nobody decides anything.
+    /// Waits until `old` is a replica of `primary`, without operator help. Restarts mysqld if it exits, as its unit
+    /// would.
     pub async fn comes_back(&self, old: &str, primary: &str, limit: Duration) {
         if !self.host(old).is_running(Kind::Mysqld) {
             self.restart_mysqld(old).await;
         }
         wait_for(&format!("{old} follows {primary} by itself"), limit, async || {
-            // A fence may have to end it yet.
+            // A fence may still kill mysqld.
             if !self.host(old).is_running(Kind::Mysqld) {
                 self.restart_mysqld(old).await;
             }

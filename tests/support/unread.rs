@@ -1,4 +1,4 @@
-//! Somebody who does not listen: a log whose reader hangs, as the journal does when its disk hangs.
+//! Simulates a blocked log reader, such as journald on a hung disk.
 
 use std::fs::File;
 use std::io::Write;
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat};
 
-/// A pipe at `path` that is full and that nobody reads: whoever writes to it waits for ever. While this lives it can be opened.
+/// A full FIFO that is held open but never read. Writers can open it, and then block forever.
 pub struct Unread(#[allow(dead_code, reason = "only held open")] File);
 
 impl Unread {

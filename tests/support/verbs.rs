@@ -1,4 +1,4 @@
-//! The verbs of the binary under test, run on a host.
+//! Runs subcommands of the binary under test on a host.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -9,19 +9,19 @@ use serde_json::Value;
 use super::cluster::Cluster;
 use super::network::Namespace;
 
-/// What a verb answered.
+/// The result of a subcommand.
 #[derive(Debug)]
 pub struct VerbOutput {
     /// The exit code; -1 when a signal ended it.
     pub code: i32,
-    /// What it printed as its result.
+    /// The standard output.
     pub stdout: String,
-    /// What it complained about.
+    /// The standard error.
     pub stderr: String,
 }
 
 impl VerbOutput {
-    /// The result as JSON; panics with everything there is when it is none.
+    /// Parses stdout as JSON. Panics with the full output if it is invalid.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}) in {self:?}"))
     }
@@ -38,7 +38,7 @@ impl VerbOutput {
         self.findings(rule).iter().any(|finding| finding["verdict"] == verdict)
     }
 
-    /// Panics with everything there is unless the exit code is `code`.
+    /// Panics with the full output unless the exit code is `code`.
     pub fn expect_code(self, code: i32) -> Self {
         assert_eq!(self.code, code, "unexpected exit code: {self:?}");
         self
@@ -56,7 +56,7 @@ pub fn binary() -> PathBuf {
 }
 
 impl Cluster {
-    /// The command line of a verb on a host with that host's configuration file, to be run from outside its namespace.
+    /// Returns the command line that runs a subcommand in a host's namespaces with its configuration.
     pub fn verb_line(&self, host: &str, words: &[&str]) -> Vec<String> {
         let host = self.host(host);
         let mut line: Vec<String> = Vec::new();
@@ -70,7 +70,7 @@ impl Cluster {
         line
     }
 
-    /// Runs a verb on a host with that host's configuration file, and waits for its end (at most a minute).
+    /// Runs a subcommand on a host with its configuration. Panics if it takes more than a minute.
     pub async fn verb(&self, host: &str, words: &[&str]) -> VerbOutput {
         let line = self.verb_line(host, words);
         let mut command = tokio::process::Command::new(&line[0]);

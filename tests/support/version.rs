@@ -1,6 +1,6 @@
-//! A server that calls itself by another version. Debian carries one version of MySQL, and no statement sets `@@version`: so the text
-//! is replaced in the running process. All else about that server is as it was: this shows what the agents make of a version, not
-//! whether servers of two versions replicate from each other.
+//! Version-dependent helpers, including faking a server's version. Debian ships one MySQL version and `@@version` is
+//! read-only, so the string is patched in the running process. This tests how the agents handle versions, not whether
+//! different versions replicate from each other.
 
 use std::os::unix::fs::FileExt;
 
@@ -20,7 +20,7 @@ impl Host {
         self.execute(&[if self.is_mysql_8_0().await { "RESET MASTER" } else { "RESET BINARY LOGS AND GTIDS" }]).await;
     }
 
-    /// Its running mysqld says from now on, until its end, that it is of MySQL `series` (such as `9.8`).
+    /// Makes mysqld report the release `series` (such as `9.8`) until it exits.
     pub async fn call_itself(&self, series: &str) {
         let version: String = self.value("SELECT @@version").await;
         let rest = version.get(series.len()..).filter(|rest| rest.starts_with('.'));
@@ -32,7 +32,7 @@ impl Host {
     }
 }
 
-/// Replaces the beginning of `text` wherever it stands in what a process may write to.
+/// Overwrites the start of each occurrence of `text` in a process's writable memory.
 fn replace_in_memory(pid: u32, text: &[u8], by: &[u8]) {
     let memory = std::fs::File::options().read(true).write(true).open(format!("/proc/{pid}/mem"));
     let memory = memory.expect("the memory of our own child can be opened");
@@ -45,7 +45,7 @@ fn replace_in_memory(pid: u32, text: &[u8], by: &[u8]) {
             continue;
         }
         let mut bytes = vec![0; usize::try_from(to - from).expect("it was looked at")];
-        // A mapping that has gone meanwhile holds nothing that is looked for.
+        // Skip a region that has been unmapped since.
         let read = memory.read_at(&mut bytes, from).unwrap_or(0);
         for (at, _) in bytes[..read].windows(text.len()).enumerate().filter(|(_, window)| *window == text) {
             memory.write_all_at(by, from + at as u64).expect("what could be read can be written");

@@ -1,4 +1,4 @@
-//! Builds what an agent sees, so that a scenario names only what it is about.
+//! Builds inputs for the decision core, so that a test specifies only what differs from the defaults.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use mysql_ha_agent::core::view::{
     SemiSyncSource, Server, ServerFacts, Session, View,
 };
 
-/// T in every scenario.
+/// The lease TTL in every scenario.
 pub const T: Duration = Duration::from_secs(10);
 /// Every scenario begins at this moment.
 pub const NOW: Moment = Moment(1_000_000_000_000);
@@ -41,12 +41,12 @@ pub fn address(name: &str) -> String {
     format!("{name}:3306")
 }
 
-/// The replication account of a host: one of its own.
+/// Returns a host's own replication account.
 pub fn account(name: &str) -> String {
     format!("repl_{name}")
 }
 
-/// The session of an agent: the owner of its nodes.
+/// Returns the id of the session that owns an agent's nodes.
 fn session(name: &str) -> i64 {
     name[2..].parse().unwrap()
 }
@@ -60,7 +60,7 @@ pub fn beat_at(sent: Moment) -> Heartbeat {
     Heartbeat { sent, executed: gtids(9), epoch: 7, acknowledged_by: Some(1), ack_senders: Default::default() }
 }
 
-/// What one agent sees and remembers.
+/// One agent's view and controller state.
 #[derive(Debug, Clone)]
 pub struct World {
     pub view: View,
@@ -84,12 +84,12 @@ fn running(me: &'static str) -> World {
     let server =
         Server { health: Health::Healthy, process: Process::Alive, facts: Some((facts(me), NOW)), ..Server::default() };
     let view = View { own: own(me), ensemble, server, held: None, wall: Wall::default() };
-    // Long running: the present epoch was seen opened an hour ago.
+    // The current epoch's promotion was an hour ago.
     let opened = OpenedEpoch { epoch: 7, primary: "db1".into(), at: NOW - T * 360, failover: false };
     World { view, memory: Memory { opened_epoch: Some(opened), ..Memory::default() }, now: NOW }
 }
 
-/// db2 follows db1.
+/// db2 replicates from db1.
 pub fn replica() -> World {
     running("db2")
 }
@@ -110,7 +110,7 @@ pub fn primary() -> World {
     world
 }
 
-/// db1 has claimed epoch 7 and not opened yet; nothing has to be waited for.
+/// db1 has claimed epoch 7 and may enable writes without waiting.
 pub fn promoted() -> World {
     let mut world = primary();
     world.memory.opened_incarnation = None;
@@ -122,7 +122,7 @@ pub fn promoted() -> World {
     world.after_claim(Duration::ZERO)
 }
 
-/// db2 sees that db1 has given its lease up; nobody has voted yet, the IO thread has stopped.
+/// db2 sees that db1 has released its lease. Its IO thread has stopped, and no member has voted.
 pub fn vacant() -> World {
     let mut world = replica();
     world.view.ensemble.master = Node::Absent;
@@ -136,12 +136,12 @@ pub fn vacant() -> World {
     world
 }
 
-/// The same with the votes of db2 and db3, db2 in front.
+/// Like `vacant`, after db2 and then db3 have voted.
 pub fn voted() -> World {
     vacant().lock(1, "db2", 9).lock(2, "db3", 9)
 }
 
-/// db2 is named by a planned switch.
+/// db2 sees a switchover whose target is `to`.
 pub fn handed_over(to: &str) -> World {
     let mut world = vacant();
     world.topology().handover =
@@ -195,7 +195,7 @@ pub fn switch(closing: Option<Moment>) -> Switch {
     }
 }
 
-/// Clients have been told a while ago that db1 is about to be read-only.
+/// Records that clients have been told to drain from db1.
 pub fn led_away(world: &mut World) {
     world.topology().closing = true;
 }
@@ -446,7 +446,7 @@ impl World {
         self.view.ensemble.agents.get_mut(name).unwrap().record.server.as_mut().unwrap()
     }
 
-    /// The file of `name` asks for this durability.
+    /// Sets the durability mode that the agent `name` proposes.
     pub fn proposes(&mut self, name: &str, durability: DurabilityMode) {
         let record = &mut self.view.ensemble.agents.get_mut(name).unwrap().record;
         record.proposes = Some(Terms { durability, sync_replicas: 1 });
@@ -482,12 +482,12 @@ impl World {
         self
     }
 
-    /// A vote that stands there.
+    /// Returns an existing vote.
     pub fn vote(&mut self, sequence: i64) -> &mut Vote {
         &mut self.view.ensemble.locks.get_mut(&sequence).unwrap().record
     }
 
-    /// The old lease may be in use for `rest` more.
+    /// Records a claim after which the old lease remains valid for `rest`.
     pub fn after_claim(mut self, rest: Duration) -> Self {
         let mut before = vacant().lock(1, "db2", 9).lock(2, "db3", 9);
         before.step();
@@ -499,7 +499,7 @@ impl World {
         self
     }
 
-    /// The lease that was replaced was not given up by its holder.
+    /// Marks the replaced lease as not released by its holder.
     pub fn not_released(&mut self) {
         self.memory.race.as_mut().unwrap().claim.as_mut().unwrap().released = false;
     }
@@ -509,7 +509,7 @@ impl World {
     }
 }
 
-/// Actions by their names: `Fence`, `Refuse`, a kind on MySQL, a purpose in ZooKeeper.
+/// Returns the names of a decision's actions, using the kind of a MySQL action and the purpose of a ZooKeeper write.
 pub fn names(decision: &Decision) -> Vec<String> {
     let name = |action: &Action| match action {
         Action::Fence(_) => "Fence".to_owned(),
@@ -523,7 +523,7 @@ pub fn names(decision: &Decision) -> Vec<String> {
     decision.outcome.actions.iter().map(name).collect()
 }
 
-/// The transaction of a decision.
+/// Returns a decision's first ZooKeeper transaction.
 pub fn write(decision: &Decision) -> &Write {
     let mut actions = decision.outcome.actions.iter();
     let found = actions.find_map(|action| match action {

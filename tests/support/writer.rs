@@ -1,8 +1,8 @@
-//! A client that writes all the while, as an application with a good driver would.
+//! A client that writes continuously, like an application with a failover-aware driver.
 //!
-//! It follows `topology` by a watch and keeps a connection open to every member (a new one takes 25 ms). Each worker
-//! writes one row after another to the primary that the newest topology names. A write that hangs is left behind as soon as
-//! the topology names another primary; its answer, should one still come, counts all the same.
+//! It watches `topology` and keeps a connection to every member, because connecting takes 25 ms. Each worker inserts
+//! rows sequentially on the current primary. When the primary changes, the worker abandons a blocked write, but a late
+//! reply is still recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,16 +25,16 @@ pub enum Follow {
     Fixed(String),
 }
 
-/// What a test may choose about its writer.
+/// Options for a writer.
 #[derive(Clone, Debug)]
 pub struct WriterOptions {
-    /// Writes at once, each over connections of its own.
+    /// The number of concurrent workers, each with its own connections.
     pub workers: u32,
-    /// Writes per second of all workers together; none: as many as the primary takes.
+    /// Total writes per second. `None` is unlimited.
     pub rate: Option<u32>,
     /// Where the primary is found.
     pub follow: Follow,
-    /// How long a write waits for its answer before it counts as unknown and its connection is given up.
+    /// After this time, a write's outcome is unknown and its connection is closed.
     pub timeout: Duration,
 }
 
@@ -44,14 +44,14 @@ impl Default for WriterOptions {
     }
 }
 
-/// What became of a write.
+/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The server said OK.
+    /// The server returned OK.
     Acknowledged(Instant),
-    /// The server refused it (read-only or offline): it is nowhere.
+    /// The server was read-only or offline. The write was not committed.
     Failed,
-    /// No answer, or none that says for certain: it may be anywhere.
+    /// No reply, or an ambiguous error. The write may have been committed.
     Unknown,
 }
 
@@ -62,7 +62,7 @@ pub struct Write {
     pub host: String,
     /// When it was sent.
     pub sent: Instant,
-    /// What became of it; unknown until an answer comes.
+    /// `Unknown` until a reply arrives.
     pub outcome: Outcome,
 }
 
@@ -74,7 +74,7 @@ pub(super) fn entries(log: &Log) -> MutexGuard<'_, BTreeMap<u64, Write>> {
     log.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Unique within the process, so that several writers of one test do not meet.
+/// Shared by all writers in the process, so that their row ids do not collide.
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 /// A running writer.
@@ -86,7 +86,7 @@ pub struct Writer {
     workers: JoinSet<()>,
 }
 
-/// While this lives no write is in flight and none is sent.
+/// Keeps the writer paused, with no write in flight, until dropped.
 pub struct Paused(#[allow(dead_code, reason = "held, not read")] OwnedRwLockWriteGuard<()>);
 
 impl Writer {
@@ -97,7 +97,7 @@ impl Writer {
         let (stop, stopped) = watch::channel(false);
         let topology = match &options.follow {
             Follow::Topology => cluster.tree.follow_topology(),
-            // A sender that is gone means that nothing will ever change.
+            // The sender is dropped, so the primary never changes.
             Follow::Fixed(host) => watch::channel(Some(serde_json::json!({ "primary": host }))).1,
         };
         let mut workers = JoinSet::new();
@@ -115,13 +115,13 @@ impl Writer {
         Self { log, started: Instant::now(), gate, stop, workers }
     }
 
-    /// Waits until no write is in flight, also none that was left behind, and holds the writer there. What is in flight when
-    /// a server dies may come back as a transaction nobody else has; a test that does not want that pauses first.
+    /// Waits for all writes in flight, including abandoned ones, and pauses the writer. Call it before killing a server
+    /// to keep those writes from becoming errant transactions.
     pub async fn pause_between_writes(&self) -> Paused {
         Paused(Arc::clone(&self.gate).write_owned().await)
     }
 
-    /// What was written up to now.
+    /// Returns the writes so far.
     pub fn so_far(&self) -> Written {
         Written { writes: entries(&self.log).clone(), started: self.started, ended: Instant::now() }
     }
@@ -142,7 +142,7 @@ impl Writer {
         .await;
     }
 
-    /// Stops after the writes in flight, and gives all there is.
+    /// Stops each worker after its current write, and returns all writes.
     pub async fn stop(mut self) -> Written {
         let ended = Instant::now();
         self.stop.send_replace(true);
@@ -158,7 +158,7 @@ struct Worker {
     gate: Arc<RwLock<()>>,
     topology: watch::Receiver<Option<Value>>,
     stopped: watch::Receiver<bool>,
-    /// Between two writes.
+    /// The interval between writes.
     period: Option<Duration>,
 }
 
@@ -177,7 +177,7 @@ impl Worker {
         }
     }
 
-    /// One write to the primary of the newest topology. False when it did not come to an OK.
+    /// Sends one write to the current primary. Returns true if it succeeded or was abandoned for a new primary.
     async fn write(&mut self, open: OwnedRwLockReadGuard<()>) -> bool {
         let primary = self.topology.borrow_and_update().as_ref().and_then(|t| t["primary"].as_str().map(String::from));
         let Some(line) = primary.as_ref().and_then(|primary| self.lines.get(primary)) else { return false };
@@ -189,7 +189,7 @@ impl Worker {
             tokio::select! {
                 answer = &mut answer => return answer == Ok(Answer::Acknowledged),
                 Ok(()) = self.topology.changed() => {
-                    // The primary may have become null in between: the hanging write is left behind only for another one.
+                    // Keep waiting while there is no primary. Abandon the write only for a new one.
                     let now = self.topology.borrow().as_ref().and_then(|t| t["primary"].as_str().map(String::from));
                     if now.is_some() && now != primary {
                         return true;
@@ -199,7 +199,7 @@ impl Worker {
         }
     }
 
-    /// After a failure: until the topology changes, or a moment (the server may become writable before it is published).
+    /// Waits for a topology change, but only briefly: a server may become writable before that is published.
     async fn wait_for_change(&mut self) {
         tokio::select! {
             Ok(()) = self.topology.changed() => self.topology.mark_changed(),
@@ -218,7 +218,7 @@ pub struct Written {
     ended: Instant,
 }
 
-/// A stretch of time in which no write was acknowledged.
+/// An interval in which no write was acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub struct Gap {
     /// The last acknowledgement before it.
@@ -235,7 +235,7 @@ impl Gap {
 }
 
 impl Written {
-    /// The ids of all writes to which a server said OK.
+    /// Returns the ids of all acknowledged writes.
     pub fn acknowledged_ids(&self) -> BTreeSet<u64> {
         let acknowledged = self.writes.iter().filter(|(_, write)| matches!(write.outcome, Outcome::Acknowledged(_)));
         acknowledged.map(|(id, _)| *id).collect()
@@ -253,7 +253,7 @@ impl Written {
         self.writes.values().filter(late).count()
     }
 
-    /// How many were acknowledged, refused, and without a certain answer.
+    /// Returns the numbers of acknowledged, failed and unknown writes.
     pub fn counts(&self) -> (usize, usize, usize) {
         let mut counts = (0, 0, 0);
         for write in self.writes.values() {
@@ -266,21 +266,21 @@ impl Written {
         counts
     }
 
-    /// The longest stretch without an acknowledgement from the first one after `since` until the writer was stopped.
+    /// Returns the longest gap between the first acknowledgement after `since` and the writer's stop.
     pub fn longest_gap_since(&self, since: Instant) -> Gap {
         let acknowledged = self.writes.values().filter_map(|write| match write.outcome {
             Outcome::Acknowledged(at) => Some(at),
             _ => None,
         });
         let mut times: Vec<Instant> = acknowledged.filter(|at| *at >= since && *at < self.ended).collect();
-        // Until its end: a writer that never came back would else seem to have had no gap at all.
+        // Include the end, or a writer that never recovered would show no gap.
         times.push(self.ended);
         times.sort();
         let gaps = times.windows(2).map(|pair| Gap { from: pair[0], to: pair[1] });
         gaps.max_by_key(|gap| gap.length()).unwrap_or(Gap { from: since.min(self.ended), to: self.ended })
     }
 
-    /// The longest stretch without an acknowledgement since the writer was started.
+    /// Returns the longest gap after the first acknowledgement.
     pub fn longest_gap(&self) -> Gap {
         self.longest_gap_since(self.started)
     }

@@ -1,5 +1,5 @@
-//! A real ZooKeeper for the tests of `src/zookeeper`: one member, on a free loopback port, data in a temporary
-//! directory, gone with the value.
+//! A standalone ZooKeeper for the tests of `src/zookeeper`. It uses a free loopback port and a temporary directory, and
+//! is removed on drop.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, LazyLock};
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 
 use crate::{ports, process};
 
-/// A limit for what must happen at some time; nothing is concluded from how long it took.
+/// A generous timeout. These tests do not assert on durations.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// One server at a time: the machines that run the tests have few cores.
@@ -40,7 +40,7 @@ impl Server {
         Self::start_with(|_| String::new()).await
     }
 
-    /// With more lines of configuration, given the folder of its files.
+    /// Starts a server with extra configuration lines. The closure receives the server's directory.
     pub async fn start_with(more: impl FnOnce(&std::path::Path) -> String) -> Server {
         let turn = TURN.lock().await;
         let port = ports::free();
@@ -70,7 +70,7 @@ impl Server {
         self.java = Some(java);
     }
 
-    /// Where its files are.
+    /// Returns the server's directory.
     pub fn folder(&self) -> &std::path::Path {
         self.directory.path()
     }
@@ -117,7 +117,7 @@ impl Drop for Server {
     }
 }
 
-/// A way to a server that can be shut: what goes through it is cut then, and nobody is let in.
+/// A TCP proxy. While shut, it drops existing and new connections.
 pub struct Gate {
     pub port: u16,
     shut: watch::Sender<bool>,
@@ -161,7 +161,7 @@ pub fn clock() -> Moment {
     Moment(0) + Duration::from_secs(1000) + START.elapsed()
 }
 
-/// What an agent has of this module.
+/// The ZooKeeper components of one agent.
 pub struct Agent {
     pub name: String,
     pub writer: Writer,
@@ -172,7 +172,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Connected, with a complete view, the directories made; the name is not taken yet.
+    /// Connects and waits for a complete snapshot. Does not create the parent nodes or register the name.
     pub async fn new(options: Options, name: &str) -> Agent {
         let tree = Tree::new("/mysql-ha", "orders");
         let link = Link::open(options, clock);
@@ -194,7 +194,7 @@ impl Agent {
         agent
     }
 
-    /// Waits until the view is so.
+    /// Waits until the snapshot satisfies the predicate.
     pub async fn until(&mut self, mut is_so: impl FnMut(&Arc<Ensemble>) -> bool) -> Arc<Ensemble> {
         let seen = timeout(PATIENCE, self.view.wait_for(|view| is_so(view))).await.map(|view| view.unwrap().clone());
         seen.unwrap_or_else(|_| panic!("{} still sees {:#?}", self.name, self.now()))
@@ -204,7 +204,7 @@ impl Agent {
         self.view.borrow().clone()
     }
 
-    /// Everything written so far by anybody, in the view.
+    /// Returns a fresh snapshot that includes all earlier writes.
     pub async fn look(&self) -> Arc<Ensemble> {
         self.viewer.refresh_all().await.unwrap();
         self.now()
@@ -315,7 +315,7 @@ pub fn adopt(name: &str) -> Write {
     )
 }
 
-/// `name` claims `epoch` on what it sees: the versions are those of its view.
+/// Builds a claim of `epoch` by `name`, conditional on the versions in `seen`.
 pub fn claim(name: &str, epoch: u64, seen: &Ensemble) -> Write {
     write(
         Purpose::Claim,

@@ -1,4 +1,4 @@
-//! The clock of this host's server beside those of the others: lag is the difference of two of them.
+//! Checks clock skew between servers, which distorts the measured replication lag.
 
 use std::time::Duration;
 
@@ -11,10 +11,10 @@ use crate::core::records::ServerRecord;
 use crate::core::view::{Ensemble, ServerFacts};
 use crate::mysql::connect::{Connection, Target};
 
-/// From here on a difference is told. Hosts whose time is kept are some milliseconds apart.
+/// Warning threshold. Synchronized hosts differ by a few milliseconds.
 const APART: Duration = Duration::from_secs(1);
 
-/// Asks the servers that answer their own agents. Of the others `status` tells.
+/// Compares clocks with each healthy server. `status` reports the unhealthy ones.
 pub(super) async fn clock(config: &Config, report: &mut Report, ensemble: &Ensemble, facts: &ServerFacts) {
     let own = own_target(config);
     let another = |server: &ServerRecord| server.healthy && server.server_uuid != facts.server_uuid;
@@ -31,9 +31,9 @@ pub(super) async fn clock(config: &Config, report: &mut Report, ensemble: &Ensem
     tell(report, &all);
 }
 
-/// How far the clock of `other` is ahead of that of `own`, in microseconds; below zero: behind. None where one does not answer.
+/// Returns how many microseconds `other` is ahead of `own` (negative if behind), or `None` if a query fails.
 async fn compare(own: &Target, other: &Target) -> Option<i64> {
-    // Both logins come first: they may take seconds, in which no difference would show.
+    // Connect first. A slow login between the readings would hide the skew.
     let mut own = Connection::open(own, LIMIT).await.ok()?;
     let mut other = Connection::open(other, LIMIT).await.ok()?;
     let (before, theirs, after) = (read(&mut own).await?, read(&mut other).await?, read(&mut own).await?);
@@ -46,13 +46,13 @@ async fn read(connection: &mut Connection) -> Option<i64> {
     i64::try_from(connection.row(sql, LIMIT).await.ok()?.number("clock")?).ok()
 }
 
-/// `theirs` was read between `before` and `after`, which are ours: what lies between these two is no difference.
+/// Returns how far `theirs` lies outside the local readings taken `before` and `after` it.
 fn ahead(before: i64, theirs: i64, after: i64) -> i64 {
     // Our clock may have been set back meanwhile.
     theirs - theirs.clamp(before, after.max(before))
 }
 
-/// `all`: the others by name, and how far each is ahead.
+/// `all` holds each other server's name and offset in microseconds.
 fn tell(report: &mut Report, all: &[(String, i64)]) {
     if all.is_empty() {
         return;

@@ -1,5 +1,4 @@
-//! Whether this file's user may write in ZooKeeper; and its members beside each other: who does not answer, and who says something else than
-//! the others.
+//! Checks write access to ZooKeeper, and that its members are reachable and consistent.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,14 +13,14 @@ use crate::core::action::{Op, Path};
 use crate::core::view::{Ensemble, Node};
 use crate::zookeeper::writer::{Outcome, Refusal};
 
-/// Between two looks: a role change or an agent's restart is not seen by all members at once.
+/// Delay between comparisons. Members do not all see a role change or an agent restart at the same time.
 const BETWEEN: Duration = Duration::from_millis(700);
 const LOOKS: u32 = 3;
 
 const OTHER_DATA: &str = "stop only the inconsistent member, move version-2 out of its dataDir and dataLogDir, and \
     start it; upgrade to ZooKeeper 3.9.3 (ZOOKEEPER-4712, ZOOKEEPER-4785)";
 
-/// What one member says stands below the cluster's node: the ephemeral nodes, which is what went wrong where it did.
+/// The cluster's ephemeral nodes on one member. These are the nodes that have been seen to diverge.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Said {
     master: Option<String>,
@@ -47,10 +46,10 @@ impl fmt::Display for Said {
     }
 }
 
-/// Whether an agent with this file could take part. Asked by deleting a lock that nobody can have: ZooKeeper looks at the right to do so first.
+/// Tests write access by deleting a lock that cannot exist. ZooKeeper checks the ACL first.
 async fn rights(config: &Config, report: &mut Report) {
     let Ok(tree) = session::open(config).await else { return };
-    // Where there are no nodes yet ZooKeeper has no rights to look at.
+    // Without nodes there are no ACLs to test.
     if matches!(tree.now().topology, Node::Absent) {
         return;
     }
@@ -75,7 +74,7 @@ async fn rights(config: &Config, report: &mut Report) {
     }
 }
 
-/// Asks each member by itself. Nothing is said of a single one: that was connected to already.
+/// Queries each ZooKeeper member separately. A lone member is skipped, since it was already reached.
 pub(super) async fn members(config: &Config, report: &mut Report) {
     rights(config, report).await;
     if config.zookeeper.hosts.len() < 2 {
@@ -120,7 +119,7 @@ async fn look(config: &Config) -> Vec<(String, Option<Said>)> {
     all
 }
 
-/// Who says something else than most, in words; where there are no most, what each says.
+/// Describes the members that disagree with the majority, or all members if there is no majority.
 fn odd(all: &[(String, Option<Said>)]) -> Option<String> {
     let said: Vec<(&str, &Said)> =
         all.iter().filter_map(|(member, said)| Some((member.as_str(), said.as_ref()?))).collect();

@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::config::sections::CommandLine;
 use crate::core::hooks::Event;
 
-/// Whether each could be started. A `pre_promote` that is missing refuses every promotion of this server.
+/// Checks that each hook is executable. A missing `pre_promote` blocks every promotion of this server.
 pub(super) fn hooks(config: &Config, report: &mut Report) {
     let named = Event::ALL.iter().filter_map(|event| Some((event.name(), command(&config.hooks, *event)?)));
     let (good, missing): (Vec<_>, Vec<_>) = named.partition(|(_, CommandLine(words))| is_program(&words[0]));

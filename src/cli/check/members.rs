@@ -1,4 +1,4 @@
-//! This host beside the other members: names, UUIDs, accounts, whether writes finish, and whether another could take over.
+//! Rules that involve other members: names, UUIDs, accounts, blocked writes and failover readiness.
 
 use super::{LIMIT, Report, Verdict};
 use crate::agent::run::own_target;
@@ -14,7 +14,7 @@ use crate::mysql::{accounts, executed};
 
 const UNIQUE_NAME: &str = "set a unique `name` in this host's configuration (default: the host name)";
 
-/// What this host's agent is known by, or would be.
+/// The identity that this host's agent registers with.
 struct Own {
     name: String,
     address: String,
@@ -27,12 +27,12 @@ fn own(config: &Config) -> std::io::Result<Own> {
     Ok(Own { name: own.name, address: own.address, boot_id: own.boot_id, home: own.home })
 }
 
-/// Registered from this host with the same `state_dir`: containers and namespaces share the boot, and have another directory.
+/// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
 fn is_of_this_host(own: &Own, agent: &AgentRecord) -> bool {
     agent.boot_id == own.boot_id && (agent.home.is_none() || agent.home == own.home)
 }
 
-/// Whether `name` is this server's and nobody else's. A file that was copied from another host shows here first.
+/// Checks that `name` belongs to this server. This catches a configuration copied from another host.
 pub(super) fn name(config: &Config, report: &mut Report, ensemble: &Ensemble, facts: &ServerFacts) {
     let Ok(own) = own(config) else { return };
     match misnamed(&own, ensemble, &facts.server_uuid) {
@@ -41,7 +41,7 @@ pub(super) fn name(config: &Config, report: &mut Report, ensemble: &Ensemble, fa
     }
 }
 
-/// What is wrong with our name, and the mend.
+/// Returns the verdict, problem and hint for a name conflict, if any.
 fn misnamed(own: &Own, ensemble: &Ensemble, server_uuid: &str) -> Option<(Verdict, String, String)> {
     let name = &own.name;
     let agents = || ensemble.agents.values().map(|seen| &seen.record);
@@ -58,7 +58,7 @@ fn misnamed(own: &Own, ensemble: &Ensemble, server_uuid: &str) -> Option<(Verdic
         let at = &agent.address;
         return match uuid(agent) {
             _ if is_of_this_host(own, agent) && *at == own.address => None,
-            // An agent of an older version does not name its state_dir: it may be another one on this host.
+            // Older agents do not publish their `state_dir`, so such a record may be another agent on this host.
             _ if is_of_this_host(own, agent) && agent.home.is_some() => {
                 let found = format!("the running agent has mysql.advertise {at}, but {} is configured", own.address);
                 Some((Verdict::Warn, found, "restart the agent to apply the new address".to_owned()))
@@ -86,7 +86,7 @@ fn misnamed(own: &Own, ensemble: &Ensemble, server_uuid: &str) -> Option<(Verdic
     })
 }
 
-/// Whether `mysql.advertise` leads to this server. Nothing else tells before replicas and clients go there.
+/// Checks that `mysql.advertise` reaches this server. A mistake would otherwise go unnoticed until others use it.
 pub(super) async fn advertise(config: &Config, report: &mut Report, ensemble: Option<&Ensemble>, facts: &ServerFacts) {
     let address = config.mysql.advertise.to_string();
     let Ok(target) = own_target(config).at(&address) else { return };
@@ -95,7 +95,7 @@ pub(super) async fn advertise(config: &Config, report: &mut Report, ensemble: Op
     report.add("advertise", verdict == Verdict::Pass, verdict, found, mend);
 }
 
-/// `answer`: the `server_uuid` found at our address, `uuid`: that of our server.
+/// `answer` is the `server_uuid` found at `address`, and `uuid` is the local server's.
 fn leads_to(
     address: &str,
     answer: Result<String, Fault>,
@@ -121,7 +121,7 @@ fn leads_to(
     (Verdict::Fail, found, mend)
 }
 
-/// On the primary: whether its heartbeat comes to an end. Where it does not, neither does any client's write.
+/// Checks that the primary's heartbeat commits. If it blocks, so do client writes.
 pub(super) fn writes_finish(report: &mut Report, ensemble: &Ensemble, server_uuid: &str) {
     let Some(blocked) = blocked(ensemble, server_uuid) else { return };
     let found = match &blocked {
@@ -132,20 +132,20 @@ pub(super) fn writes_finish(report: &mut Report, ensemble: &Ensemble, server_uui
     report.must("writes-finish", blocked.is_none(), found, mend);
 }
 
-/// What its agent says of the primary with this UUID; none where it is not the primary, or says nothing.
+/// Returns the primary's `blocked` field, or `None` unless this server is reported as the healthy primary.
 fn blocked(ensemble: &Ensemble, server_uuid: &str) -> Option<Option<String>> {
     let primary = ensemble.topology.record()?.primary.as_ref()?;
     let server = ensemble.agents.get(primary)?.record.server.as_ref()?;
-    // One that is not healthy either does not answer: other rules say so.
+    // Other rules report an unhealthy server.
     (server.server_uuid == server_uuid && server.healthy).then(|| server.blocked.clone())
 }
 
-/// Whether another server would take over now, as `status` has it. Where there is no primary the rule `topology` says so.
+/// Checks failover readiness as `status` does. The `topology` rule reports a missing primary.
 pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &mut Tree) {
     let Ok(own) = crate::agent::run::own(config, "check", false) else { return };
     let status = session::status(tree, &own, &session::ages(config)).await;
     let (Some(forecast), Some(_)) = (status.failover, status.primary) else { return };
-    // A cooldown passes by itself, and a mode was chosen: what lasts as long as that is no warning.
+    // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
     let meant = [Prospect::Cooldown, Prospect::NotAutomatic].map(Prospect::code).contains(&forecast.reason);
     let good = forecast.ready || meant || config.failover.mode == Mode::Observe;
     let mend = "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'";
@@ -165,9 +165,9 @@ pub(super) fn semi_sync_replicas(report: &mut Report, ensemble: &Ensemble) {
     report.add("semi-sync-replicas", lines.is_empty(), verdict, found, unmanaged::HINT);
 }
 
-/// Whether a replica's threads run, and by GTIDs.
+/// Checks that the replication threads run and use GTID auto-positioning.
 pub(super) fn replicates(report: &mut Report, facts: &ServerFacts) {
-    // On a server that takes writes a channel is left over from its time as a replica; its agent forgets it. Nobody must start it.
+    // A writable server's channel is a leftover that the agent removes. Do not advise starting it.
     let Some(channel) = facts.channel.as_ref().filter(|_| !facts.writable()) else { return };
     let running = channel.sql_running && channel.io == IoThread::Yes;
     let found = format!(
@@ -184,8 +184,8 @@ pub(super) fn replicates(report: &mut Report, facts: &ServerFacts) {
     );
 }
 
-/// A read-only server without a replication channel, while another is the primary: above all an old primary that has come back with
-/// transactions of its own, which its agent points nowhere.
+/// Warns about a read-only server without a replication channel while another server is the primary. This is typically
+/// an old primary with errant transactions.
 pub(super) fn follows_nobody(report: &mut Report, ensemble: &Ensemble, facts: &ServerFacts) {
     let Some((primary, _)) = not_followed(ensemble, facts) else { return };
     report.should(
@@ -196,15 +196,15 @@ pub(super) fn follows_nobody(report: &mut Report, ensemble: &Ensemble, facts: &S
     );
 }
 
-/// The name and address of the primary, where this server is read-only and replicates from nobody.
+/// Returns the primary's name and address if this server is read-only and has no source.
 fn not_followed<'a>(ensemble: &'a Ensemble, facts: &ServerFacts) -> Option<(&'a str, &'a str)> {
     let topology = ensemble.topology.record().filter(|_| !facts.writable() && facts.channel.is_none())?;
     let (name, primary) = topology.members.get_key_value(topology.primary.as_ref()?)?;
     (primary.server_uuid != facts.server_uuid).then_some((name.as_str(), primary.address.as_str()))
 }
 
-/// On a replica: whether it holds transactions that its source lacks, or the primary where it replicates from nobody. `facts` were read
-/// before, so that none is merely late.
+/// Checks a replica for errant transactions relative to its source, or to the primary if it has none. `facts` were read
+/// first, so new commits do not look errant.
 pub(super) async fn own_transactions(
     config: &Config,
     report: &mut Report,
@@ -223,7 +223,7 @@ pub(super) async fn own_transactions(
             return report.should(RULE, false, found, mend);
         }
     };
-    // A replica has what its source numbers before the commit there has ended.
+    // Ignore the source's own GTIDs: a replica receives them before the source finishes committing.
     let extra = facts.received().subtract(&theirs.executed).of_others(&theirs.server_uuid);
     let found = match extra.is_empty() {
         true => format!("no errant transactions relative to {source}"),
@@ -234,7 +234,7 @@ pub(super) async fn own_transactions(
     report.should(RULE, extra.is_empty(), found, mend);
 }
 
-/// In `lossless` each host had better have a replication account of its own.
+/// In `lossless` mode, eviction needs a separate replication account for each host.
 pub(super) fn replication_accounts(config: &Config, report: &mut Report, ensemble: &Ensemble) {
     if config.failover.durability != DurabilityMode::Lossless {
         return;
@@ -258,8 +258,8 @@ pub(super) fn replication_accounts(config: &Config, report: &mut Report, ensembl
     );
 }
 
-/// Accounts of this server that are locked for a member although nobody has recorded it: a restored backup, a deleted `topology`.
-/// As the primary its agent takes them over (row D13) as soon as that member is back and refused.
+/// Warns about eviction locks that `topology` does not record, as after a restored backup or a deleted `topology`. On
+/// the primary, the agent takes them over (rule D13) once the member returns and is rejected.
 pub(super) async fn left_locked(config: &Config, report: &mut Report, ensemble: &Ensemble) {
     let Ok(locked) = accounts::locked_for_members(&mut Line::new(own_target(config)), LIMIT).await else { return };
     let recorded = |member: &str| {
@@ -280,12 +280,12 @@ pub(super) async fn left_locked(config: &Config, report: &mut Report, ensemble: 
     );
 }
 
-/// `server_uuid` and `server_id` within the cluster.
+/// Checks that `server_uuid` and `server_id` are unique in the cluster.
 pub(super) fn unique(config: &Config, report: &mut Report, ensemble: &Ensemble, facts: &ServerFacts) {
     let own = own(config);
     let others = || {
         let agents = ensemble.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != config.name);
-        // This very server under another name is no copy of it: that is for the rule `name`.
+        // This server under another name is not a duplicate. The `name` rule covers that.
         let another = agents.filter(|agent| !own.as_ref().is_ok_and(|own| is_of_this_host(own, agent)));
         another.filter_map(|agent| Some((agent.name.as_str(), agent.server.as_ref()?)))
     };
@@ -294,7 +294,7 @@ pub(super) fn unique(config: &Config, report: &mut Report, ensemble: &Ensemble, 
         "unique-server-uuid",
         uuid.is_none(),
         format!("{}{}", facts.server_uuid, uuid.map(|name| format!(" is also used by {name}")).unwrap_or_default()),
-        // That one may be healthy, and this file a copy of its neighbour's.
+        // The other server may be fine, and this configuration may be a copy that points at it.
         format!(
             "if {} runs on this host, correct mysql.socket; otherwise stop the copied server, delete its auto.cnf \
              and start it",
@@ -370,13 +370,13 @@ mod tests {
         ])
         .unwrap();
         assert!(verdict_of == Verdict::Fail && text.contains("set name: db2"), "{text}");
-        // The same where it does not run.
+        // The same, but db2's agent is not running.
         let (verdict_of, text) = verdict(vec![agent("db1", "10.0.0.1:3306", "boot 1", "home", "another")]).unwrap();
         assert!(verdict_of == Verdict::Fail && text.contains("unique `name`"), "{text}");
-        // Or the host was restarted just now.
+        // The host has just rebooted.
         let (verdict_of, text) = verdict(vec![agent("db1", "10.0.0.1:3306", "boot 0", "home", OURS)]).unwrap();
         assert!(verdict_of == Verdict::Warn && text.contains("previous boot"), "{text}");
-        // Or this very agent runs with what the file said before.
+        // The local agent still runs with the old configuration.
         let (verdict_of, text) = verdict(vec![agent("db1", "10.0.0.9:3306", "boot", "home", OURS)]).unwrap();
         assert!(verdict_of == Verdict::Warn && text.contains("has mysql.advertise 10.0.0.9:3306"), "{text}");
     }
@@ -439,7 +439,7 @@ mod tests {
         assert_eq!(blocked(&of(record), OURS), None, "does not answer: another rule's");
     }
 
-    /// db1 has another server, db2 ours.
+    /// db2 is the local server.
     fn adopted(primary: Option<&str>) -> Ensemble {
         let topology = serde_json::json!({
             "format": 1, "cluster": "c", "epoch": 1, "primary": primary, "since": "", "reason": "adopted", "last_writer": "db1",

@@ -1,4 +1,4 @@
-//! `check --nagios`, which answers in time whatever hangs.
+//! `check --nagios`, which responds within a time limit even if a rule hangs.
 
 use std::path::Path;
 use std::sync::mpsc;
@@ -12,15 +12,15 @@ use tokio::time::timeout;
 use super::{Report, examine};
 use crate::config::Config;
 
-/// A monitor's patience: as a rule it waits for 10 s, the start of this program included.
+/// The time limit. Monitoring systems typically allow 10 s, including process startup.
 pub const PATIENCE: Duration = Duration::from_secs(8);
 
-/// Examines for no longer than `limit`: what was found by then, and that it is not all.
+/// Runs the rules for at most `limit`. On timeout, returns the findings so far and an `unfinished` warning.
 pub async fn check_within(limit: Duration, config: &Config, path: &Path) -> Report {
     let (told, findings) = mpsc::channel();
     let (done, ended) = oneshot::channel();
     let (config, path) = (config.clone(), path.to_owned());
-    // On a thread and a runtime of its own: it looks at files itself, and a disk that hangs would hold the limit up as well.
+    // Use a separate thread and runtime: blocking file I/O on a stalled disk would also block the timer.
     thread::spawn(move || {
         let mut report = Report { told: Some(told), ..Report::default() };
         if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
@@ -44,7 +44,7 @@ mod tests {
 
     use super::*;
 
-    /// A pipe into which nobody writes is opened for ever, like a file on a disk that hangs.
+    /// Opening a FIFO without a writer blocks forever, like a file on a stalled disk.
     #[tokio::test]
     async fn a_monitor_is_told_in_time_what_was_found_by_then() {
         let folder = tempfile::tempdir().unwrap();
@@ -56,7 +56,7 @@ mod tests {
         );
         let config = crate::config::parse(&text, "agent.yaml", &|_| None).unwrap();
         let (mut limit, mut report) = (Duration::from_millis(10), Report::default());
-        // A busy machine finds nothing in so short a time.
+        // A busy machine may finish no rule within the first limit.
         while report.findings.len() < 2 {
             report = check_within(limit, &config, Path::new("agent.yaml")).await;
             limit *= 2;

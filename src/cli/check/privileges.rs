@@ -1,4 +1,4 @@
-//! The agent's account: what it may do, and what does not work without the rest.
+//! Checks the privileges of the agent's account.
 
 use super::{LIMIT, Report, Verdict};
 use crate::config::Config;
@@ -9,7 +9,7 @@ use crate::mysql::grants::{self, Grants};
 struct Need {
     /// Any of these is enough: the name has changed, or another one covers it.
     one_of: &'static [&'static str],
-    /// [`Verdict::Fail`] for what the promises need.
+    /// [`Verdict::Fail`] if a guarantee depends on the privilege.
     otherwise: Verdict,
     without: &'static str,
 }
@@ -22,7 +22,7 @@ const fn should(one_of: &'static [&'static str], without: &'static str) -> Need 
     Need { one_of, otherwise: Verdict::Warn, without }
 }
 
-/// What packaging/grants.sql grants on `*.*`, but for shutting members out ([`shutting_out`]).
+/// The global privileges in `packaging/grants.sql`, except those for eviction ([`shutting_out`]).
 const GLOBAL: &[Need] = &[
     must(&["RELOAD"], "reset replication during a promotion"),
     must(&["PROCESS"], "distinguish a semi-sync wait from a hung server"),
@@ -42,7 +42,7 @@ const GLOBAL: &[Need] = &[
     should(&["CLONE_ADMIN"], "rebuild this server with a clone"),
 ];
 
-/// The same on `heartbeat.schema`.
+/// The privileges needed on `heartbeat.schema`.
 const ON_HEARTBEAT: &[(&str, Verdict, &str)] = &[
     ("SELECT", Verdict::Fail, "read the heartbeat to measure lag"),
     ("INSERT", Verdict::Fail, "write the heartbeat"),
@@ -53,7 +53,7 @@ const ON_HEARTBEAT: &[(&str, Verdict, &str)] = &[
     ("DROP", Verdict::Warn, "drop the heartbeat schema in 'leave'"),
 ];
 
-/// What is missing, in words, and how bad that is.
+/// Returns the worst verdict and a description of each missing privilege.
 fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
     let of_performance = ("SELECT", Verdict::Fail, "find sessions that block fencing");
     let global = GLOBAL
@@ -85,7 +85,7 @@ pub(super) async fn privileges(config: &Config, line: &mut Line, report: &mut Re
     shutting_out(&grants, report);
 }
 
-/// What it takes to shut a member out by its account. Without it all works as before, and such a member stays in S.
+/// Checks the privileges for eviction. Without them, an unreachable member stays in the sync set.
 fn shutting_out(grants: &Grants, report: &mut Report) {
     let mut missing: Vec<&str> =
         ["CREATE USER", "SYSTEM_USER", "CONNECTION_ADMIN"].into_iter().filter(|name| !grants.has(name)).collect();

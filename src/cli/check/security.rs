@@ -1,4 +1,4 @@
-//! What other users of this host and of the network could read or change: modes, directories, certificates.
+//! Security rules: file permissions, directories, TLS and ACLs.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -10,14 +10,14 @@ use crate::config::{Config, SecretOrigin};
 use crate::host::private::foreign_parent;
 use crate::mysql::connect::Line;
 
-/// Everything that needs no server.
+/// Runs the rules that need no server.
 pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
     secrets(config, path, report);
     directories(config, report);
     certificates(config, report);
 }
 
-/// Files with a secret that everybody on this host can read.
+/// Warns about world-readable files that hold secrets.
 fn secrets(config: &Config, path: &Path, report: &mut Report) {
     let mysql = &config.mysql;
     let passwords = [&mysql.password, &mysql.replication.password].into_iter();
@@ -76,7 +76,7 @@ fn certificates(config: &Config, report: &mut Report) {
     }
 }
 
-/// Whether replication is as safe as the connections of the agent, and is let in at all.
+/// Checks that replication satisfies `require_secure_transport` and, with TLS, verifies the source.
 pub(super) async fn replication(config: &Config, line: &mut Line, report: &mut Report) {
     const RULE: &str = "replication-tls";
     let sql = "SELECT @@global.require_secure_transport AS required, @@global.ssl_ca AS ca, EXISTS (SELECT 1 FROM \

@@ -1,4 +1,4 @@
-//! The server's variables: what has to be set, and what a restart would bring.
+//! Checks the server's variables, both now and after a restart.
 
 use super::{LIMIT, Report, Verdict};
 use crate::config::Config;
@@ -97,7 +97,7 @@ pub(super) async fn settings(config: &Config, line: &mut Line, report: &mut Repo
     }
 }
 
-/// Plugins that are missing the agent loads, where its account may.
+/// Missing plugins are only a warning if the agent has the privilege to load them.
 async fn semi_sync(line: &mut Line, report: &mut Report, loaded: bool) {
     const RULE: &str = "semi-sync";
     if loaded {
@@ -116,7 +116,7 @@ async fn semi_sync(line: &mut Line, report: &mut Report, loaded: bool) {
     );
 }
 
-/// In `lossless` the server that takes writes waits for acknowledgements without end, and no replica gives them by itself.
+/// In `lossless` mode the primary must wait indefinitely for acknowledgements, and only the agent may enable them.
 async fn acknowledgements(line: &mut Line, report: &mut Report, writable: bool) {
     let sql = "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.global_variables \
                WHERE VARIABLE_NAME LIKE 'rpl_semi_sync_%_enabled' OR VARIABLE_NAME LIKE 'rpl_semi_sync_%_timeout'";
@@ -130,7 +130,7 @@ async fn acknowledgements(line: &mut Line, report: &mut Report, writable: bool) 
     };
     let source = value(["rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"]);
     let timeout = value(["rpl_semi_sync_source_timeout", "rpl_semi_sync_master_timeout"]);
-    // A day: whoever set less has the source go on alone when no replica answers.
+    // With a timeout below one day, assume that the source can fall back to asynchronous replication.
     let endless = timeout.parse::<u64>().is_ok_and(|ms| ms >= 24 * 3_600_000);
     if writable {
         report.should(

@@ -9,7 +9,7 @@ use crate::core::view::ServerFacts;
 use crate::host::datadir::{self, DatadirError};
 use crate::host::systemctl::{Settings, Systemctl};
 
-/// Whether the agent could start it, and what starts it otherwise.
+/// Checks that the agent can start the unit, and reports its restart policy.
 pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {
     const RULE: &str = "service-unit";
     let Some(unit) = &config.mysql.service_unit else { return };
@@ -39,14 +39,15 @@ pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {
     }
 }
 
-/// Our verbs ahead of its stops and starts, by drop-ins that no package enables. In `async` no commit waits, and neither has anything to do.
+/// Checks the `prestop` and `prestart` drop-ins, which the package does not enable. `async` mode does not need them,
+/// because no commit waits for an acknowledgement.
 fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, report: &mut Report) {
     if config.failover.durability != DurabilityMode::Lossless {
         return;
     }
     let install = |drop_in: &str| {
         let unit = unit.strip_suffix(".service").unwrap_or(unit);
-        // Without it the verb would act on the server of the default file.
+        // Without `--config`, the subcommand would act on the server in the default configuration.
         let which = match path == Path::new(DEFAULT_PATH) {
             true => String::new(),
             false => format!(" (first add '--config {}' to the command in the drop-in)", path.display()),
@@ -65,7 +66,6 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
         },
         install("mysql-ha-stop.conf"),
     );
-    // Without that it does nothing.
     if config.rejoin.rewind {
         report.should(
             "prestart",
@@ -79,13 +79,13 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
     }
 }
 
-/// Whether mysqld's lives can be told apart, without which `prestart` takes nothing back.
+/// Checks that the file system records birth times. `prestart` needs them to tell incarnations apart.
 pub(super) fn lives(config: &Config, facts: &ServerFacts, report: &mut Report) {
     let Some(files) = &facts.files else { return };
     if config.failover.durability != DurabilityMode::Lossless || !config.rejoin.rewind {
         return;
     }
-    // Any other error may be this account's, which need not be the agent's.
+    // Ignore other errors: `check` may run as a different user than the agent.
     if let Err(error @ DatadirError::NoBirthTime { .. }) = datadir::file_id(Path::new(&files.temporary)) {
         report.should(
             "birth-time",
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
     use crate::core::rewind::ServerFiles;
 
-    /// `/proc` is one on every host.
+    /// `/proc` never has birth times.
     #[test]
     fn a_file_system_without_birth_times_is_named() {
         let text = "cluster: orders\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: lossless}\n\

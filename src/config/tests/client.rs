@@ -1,4 +1,4 @@
-//! Files of hosts without a server, for verbs that ask ZooKeeper alone.
+//! Configurations without a local server, for subcommands that only need ZooKeeper.
 
 use super::super::{Config, Faults, parse_client};
 use super::LEAST;
@@ -20,7 +20,7 @@ fn two_keys_are_enough() {
 
 #[test]
 fn what_stands_there_counts() {
-    // That nothing is routed is for the router to object to.
+    // Only the router rejects having both listeners off.
     let more = "name: desk\nfailover: {durability: async}\nroute: {writes: off, reads: off}\n";
     let config = client(&format!("{TWO_KEYS}{more}")).unwrap_or_else(|faults| panic!("{faults}"));
     assert!(!config.names_server());

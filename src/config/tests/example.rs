@@ -1,4 +1,4 @@
-//! `agent.yaml.example` and the table of keys say the same.
+//! Checks that `agent.yaml.example` matches the key table.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::read;
 
 const EXAMPLE: &str = include_str!("../../../agent.yaml.example");
 
-/// Every path with its value; lists and scalars are leaves.
+/// Returns every list and scalar by its dotted path.
 fn leaves(text: &str) -> BTreeMap<String, Node> {
     fn walk(prefix: &str, node: &Node, into: &mut BTreeMap<String, Node>) {
         match node {
@@ -31,7 +31,7 @@ fn leaves(text: &str) -> BTreeMap<String, Node> {
     into
 }
 
-/// Takes the mark away from lines of the form `#key:` (and `#|key:` with `others`). Prose has a blank after its `#`.
+/// Uncomments `#key:` lines, and `#|key:` lines if `others` is set. Prose has a space after the `#`.
 fn uncommented(others: bool) -> String {
     let mut text = String::new();
     for line in EXAMPLE.lines() {
@@ -53,7 +53,7 @@ fn uncommented(others: bool) -> String {
 fn it_works_as_it_stands_and_with_everything_switched_on() {
     let plain = read(EXAMPLE).unwrap_or_else(|faults| panic!("{faults}"));
     assert_eq!(plain.cluster, "orders");
-    // The one secret of the optional part comes from a file that is not there.
+    // The example's password file does not exist here.
     let all = uncommented(false).replace("password_file: /etc/mysql-ha-agent/zookeeper.password", "password_env: SET");
     let all = read(&all).unwrap_or_else(|faults| panic!("{faults}"));
     assert_eq!(all.zookeeper.auth.unwrap().user, "mysql-ha");
@@ -87,7 +87,7 @@ fn it_shows_the_defaults_of_the_table() {
     }
 }
 
-/// The comment above a key carries `[reload]` exactly where the table says that one applies it.
+/// Exactly the reloadable keys have `[reload]` in their comment.
 #[test]
 fn it_says_which_keys_a_reload_applies() {
     let text = uncommented(true);

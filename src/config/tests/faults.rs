@@ -1,8 +1,8 @@
-//! Broken files and what is said of each: line, key, mend.
+//! Invalid files and the errors reported for them.
 
 use super::{LEAST, least_with, read};
 
-/// A file and the faults it must give: line, key, part of what is wrong, part of the mend.
+/// A file and its expected errors: line, key, problem substring and hint substring.
 struct Case {
     file: String,
     faults: Vec<(usize, &'static str, &'static str, &'static str)>,
@@ -28,7 +28,7 @@ fn check(cases: Vec<Case>) {
     }
 }
 
-// LEAST has 13 lines; what is appended begins in line 14.
+// LEAST has 13 lines, so appended text starts at line 14.
 
 #[test]
 fn unknown_and_misplaced_keys() {
@@ -181,7 +181,7 @@ fn the_timing_names_the_sum_and_the_keys() {
                 "lower zookeeper.op_timeout to 960ms or less, or raise zookeeper.session_timeout to 5800ms",
             ),
         ),
-        // Where the session timeout is left at its default, the fault stands at the key that was changed.
+        // With the default session timeout, the error points at the key that was changed.
         appended(
             "fencing:\n  budget: 6s\n",
             &[(15, "fencing.budget", "= 10.8s > session_timeout 10s", "op_timeout to 930ms")],

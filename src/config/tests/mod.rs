@@ -1,4 +1,4 @@
-//! The configuration from outside: whole files in, configurations or faults out.
+//! Tests that parse complete configuration files.
 
 mod client;
 mod example;
@@ -8,7 +8,7 @@ mod whole;
 
 use super::{Config, Faults, parse};
 
-/// The least a file must have.
+/// A minimal valid file.
 pub(super) const LEAST: &str = "\
 cluster: orders
 name: db1
@@ -25,7 +25,7 @@ failover:
   durability: lossless
 ";
 
-/// Reads `text` as `agent.yaml` with an environment that holds `SET=from-env` alone.
+/// Parses `text` as `agent.yaml`, with only `SET=from-env` in the environment.
 pub(super) fn read(text: &str) -> Result<Config, Faults> {
     parse(text, "agent.yaml", &|name| (name == "SET").then(|| "from-env".to_owned()))
 }

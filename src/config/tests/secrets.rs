@@ -1,4 +1,4 @@
-//! The three forms of a secret, and that none of them shows it.
+//! The three forms of a secret, and their masking in output.
 
 use super::super::SecretOrigin;
 use super::{least_with, read};

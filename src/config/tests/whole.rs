@@ -1,4 +1,4 @@
-//! Files that work: defaults, every section, what is shown, what a reload does.
+//! Valid files: defaults, special values, `config show` and reloads.
 
 use std::time::Duration;
 

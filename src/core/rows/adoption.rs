@@ -19,7 +19,7 @@ fn takes_writes(agent: &AgentRecord) -> bool {
     agent.server.as_ref().is_some_and(|server| server.writable)
 }
 
-/// Nothing is known of our server yet.
+/// Delays adoption until the local server is healthy and our record is published.
 pub fn not_seen_yet(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     if !not_adopted(case) || (case.healthy() && case.view.ensemble.agents.contains_key(case.me())) {
         return None;
@@ -27,7 +27,7 @@ pub fn not_seen_yet(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Unknown, Reason::Starting, "waiting for the first response from the local MySQL server"))
 }
 
-/// Two servers take writes: which one is right, no program can know.
+/// Refuses adoption if several servers are writable, since the right primary cannot be determined.
 pub fn two_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     if !not_adopted(case) {
         return None;
@@ -48,13 +48,13 @@ pub fn two_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         writable.join(", ")
     );
     let outcome = Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text.clone());
-    // Only the writable ones leave: the others have nothing to decide and go on by themselves once it is mended. And not before our record says
-    // that our server is one: the other writable one would never hear of it, and adopt itself beside ours.
+    // Only the writable servers' agents exit. The others continue once the problem is fixed. Publish that we are
+    // writable first, or the other writable server would not know and would adopt the set.
     let told = case.agent(case.me()).is_some_and(takes_writes);
     Some(if case.writable() && told { outcome.act(Action::Refuse(text)) } else { outcome })
 }
 
-/// Our server is the one that takes writes and that others follow.
+/// Adopts the replica set if this server is writable and others replicate from it.
 pub fn adopt(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if !not_adopted(case) || !case.writable() {
         return None;
@@ -72,8 +72,8 @@ pub fn adopt(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
              hint: start the replicas' agents, or run 'mysql-ha-agent bootstrap' for a new cluster";
         return Some(Outcome::wait(Role::Unknown, Reason::NothingFollows, text));
     }
-    // Replicas that are connected belong to the cluster: their agents get one session timeout to appear, so that
-    // the first record is complete; one that comes later joins then.
+    // Give the agents of connected replicas one session timeout to appear, so that the first `topology` is complete.
+    // Later ones join afterwards.
     let (since, granted) = case.connected()?;
     let known = |uuid: &String| {
         followers.iter().any(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid))
@@ -99,7 +99,7 @@ fn adoption_ops(case: &Case<'_>, reason: Reason) -> Option<Vec<Op>> {
     let topology = changes::adopted(case, reason)?;
     let lease = own_lease(case, topology.epoch, true)?;
     let mut ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology.clone())))];
-    // Of a running cluster whose `topology` somebody deleted.
+    // We still hold `master` if someone deleted the `topology` of a running cluster.
     ops.extend(case.own_master().map(|master| Op::Delete(Path::Master, master.version)));
     ops.push(Op::Create(Path::Master, Record::Master(own_master(case, topology.epoch)?)));
     ops.push(write_lease(case, lease));
@@ -112,7 +112,7 @@ pub fn own_master(case: &Case<'_>, epoch: u64) -> Option<Master> {
     Some(master_of(&case.view.own, epoch, case.facts()?.server_uuid.clone()))
 }
 
-/// The same with a `server_uuid` given.
+/// Returns our `master` node with an explicit `server_uuid`.
 pub(super) fn master_of(own: &Own, epoch: u64, server_uuid: String) -> Master {
     Master {
         name: own.name.clone(),
@@ -124,8 +124,8 @@ pub(super) fn master_of(own: &Own, epoch: u64, server_uuid: String) -> Master {
     }
 }
 
-/// The lease that stands there, renewed: with the length that our session was granted. A process that was started with another
-/// `session_timeout` renews by that one, and the others would take a lease of the old length for lost before.
+/// Returns the renewed lease, with our session's granted timeout as its TTL unless paused. `session_timeout` may have
+/// changed across a restart, and the old TTL could then expire between renewals.
 #[must_use]
 pub(super) fn next_lease(case: &Case<'_>) -> Option<Lease> {
     let (_, granted) = case.connected()?;
@@ -134,7 +134,7 @@ pub(super) fn next_lease(case: &Case<'_>) -> Option<Lease> {
     Some(Lease { sequence: lease.sequence + 1, ttl_ms, ..lease.clone() })
 }
 
-/// The first record of a lease of ours. `watermark` is all we hold: a later candidate must hold it too.
+/// Returns a new lease for this server. The watermark is our executed set, which later candidates must have.
 #[must_use]
 pub fn own_lease(case: &Case<'_>, epoch: u64, opened: bool) -> Option<Lease> {
     let (_, granted) = case.connected()?;
@@ -148,12 +148,12 @@ pub fn own_lease(case: &Case<'_>, epoch: u64, opened: bool) -> Option<Lease> {
         watermark: case.facts()?.executed.clone(),
         released: false,
         paused: None,
-        // The keeper of the lease marks what it sends.
+        // The lease keeper sets this when it sends the record.
         sent: None,
     })
 }
 
-/// Replaces exactly the version of `lease` that this case has seen.
+/// Returns a write that replaces only the observed version of `lease`, or creates the node.
 #[must_use]
 pub fn write_lease(case: &Case<'_>, lease: Lease) -> Op {
     match case.lease_node() {
@@ -162,7 +162,7 @@ pub fn write_lease(case: &Case<'_>, lease: Lease) -> Op {
     }
 }
 
-/// A replica before adoption, or a set without any writable server.
+/// Waits for the agent of a writable server to adopt the replica set.
 pub fn wait_for_adoption(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     if !not_adopted(case) {
         return None;
@@ -176,7 +176,7 @@ pub fn wait_for_adoption(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         None => Outcome::wait(
             Role::Unknown,
             Reason::NoWritableServer,
-            // Not by hand: a server that was under our care before would be closed again at once (S4, and the guard).
+            // Do not suggest enabling writes manually: S4 or the guard would fence a previously managed server.
             "no server with an agent is writable; nothing was changed; \
              hint: start the primary's agent, or run 'mysql-ha-agent bootstrap' on the intended primary",
         ),

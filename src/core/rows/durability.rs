@@ -1,10 +1,10 @@
-//! What protects acknowledged writes in `lossless`: the recorded sync set S, and semi-sync kept in step with it.
+//! Maintains the sync set in `lossless` mode, and keeps semi-sync consistent with it.
 //!
 //! **The sync set S always contains every server that can acknowledge.** The hazards and their rules:
 //!
-//! - A replica acknowledges before it is recorded; its vote is not asked for, and the write it alone holds is lost. → The
-//!   primary records S ∪ {r} first ([`crate::core::changes`]); r switches its semi-sync on only when it sees itself recorded,
-//!   in a live session ([`acknowledge`]).
+//! - A replica r acknowledges before it is recorded, so an election could miss a write that only r has. → The primary
+//!   records r first ([`crate::core::changes`]). r enables semi-sync only after it sees that in a live session
+//!   ([`acknowledge`]).
 //! - r decides to enable semi-sync while the primary removes it (`docs/hazards.md#18-stale-membership`). → r first
 //!   publishes `acknowledges: true`, and acts only on a `topology` read after that. The removal checks the version of
 //!   `agents/r` that says `false`. Whichever comes later fails.
@@ -16,17 +16,16 @@
 //!   removal waits until a heartbeat *sent after* the confirmation is acknowledged. The members that acknowledge it
 //!   have everything before it, and the smaller quorum includes one of them. The heartbeat's watermark becomes the
 //!   floor.
-//! - A member whose agent is gone confirms nothing: it stays in S, unless it has a replication account of its own and is shut out
-//!   by it ([`super::shut_out`]).
+//! - A member without an agent cannot confirm. → It stays in S, unless it has a dedicated replication account and is
+//!   evicted ([`super::shut_out`]).
 //! - A member's host crashes, loses acknowledged transactions, and votes without them
 //!   (`docs/hazards.md#7-relay-log-loss`). → S records each member's incarnation, and a vote from another one does not
 //!   count. The primary records a new incarnation once a later heartbeat is acknowledged and the member has received
 //!   everything before it ([`count_anew`]). Each acknowledged write is then on k members whose votes count. Earlier
 //!   writes are on the members that acknowledged the heartbeat, and the old incarnation cannot have acknowledged later
 //!   ones.
-//! - The end of being degraded is recorded, the answer does not come, acknowledgements are missing again, and nobody is
-//!   waited for; then the record lands: not degraded, and acknowledged writes are here alone. → What says *degraded* is replaced
-//!   by the same before waiting ends, so that nothing older can land ([`degrade`]).
+//! - A delayed write clears `degraded` after semi-sync was disabled again, so unreplicated commits look protected. →
+//!   The primary rewrites `topology` before it disables semi-sync, which makes older writes fail ([`degrade`]).
 //! - Source-side semi-sync is off, has timed out, or has too low an ack count (`docs/hazards.md#9-semi-sync-fallback`).
 //!   → Every probe checks it. If it cannot be enforced, the cluster is recorded as degraded, which prevents automatic
 //!   promotion.
@@ -49,14 +48,14 @@ use crate::core::time::Moment;
 use crate::core::unmanaged::member_acks;
 use crate::core::view::{self, IoThread};
 
-/// How long a failed action rests before it is tried again.
+/// Delay before a failed action is retried.
 const RETRY: Duration = Duration::from_secs(5);
-/// How long the first marker may take to be acknowledged before another follows; each later one twice as long.
+/// Initial delay before an unacknowledged marker is repeated. It doubles each time.
 const MARKED_AGAIN: Duration = Duration::from_secs(3);
-/// Between two markers at the most.
+/// Maximum delay between markers.
 const MARKED_AT_LEAST: Duration = Duration::from_secs(300);
 
-/// As the primary that takes writes.
+/// Returns `topology` if this server is the healthy, writable primary with a valid lease.
 pub(super) fn writing<'a>(case: &Case<'a>) -> Option<&'a view::Seen<Topology>> {
     case.own_master()?;
     let topology = case.topology()?;
@@ -64,24 +63,24 @@ pub(super) fn writing<'a>(case: &Case<'a>) -> Option<&'a view::Seen<Topology>> {
     (named && case.leased() && case.writable() && case.healthy()).then_some(topology)
 }
 
-/// The same in `lossless`.
+/// Like `writing`, but only in `lossless` mode.
 pub(super) fn primary<'a>(case: &Case<'a>) -> Option<&'a view::Seen<Topology>> {
     writing(case).filter(|topology| topology.record.durability.mode == DurabilityMode::Lossless)
 }
 
 pub(super) fn rested(case: &Case<'_>) -> bool {
-    // Markers fail for the same reason as what is to be mended here.
+    // A failed marker is a symptom of the problem, so it must not delay the fix.
     let failure = case.view.server.failure.as_ref().filter(|failure| failure.kind != MysqlKind::CommitMarker);
     failure.is_none_or(|failure| case.now.since(failure.at) > RETRY)
 }
 
-/// The agent of a member that follows us.
+/// Returns a member's record if it replicates from this server.
 pub(super) fn follower<'a>(case: &Case<'a>, name: &str) -> Option<&'a AgentRecord> {
     let facts = case.facts()?;
     case.agent(name).filter(|agent| changes::follows(agent, &facts.server_uuid))
 }
 
-/// Whether a member acknowledges as it should: it follows, and its agent says so.
+/// Returns true if a member replicates from this server and reports that it acknowledges.
 fn counts(case: &Case<'_>, name: &str) -> bool {
     follower(case, name)
         .filter(|agent| changes::receives(agent))
@@ -89,12 +88,12 @@ fn counts(case: &Case<'_>, name: &str) -> bool {
         .is_some_and(|server| server.acknowledging)
 }
 
-/// The members of S that acknowledge as they should.
+/// Returns the sync set members that currently acknowledge.
 pub(super) fn able<'a>(case: &'a Case<'_>, durability: &'a Durability) -> impl Iterator<Item = &'a String> {
     durability.sync.iter().filter(|name| counts(case, name))
 }
 
-/// Counts acknowledgements that came and that are missing.
+/// Updates the counters of received and missed acknowledgements.
 pub fn count(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
@@ -113,7 +112,7 @@ pub fn count(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     None
 }
 
-/// Too many acknowledgements in a row are missing: recorded first, and only then is nobody waited for any more.
+/// Degrades after too many consecutive missed acknowledgements. Records that before disabling semi-sync.
 pub fn degrade(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
@@ -141,13 +140,14 @@ pub fn degrade(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     );
     let next = Durability { degraded: true, ..durability.clone() };
     let note = incident(case, Reason::Degraded, case.me(), text.clone());
-    // With the incident in one: the counters go on until that stands, and a refused write is tried again at once.
+    // Write both atomically. The counters persist until that succeeds, so a failed write is retried at once.
     Some(record(topology, next, vec![note], text))
 }
 
-/// Before commits that waited wait for nobody any more. A record of ours that ends being degraded may be on its way, its answer
-/// lost: it would land beside commits that are acknowledged by nobody (found by simulation). So what says *degraded* is replaced
-/// by the same first, which makes any such fail. None: that has been done.
+/// Rewrites the degraded `topology` before semi-sync is disabled. Returns `None` once that is done.
+///
+/// An earlier write that clears `degraded` may still be in flight, and could apply after commits stop waiting. The new
+/// version makes that write fail.
 pub fn certainly_degraded(memory: &mut Memory, topology: &view::Seen<Topology>) -> Option<Outcome> {
     let version = topology.version;
     if memory.degraded_over.is_some_and(|over| over < version) && memory.restored_over < Some(version) {
@@ -169,7 +169,7 @@ pub fn mark(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return None;
     }
     if case.view.server.unacknowledged.is_none() {
-        // Whatever is committed from here on is a marker by itself.
+        // Any later commit acts as a marker.
         let needless = Marker { at: case.now, sent: true, before: 0 };
         memory.marked = able(case, durability).map(|name| (name.clone(), needless)).collect();
         return None;
@@ -178,7 +178,7 @@ pub fn mark(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         let pause = (MARKED_AGAIN * 2_u32.saturating_pow(marker.before)).min(MARKED_AT_LEAST);
         case.now.since(marker.at) >= pause
     };
-    // While too few acknowledge none can succeed, and each would leave a session that waits, until no connection is left.
+    // With too few replicas, each marker would block a session until the connections ran out.
     let enough = durability.is_enough(able(case, durability).count());
     let due = |name: &&String| memory.marked.get(*name).is_none_or(|marker| !marker.sent || (enough && vain(marker)));
     let name = able(case, durability).find(due)?;
@@ -188,7 +188,7 @@ pub fn mark(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let asked = *marker;
     if case.view.server.came_of(MysqlKind::CommitMarker, asked.at).is_some() {
-        // One serves all who were known to acknowledge when it was asked for.
+        // One marker covers every member that was acknowledging when it was requested.
         let sent = Marker { at: case.now, sent: true, ..asked };
         let served = |name: &&String| memory.marked.get(*name).is_some_and(|marker| marker.at <= asked.at);
         let served: Vec<String> = able(case, durability).filter(served).cloned().collect();
@@ -199,7 +199,7 @@ pub fn mark(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Primary, Reason::Blocked, text).mysql(MysqlAction::CommitMarker))
 }
 
-/// The next record with this durability.
+/// Writes `durability` to `topology`, in one transaction with `checks`.
 pub(super) fn record(
     topology: &view::Seen<Topology>,
     durability: Durability,
@@ -211,7 +211,7 @@ pub(super) fn record(
     Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Members, checks)
 }
 
-/// Commits do not wait as the record says, or as it is about to say.
+/// Reconfigures semi-sync if it does not match the recorded ack count, or a pending increase.
 pub fn keep_waiting(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
@@ -223,11 +223,11 @@ pub fn keep_waiting(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::AwaitAcknowledgements { count }))
 }
 
-/// Since when commits certainly wait for `count` acknowledgements (0: for none); before that, what is to be done, if anything.
+/// Returns since when commits have certainly waited for `count` acknowledgements (0 means semi-sync is off). Until
+/// then, returns the next action, if any, as the error.
 ///
-/// A reading alone says too little: an action that sets another number may be on its way, asked for under an earlier
-/// record or an earlier file. The lane does one thing at a time, so an action asked for now comes after it; what is read
-/// after it has come back holds until this agent asks for something else.
+/// A probe alone is not proof, because an earlier action that sets another count may be pending. The executor is
+/// serial, so a probe taken after a new action completes stays valid until we request another count.
 pub(super) fn settled(case: &Case<'_>, memory: &mut Memory, count: u32) -> Result<Moment, Option<MysqlAction>> {
     let Some((facts, read)) = &case.view.server.facts else { return Err(None) };
     let count = memory.unmanaged.ack_count(count);
@@ -260,7 +260,7 @@ pub(super) fn acknowledged_since<'a>(case: &Case<'a>, since: Moment, count: u32)
     (beat.sent > since && acknowledged).then_some(&beat.executed)
 }
 
-/// Why this primary is degraded, in words; none where it is not.
+/// Describes why this primary is degraded, if it is.
 #[must_use]
 pub fn note(case: &Case<'_>) -> Option<String> {
     let topology = primary(case)?;
@@ -280,8 +280,7 @@ pub fn note(case: &Case<'_>) -> Option<String> {
     })
 }
 
-/// Degraded (since adoption, or since acknowledgements were missing): switched on again once enough members acknowledge,
-/// and recorded once a heartbeat has been acknowledged under it.
+/// Enables semi-sync once enough members acknowledge. Clears `degraded` after a later heartbeat is acknowledged.
 pub fn restore(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
@@ -307,20 +306,20 @@ pub fn restore(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(record(topology, next, Vec::new(), "semi-sync is working; no longer degraded".to_owned()).urgent())
 }
 
-/// Asks a member that cannot be counted on for longer than T, or that stands in our room ([`rooms`]), to leave S, or takes
-/// that back, where enough others are left.
+/// Marks a member as `retiring` if enough others remain, and unmarks it if it recovers. A member retires if it has not
+/// acknowledged for a lease TTL, lacks filtered data, or is in our zone ([`rooms`]).
 pub fn retire(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
     let (_, granted) = case.connected()?;
     let elsewhere = rooms::enough_elsewhere(case, memory);
     let left_out = |name: &str| elsewhere && case.in_our_room(name);
-    // One that follows and receives nothing would be asked and taken back in turn for ever (found by a live test).
-    // Where its account is locked here it cannot receive before it counts again: then it is let in.
+    // Require actual receiving, or a disconnected member would flap in and out of `retiring`. An evicted member is
+    // exempt, because its account is unlocked only after it counts again.
     let locked = |name: &str| durability.is_locked_at(name, case.me());
     let receives = |name: &str| follower(case, name).is_some_and(|agent| locked(name) || changes::receives(agent));
-    // Also while degraded: otherwise nobody would be left to be restored with.
-    // What it acknowledges cannot be had from it whole (`fitness`).
+    // A filtered replica cannot supply all that it acknowledged (`fitness`). Others may return even while degraded,
+    // since restoring semi-sync needs them.
     let lacks_data = |name: &str| case.agent(name).is_some_and(fitness::lacks_data);
     let comes_back =
         |name: &&String| receives(name) && !left_out(name) && !lacks_data(name) && changes::holds_only_ours(case, name);
@@ -363,7 +362,7 @@ pub fn retire(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(record(topology, next, Vec::new(), text))
 }
 
-/// A retiring member that certainly acknowledges nothing more, with a heartbeat acknowledged by the others since.
+/// Removes a retiring member once it has stopped acknowledging and the others have acknowledged a later heartbeat.
 pub fn remove(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
@@ -375,7 +374,7 @@ pub fn remove(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         memory.confirmed = None;
         return None;
     };
-    // From when this process saw it on, in whichever version of its record: each one that says so will do for the check.
+    // Count from the first confirmation we saw. Any record version that still confirms is valid for the check.
     let since = match &memory.confirmed {
         Some((who, since)) if who == name => *since,
         _ => case.now,
@@ -393,8 +392,8 @@ pub fn remove(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(record(topology, next, checks, format!("{name} has left the sync set")))
 }
 
-/// A member of S lives anew and may have lost what it had acknowledged: it is counted on again once it has received what we had
-/// executed when a heartbeat was sent *after* that was known here, and acknowledged.
+/// Records a sync set member's new incarnation, which may have lost acknowledged writes. The member must first receive
+/// everything before an acknowledged heartbeat sent *after* we saw that incarnation.
 pub fn count_anew(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
@@ -423,7 +422,7 @@ pub fn count_anew(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(record(topology, next, checks, text))
 }
 
-/// The replica's part: acknowledges exactly while it is recorded, and only after having said so.
+/// Keeps replica-side semi-sync on exactly while this server is in the sync set. Publishes the intent before enabling.
 pub fn acknowledge(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let on = to_switch(case)?;
     if on && !said_so(case) {
@@ -437,13 +436,13 @@ pub fn acknowledge(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::Following, text).mysql(MysqlAction::Acknowledge { on }))
 }
 
-/// The same, ahead of all that a replica may have to wait for: whoever is to leave S leaves it whatever else is wrong with it. One that
-/// had diverged, or whose applier had stopped, went on acknowledging, stayed in S for good and voted for nobody (seen on real servers).
+/// Disables replica-side semi-sync, ahead of the rules that make a replica wait. Otherwise a diverged or broken replica
+/// would keep acknowledging and stay in the sync set without ever voting.
 pub fn acknowledge_no_more(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if to_switch(case)? { None } else { acknowledge(case, memory) }
 }
 
-/// To what semi-sync's replica side is to be switched; none where it is as it should be, or somebody else's.
+/// Returns the required replica-side semi-sync setting, or `None` if the agent should leave it unchanged.
 fn to_switch(case: &Case<'_>) -> Option<bool> {
     let master = case.others_master()?;
     let topology = &case.topology()?.record;
@@ -455,16 +454,16 @@ fn to_switch(case: &Case<'_>) -> Option<bool> {
     }
     let lossless = topology.durability.mode == DurabilityMode::Lossless;
     let on = lossless && may(case);
-    // An IO thread that finds no plugin there acknowledges nothing, and would be started again and again.
+    // Without the source plugin, semi-sync never activates and we would restart the IO thread endlessly.
     if on && case.agent(&master.record.name).is_some_and(fitness::waits_for_nobody) {
         return None;
     }
     let as_it_should = match on {
-        // Connecting: the status is off until the source has let it in.
+        // The status stays off until the IO thread has connected.
         true => channel.io != IoThread::Yes || (replica.enabled && replica.active),
         false => !replica.enabled && !replica.active,
     };
-    // In `async` the replica's side is the operator's: nothing waits for it.
+    // In `async` mode no commit waits, so the setting is left to the operator.
     (!as_it_should && lossless && rested(case)).then_some(on)
 }
 
@@ -478,7 +477,8 @@ pub fn may(case: &Case<'_>) -> bool {
     durability.is_some_and(|durability| durability.counts_on(case.me()) && shut_out::covered(case, durability))
 }
 
-/// Our own record, as ZooKeeper has it, says that we acknowledge: then the `topology` beside it in the view is no older.
+/// Returns true if our record in ZooKeeper says that we acknowledge. The `topology` in the same snapshot is at least as
+/// recent.
 #[must_use]
 pub fn said_so(case: &Case<'_>) -> bool {
     case.agent(case.me())

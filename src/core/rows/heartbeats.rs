@@ -1,22 +1,28 @@
-//! Heartbeats that our server alone holds: the primary gets them, and it is back by itself.
+//! Copies errant heartbeats to the primary, so that this server can rejoin automatically.
 //!
 //! This is common after a network failure. A heartbeat waits for an acknowledgement, the fence has to kill mysqld, and
 //! crash recovery commits the heartbeat. It contains no client data, so our agent commits it on the new primary under
 //! the same GTID, and it replicates from there. The hazards and their rules:
 //!
-//! | hazard | rule |
-//! | --- | --- |
-//! | a client's transaction stands among them | all or none: each was found in the binary log and changes rows of the heartbeat's table alone ([`crate::binlog`]) |
-//! | the empty transaction that a replication filter leaves in the place of a client's | is no heartbeat: another server may hold the real one |
-//! | the set is that of an earlier look | it is judged and given exactly as it was found last on a server that is read-only, and compared anew before it follows |
-//! | another becomes the primary meanwhile | the old one is read-only and refuses, or has committed it as any transaction, with or without an acknowledgement: then it is among what *that* server holds when it returns, and is given again. What the next one has already is passed over by its number |
-//! | the transaction brought the row of its server into being (its first heartbeat ever): left out elsewhere, the next change of that row would stop every replica (1032) | it is given with the rows as they stand here, not empty |
-//! | the present primary numbered it, and lacks it (it has lost what it had) | it may give that number to a client at this moment: left to an operator |
-//! | `prestart` takes it back while it is being given | it is fetched from the primary like any other |
-//! | a replica holds the same number with the real heartbeat | it passes ours over; the row differs until that server writes it again, and is found by its key |
-//! | the primary's commits wait for an acknowledgement, where there is no other replica for ours | so does this one. It stands in the primary's binary log by then, and counts as had there: our server follows, joins the sync set, and is the one that acknowledges it |
-//! | the primary dies a moment after it has got them, and before it has published what it holds | the replica that has them from there would take them for its own, and with it the only voter would take no part: they are published here before they are given |
-//! | a rebuild was asked for by hand | it goes ahead |
+//! - The set may include a client transaction. Nothing is copied unless every transaction is found in the binlog and
+//!   changes only the heartbeat table ([`crate::binlog`]).
+//! - An empty transaction left by a replication filter is not a heartbeat. Another server may have the real one.
+//! - The set may be stale. We copy exactly the set last found on the read-only server, and compare again before
+//!   replication starts.
+//! - The primary may change. It then either refuses the write as read-only, or has committed it and copies it in turn
+//!   when it rejoins. The next primary skips GTIDs that it already has.
+//! - A server's first heartbeat inserts its row. Without that row, the next update would stop every replica (error
+//!   1032). We therefore copy the current rows rather than an empty transaction.
+//! - A GTID with the current primary's UUID means that the primary lost data and could reuse the GTID at any time. This
+//!   is left to an operator.
+//! - If `prestart` rewinds a heartbeat that is being copied, it replicates back from the primary.
+//! - A replica that has the original heartbeat skips the copy. Its row differs until the next update, which finds the
+//!   row by key.
+//! - With no other replica, the copy blocks on semi-sync. It is in the primary's binlog by then, which counts as
+//!   present. This server then replicates, joins the sync set and acknowledges it.
+//! - The primary may die before it publishes the copied GTIDs. A replica that has them would consider them errant and
+//!   not vote. We therefore publish them before copying.
+//! - A manually requested clone takes precedence.
 
 use std::time::Duration;
 
@@ -28,15 +34,15 @@ use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{Master, Role};
 
-/// One hangs at a time; in `async`, those of a session timeout come together. More than that is no accident of an end.
+/// Maximum number to copy. A crash leaves one errant heartbeat, or a session timeout's worth in `async` mode.
 const MOST: u64 = 100;
-/// How long it rests where it has failed. In a set of two the primary's writes wait for this server, and what it gives with them: the next
-/// try finds that there, sends nothing twice, and the server can follow.
+/// Delay before a retry. In a two-node cluster the first attempt blocks on this server's acknowledgement. The retry
+/// finds the GTIDs present and sends nothing, so replication can start.
 const AGAIN: Duration = Duration::from_secs(1);
-/// How long `rejoin` waits for what the binary log tells.
+/// How long `rejoin` waits for the binlog scan.
 const EXAMINED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Gives them to the primary.
+/// Copies errant heartbeats to the primary.
 pub fn give(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = replica::primary(case)?;
     let server = &case.view.server;
@@ -52,7 +58,7 @@ pub fn give(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let failure = server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::GiveHeartbeats);
     if let Some(failure) = failure.filter(|failure| case.now.since(failure.at) < AGAIN) {
         let text = format!("cannot copy {what}, retrying: {}", failure.why);
-        // `rejoin` tells it and ends.
+        // Let a pending `rejoin` request report the failure and finish.
         return server.rejoin.is_none().then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));
     }
     let published = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
@@ -68,7 +74,7 @@ pub fn give(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     })
 }
 
-/// Whether what our server alone holds is heartbeats, and can be given to the primary.
+/// Returns true if all errant transactions are heartbeats that can be copied to the primary.
 pub(in crate::core) fn holds_nothing_else(case: &Case<'_>) -> bool {
     let server = &case.view.server;
     let errant = &server.errant;
@@ -85,7 +91,7 @@ fn action(primary: &Master, case: &Case<'_>) -> MysqlAction {
     }
 }
 
-/// `rejoin` would be told that it has failed, a moment before it is known that nothing stands in its way.
+/// Makes `rejoin` wait for the binlog scan, which may show that the errant transactions are only heartbeats.
 fn awaited(case: &Case<'_>) -> Option<Outcome> {
     let server = &case.view.server;
     if server.rejoin.is_none() || server.examined.as_ref().is_some_and(|examined| examined.extra == server.errant) {

@@ -24,15 +24,15 @@ use crate::core::records::{DurabilityMode, Role, Vote};
 use crate::core::time::Moment;
 use crate::core::view::{Channel, IoThread};
 
-/// How long the leader waits for votes it does not need for safety, so that the most advanced is known.
+/// How long the leader waits for votes beyond the quorum, to find the most advanced candidate.
 const VOTE_PATIENCE: Duration = Duration::from_millis(500);
 
-/// An applier that finishes nothing for so long is looked after: somebody may hold what it waits for.
+/// An applier that commits nothing for this long may be blocked by a lock.
 const STANDS_STILL: Duration = Duration::from_secs(2);
-/// Between two starts of an applier that stops with an error.
+/// Minimum interval between restarts of a failing applier.
 const START_AGAIN: Duration = Duration::from_secs(5);
 
-/// We lead: are the votes enough, and is anything missing that was acknowledged?
+/// Makes the leader wait until it has a quorum and the votes cover all acknowledged transactions.
 pub fn quorum(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let race = enter(case, memory, cause)?;
@@ -72,10 +72,10 @@ pub fn quorum(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     too_far_behind(case, race, &counted, mode)
 }
 
-/// `async`: an older replica is not promoted automatically. Lag that is unknown is not zero.
+/// In `async` mode, blocks automatic promotion if the lag is unknown or exceeds `failover.max_lag`.
 ///
-/// What the others have more is fetched and applied first (rows R12, R13): a leader that stayed behind while the last
-/// writer, back with everything, had a higher lock would be waited for for ever (found by simulation).
+/// The leader catches up first (R12, R13). Otherwise it would permanently block a returning last writer that has
+/// everything but voted later.
 fn too_far_behind(case: &Case<'_>, race: &Race, counted: &[Lock<'_>], mode: DurabilityMode) -> Option<Outcome> {
     if mode == DurabilityMode::Lossless || consent::told(case).is_some() {
         return None;
@@ -85,7 +85,7 @@ fn too_far_behind(case: &Case<'_>, race: &Race, counted: &[Lock<'_>], mode: Dura
         return None;
     }
     let own = &case.view.own;
-    // Published not longer ago than a renewal: who has all of it is not behind, whatever the heartbeat's age says.
+    // The watermark is at most one renewal old. Having it outweighs the heartbeat's age.
     let watermark = case.lease_node().map(|lease| &lease.record.watermark)?;
     if !watermark.is_empty() && race.received.contains(watermark) {
         return None;
@@ -111,7 +111,8 @@ fn too_far_behind(case: &Case<'_>, race: &Race, counted: &[Lock<'_>], mode: Dura
     }
 }
 
-/// A broken applier cannot catch up: another candidate goes on. If all are broken, nobody gains by it: not more often than each [`ASK_AGAIN`].
+/// Yields if another candidate is ahead or this server cannot catch up. If none can, each yields at most once per
+/// [`ASK_AGAIN`].
 pub fn give_way(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let last_received = memory.growth.grew().unwrap_or(Moment(0));
@@ -149,7 +150,7 @@ pub fn give_way(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if !has_given_way(case, race, &counted) && rivals(case, &counted).next().is_some() {
         return gives_way(case, memory, reason, &why);
     }
-    // Out of time with nobody better: it goes on without a limit and says so. A broken applier cannot.
+    // With no alternative, a working applier continues past the timeout.
     broken.then(|| Outcome::wait(Role::Replica, reason, format!("{why}; no other candidate can take over")).urgent())
 }
 
@@ -175,7 +176,7 @@ fn next_superset<'a>(case: &Case<'_>, race: &mut Race, counted: &[Lock<'a>]) -> 
     found
 }
 
-/// Returns true if the IO thread runs for a fetch that we, as the leader, still need. Otherwise row R7 stops it.
+/// Returns true if the IO thread runs for a fetch that we, as the leader, still need. Otherwise rule R7 stops it.
 ///
 /// MySQL resumes only at transaction boundaries, so stopping the thread discards the transaction in transit. Our vote
 /// stays valid meanwhile: the source is a read-only voter, and we acknowledge nothing.
@@ -193,16 +194,17 @@ pub(super) fn is_fetching(case: &Case<'_>, race: &Race) -> bool {
     needed().unwrap_or(false)
 }
 
-/// Another candidate that has much less to do before it can take writes, and how much there is here. The delay by rank is short, and a server that
-/// has just returned may vote first: it would fetch and apply what the other has had for long, while nobody takes writes (40 s and more, seen with a
-/// primary killed again and again under 500 writes a second). It has everything that we have: else it would have to get that from us, while we apply it.
-/// Whom an operator has named leads all the same.
+/// Returns a candidate with a much smaller backlog, and the size of ours. An operator's chosen target never yields.
+///
+/// The rank delay is short, so a server that just returned can vote first. Its catch-up has extended outages by 40 s or
+/// more (repeated primary crashes at 500 writes/s). The other candidate must have all our transactions, or it would
+/// still wait for our applier.
 fn far_ahead(case: &Case<'_>, counted: &[Lock<'_>]) -> Option<(String, u64)> {
     let facts = case.facts().filter(|_| consent::told(case).is_none())?;
     let all = election::received(counted).union(&facts.received());
     let ours = all.subtract(&facts.executed).count();
     let theirs = |name: &str| Some(all.subtract(&case.agent(name)?.server.as_ref()?.executed).count());
-    // What the other has published is a moment old: it has less to do than that says.
+    // The published set is slightly stale, so it can only overstate the other's backlog.
     let required = facts.received().subtract(&no_ops::known(case));
     let whole = |vote: &Vote| vote.received.contains(&required);
     let less = |vote: &Vote| theirs(&vote.name).is_some_and(|theirs| theirs + fitness::FAR < ours);
@@ -210,29 +212,29 @@ fn far_ahead(case: &Case<'_>, counted: &[Lock<'_>]) -> Option<(String, u64)> {
     Some((other.name.clone(), ours))
 }
 
-/// A lock that was not given in time, a disk that was full: beside a primary row F12 would have started it again by now. Tried now and then, and at
-/// once by whoever has led since `led`.
+/// Returns true if a failed applier should be restarted: periodically, and at once after taking the lead at `led`. The
+/// error may be transient (lock timeout, full disk), and rule F12 only retries when there is a primary.
 pub(super) fn starts_again(case: &Case<'_>, channel: &Channel, led: Option<Moment>) -> bool {
     let lately = (case.now - START_AGAIN).max(led.unwrap_or(Moment(0)));
     !data_differ(channel) && !started_since(case, lately)
 }
 
-/// Our server's applier was started, or could not be, at `since` or later. `came_of` alone forgets it with the next action.
+/// Returns true if an applier start was attempted since `since`. `came_of` alone covers only the last action.
 fn started_since(case: &Case<'_>, since: Moment) -> bool {
     let server = &case.view.server;
     server.applier_started.is_some_and(|at| at >= since) || server.came_of(MysqlKind::StartApplier, since).is_some()
 }
 
-/// Our applier has finished nothing for a while. A report that has read the table which an ALTER waits for, a backup's read lock: nobody would end
-/// them, and writes would wait for them. Starting it does.
+/// Returns true if the applier has stalled, for example on a report's metadata lock or a backup's read lock.
+/// `StartApplier` kills such blockers, which would otherwise delay the failover indefinitely.
 pub(super) fn held_up(case: &Case<'_>, memory: &Memory) -> bool {
     memory.progress.stands_still(STANDS_STILL) && !started_since(case, case.now - STANDS_STILL)
 }
 
-/// What another has received more cannot be had from it: as a rule its binary logs of that time are gone, since it was cloned or has
-/// purged them, and trying again helps nobody (found by chaos on real servers: a replica whose clone had failed half way led with
-/// nothing at all, and for ever). Who has everything itself takes over: each such step brings it nearer to the head of the queue.
-/// Where nobody has everything the others may try, once; then fetching goes on.
+/// Yields after a failed fetch. Usually the source's binlogs are gone after a clone or purge, so retrying is futile.
+///
+/// If another candidate has everything, always yield, which moves it up the queue. Otherwise let the others try once,
+/// then resume fetching.
 fn cannot_fetch(case: &Case<'_>, memory: &mut Memory, counted: &[Lock<'_>]) -> Option<Outcome> {
     let race = memory.race.as_mut()?;
     let all = election::received(counted);
@@ -253,7 +255,7 @@ fn own_lock(case: &Case<'_>) -> Option<i64> {
     case.own_locks().last().map(|(sequence, _)| sequence)
 }
 
-/// Goes to the end of the queue, and remembers it ([`has_given_way`]).
+/// Moves our vote to the back of the queue and records that ([`has_given_way`]).
 fn gives_way(case: &Case<'_>, memory: &mut Memory, reason: Reason, why: &str) -> Option<Outcome> {
     let (counted, _) = counted(case)?;
     let race = memory.race.as_mut()?;
@@ -262,19 +264,19 @@ fn gives_way(case: &Case<'_>, memory: &mut Memory, reason: Reason, why: &str) ->
     to_the_end(case, memory, reason, why)
 }
 
-/// Not for ever: whoever leads instead may be restarted and vote anew behind us, or refuse. Were that forgotten, a server that cannot lead would keep
-/// the one that can from it until a person came. Where none can at once they take turns, each with as long to get on.
+/// Returns true if we yielded recently and the number of candidates has not grown since.
 ///
-/// Nor where another has come since: it may be the one that can, and would wait for the turns of all that cannot. So each steps back at once, and not
-/// again for as many.
+/// This must expire, because the next leader may refuse, or restart and vote behind us. We would then block it
+/// indefinitely. If no candidate can finish at once, they take equal turns. A new candidate may be the one that can, so
+/// each leader yields again immediately, once.
 fn has_given_way(case: &Case<'_>, race: &Race, counted: &[Lock<'_>]) -> bool {
     let turn = |at: Moment| at.max(race.led.unwrap_or(at)) + ASK_AGAIN;
     let lately = race.requeued.is_some_and(|(lock, at)| Some(lock) != own_lock(case) && case.now < turn(at));
     lately && rivals(case, counted).count() <= race.rivals
 }
 
-/// Withdraws and votes anew, after all others. At once: between the two another, which then leads, could claim without what this server alone has
-/// received and `async` does not wait for.
+/// Moves our vote to the back of the queue atomically. In `async` mode, a gap would let the next leader claim without
+/// the transactions that only we have.
 fn to_the_end(case: &Case<'_>, memory: &mut Memory, reason: Reason, why: &str) -> Option<Outcome> {
     let mut ops = vote_ops(case, memory)?;
     ops.extend(case.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
@@ -283,7 +285,7 @@ fn to_the_end(case: &Case<'_>, memory: &mut Memory, reason: Reason, why: &str) -
     Some(Outcome::wait(Role::Replica, reason, text).write(Purpose::Withdraw, ops).urgent())
 }
 
-/// Applies what it has received: also before anything is fetched, since re-pointing must not put relay logs at risk.
+/// Applies the relay log. This precedes any fetch, because changing the source can discard relay logs.
 pub fn catch_up(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     enter(case, memory, cause)?;
@@ -296,7 +298,7 @@ pub fn catch_up(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let text = format!("applying the relay log ({left} left)");
     let outcome = Outcome::wait(Role::Replica, Reason::CatchingUp, text).urgent();
     Some(if facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero()) {
-        // Told to lead all the same.
+        // An operator chose this replica despite its delay.
         outcome.mysql(MysqlAction::LiftDelay)
     } else if held_up(case, memory) || facts.channel.as_ref().is_some_and(|channel| !channel.sql_running) {
         outcome.mysql(MysqlAction::StartApplier)
@@ -305,7 +307,7 @@ pub fn catch_up(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     })
 }
 
-/// Fetches what another candidate has received more, so that the lowest lock promotes its own replica with nothing missing.
+/// Fetches the transactions that other voters have and the leader lacks.
 pub fn fetch(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     enter(case, memory, cause)?;
@@ -314,8 +316,8 @@ pub fn fetch(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if missing.is_empty() {
         return None;
     }
-    // What is executed after the claim is in nobody's floor: fetched while the claim was on its way, it passed later for
-    // transactions of every server's own (found by simulation). After this time its outcome is known, or the view is not complete.
+    // Transactions fetched during a pending claim would be outside the floor and later look errant. After `op_timeout`,
+    // either the claim's result is known or the snapshot is incomplete.
     let claimed = enter(case, memory, cause)?.claim;
     if claimed.is_some_and(|claim| case.now < claim.at + case.view.own.op_timeout) {
         let text = format!(
@@ -330,7 +332,7 @@ pub fn fetch(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let stopped = case.agent(&lock.record.name).and_then(|agent| agent.server.as_ref()?.source.as_ref());
     let stopped = stopped.filter(|source| !source.sql_running).and_then(|source| source.error.as_ref());
     let text = match stopped {
-        // Only what is applied there can be fetched, and only a person can mend that.
+        // Only applied transactions can be fetched, so an operator must fix that applier.
         Some(error) => {
             format!(
                 "waiting for {} that only {} has: {error}",
@@ -345,7 +347,7 @@ pub fn fetch(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::Fetching, text).mysql(fetch).urgent())
 }
 
-/// Nothing is missing; the hook `pre_promote` may say no. Whoever else can lead goes on then, once; if all refuse, they are asked again.
+/// Waits for the `pre_promote` hook. If it refuses, yields once. If all candidates refuse, the hooks are retried.
 pub fn permitted(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let race = enter(case, memory, cause)?;
@@ -365,12 +367,12 @@ pub fn permitted(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::HookFailed, text).urgent())
 }
 
-/// The others that may lead.
+/// Returns the votes of the other eligible candidates.
 fn rivals<'a>(case: &Case<'_>, counted: &[Lock<'a>]) -> impl Iterator<Item = &'a Vote> {
     counted.iter().map(|(_, lock)| &lock.record).filter(|vote| vote.name != case.me() && vote.priority > 0)
 }
 
-/// Nothing is missing: claim.
+/// Claims the primary role once the leader has caught up.
 pub fn win(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let race = enter(case, memory, cause)?;
@@ -393,9 +395,10 @@ pub fn win(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(outcome)
 }
 
-/// A fetch that was asked for may still be under way, though nothing is missing any more: whose vote promised more may be gone. What
-/// it brings after the claim is in nobody's floor and passed later for transactions of every server's own (found by simulation). The
-/// lane does one thing at a time, so whatever has come back since tells that it is free of it.
+/// Returns true if a fetch may still be running, as when the vote that called for it has disappeared.
+///
+/// Transactions fetched after the claim would be outside the floor and later look errant. The executor is serial, so
+/// any action completed since `asked` shows that the fetch is over.
 fn may_still_fetch(case: &Case<'_>, asked: Moment) -> bool {
     let returned = case.view.server.returned_at().filter(|at| *at >= asked);
     let read_since = returned.is_some_and(|at| case.facts_at() >= Some(at));
@@ -408,7 +411,7 @@ pub(super) fn claim(case: &Case<'_>, memory: &mut Memory, cause: Reason, counted
     let topology = case.topology()?;
     let next = changes::claimed(&topology.record, case, cause);
     let epoch = next.epoch;
-    // Forced past a paused lease: there is no end to wait for, and whoever forced it was told so.
+    // A forced promotion does not wait for a paused lease, which may never end. The operator was warned.
     let (lease_over, wait_until) = match consent::paused_lease(case) {
         true => (case.now, case.now),
         false => (case.lease_over_at(), case.lease_over_at().max(failsafe::over_at(case, counted))),
@@ -431,7 +434,7 @@ pub(super) fn claim(case: &Case<'_>, memory: &mut Memory, cause: Reason, counted
     Some(Outcome::wait(Role::Replica, cause, text).write(Purpose::Claim, ops).urgent())
 }
 
-/// The wait of a later attempt, unless an earlier one whose answer never came had to wait longer.
+/// Merges a claim with an earlier attempt whose result is unknown, keeping the longer waits.
 fn later(earlier: Option<Claim>, claim: Claim) -> Claim {
     let Some(earlier) = earlier else { return claim };
     Claim {

@@ -1,5 +1,5 @@
-//! The decision table's rows, one file for each situation. A row looks at the case and either decides or passes.
-//! The order in which they are asked stands in [`super::table`].
+//! The rules of the decision table, grouped by situation. Each rule returns an outcome, or `None` to defer to the next.
+//! [`super::table`] defines their order.
 
 pub mod adoption;
 pub mod durability;
@@ -26,7 +26,7 @@ use super::gtid::GtidSet;
 use super::reason::Reason;
 use super::records::Incident;
 
-/// Writes down what this agent has noticed.
+/// Returns the operation that records an incident.
 fn incident(case: &Case<'_>, kind: Reason, subject: &str, detail: String) -> Op {
     let at = case.view.wall.clone();
     let record = Incident { at, kind, subject: subject.to_owned(), noticed_by: case.me().to_owned(), detail };

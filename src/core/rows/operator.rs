@@ -1,5 +1,5 @@
-//! What an operator has asked for: `failover.mode`, `failover.cooldown`, `pause`, `fence`, and a promotion by hand after a
-//! loss. The reasons stand in [`crate::core::consent`].
+//! Rules for operator controls: `failover.mode`, `failover.cooldown`, `pause`, `fence`, and manual promotion after a
+//! failure. See [`crate::core::consent`] for the rationale.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{Progress, Role, SwitchoverRequest};
 
-/// What one try to make the old primary read-only before a claim may cost.
+/// Timeout for one attempt to fence the old primary before a claim.
 const FENCE_FIRST: Duration = Duration::from_secs(2);
 
-/// Between two tries.
+/// Delay between fencing attempts.
 const FENCE_AGAIN: Duration = Duration::from_secs(1);
 
-/// A pause keeps our lease valid though our session, and `master` with it, is gone: the node is made anew.
+/// Recreates `master` after a session loss, while a pause keeps our lease valid.
 pub fn take_again(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     case.connected()?;
     case.member()?;
@@ -34,7 +34,7 @@ pub fn take_again(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         return None;
     }
     let ops = vec![
-        // The version of topology says that no other epoch has begun.
+        // Ensures that no other epoch has begun.
         Op::Check(Path::Topology, topology.version),
         Op::Create(Path::Master, Record::Master(own_master(case, topology.record.epoch)?)),
         Op::Set(Path::Lease, Record::Lease(next_lease(case)?), lease.version),
@@ -43,7 +43,7 @@ pub fn take_again(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Primary, Reason::Paused, text).write(Purpose::TakeOver, ops).urgent())
 }
 
-/// Nobody is named, raced for or frozen while a paused lease may be in use, unless by hand.
+/// Prevents an election while a paused lease may be in use, unless an operator requested a promotion.
 pub fn paused(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     vacancy(case, memory)?;
     if !consent::paused_lease(case) || consent::by_hand(case).is_some() {
@@ -54,7 +54,7 @@ pub fn paused(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(withdrawing(case, Outcome::wait(role, Reason::Paused, consent::paused(case)?)))
 }
 
-/// Nothing keeps a vote alive that this agent is not frozen for.
+/// Adds the withdrawal of our vote, which is valid only while we keep the IO thread stopped.
 fn withdrawing(case: &Case<'_>, outcome: Outcome) -> Outcome {
     match case.own_locks().next() {
         Some((sequence, lock)) => {
@@ -64,13 +64,13 @@ fn withdrawing(case: &Case<'_>, outcome: Outcome) -> Outcome {
     }
 }
 
-/// The primary was fenced by hand: proven read-only it gives its lease up, so that another takes over.
+/// Releases the lease of a manually fenced primary once it is proven read-only.
 pub fn fenced_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, held) = holder(case)?;
     if !case.view.server.fenced_by_hand {
         return None;
     }
-    // The fence has returned, not only begun: while its statement waits for commits the variable reads ON already.
+    // The fence must have completed. The variable already reads ON while the statement waits for commits.
     let read_only = case.view.server.fenced.is_some() && case.facts().is_some_and(|facts| facts.super_read_only);
     if !read_only {
         let text = "manually fenced; disabling writes";
@@ -98,12 +98,12 @@ pub(super) fn keeps_role(case: &Case<'_>, why: &str) -> Option<Outcome> {
     Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]))
 }
 
-/// A pause whose time is over is removed by the primary: by the one that had acknowledged it, or by its successor.
+/// Removes an expired pause. The primary that acknowledged it, or its successor, does this.
 pub fn end_pause(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     holder(case)?;
     case.connected()?;
     let pause = case.view.ensemble.pause.here()?;
-    // Acknowledged, then not any more: `consent::acknowledge` has let go of it.
+    // If the lease carries the pause but `memory` does not, `consent::acknowledge` has expired it.
     let carried = case.lease_node().is_some_and(|lease| lease.record.paused.as_ref() == Some(&pause.record.operation));
     let ended = pause.record.for_ms.is_some() && (carried || consent::is_over(case, pause));
     if !ended || memory.pause.is_some() {
@@ -114,7 +114,7 @@ pub fn end_pause(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Progress, ops))
 }
 
-/// Mode, cooldown, pause or fence keep this agent from leading, and nobody else leads: it neither freezes nor votes.
+/// Stays out of the election if the mode, cooldown, a pause or a fence bars us from leading and no other member leads.
 pub fn not_told(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     vacancy(case, memory)?;
     let (counted, _) = counted(case)?;
@@ -124,7 +124,7 @@ pub fn not_told(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             if counted.iter().any(|(_, lock)| lock.record.name == *to) {
                 return None;
             }
-            // Frozen, commits of the old primary would wait, and read-only with them.
+            // Stopping the IO thread would block the old primary's commits, and with them the fence.
             (Reason::Paused, format!("waiting for {to} to fence the old primary before the election"))
         }
         Some(_) => return None,
@@ -133,13 +133,15 @@ pub fn not_told(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if election::leader(&counted).is_some_and(|(_, lock)| lock.record.name != case.me()) {
         return None;
     }
-    // What it had led before, it has to lead anew.
+    // Any earlier progress as leader no longer counts.
     memory.race = None;
     Some(withdrawing(case, Outcome::wait(Role::Replica, reason, why)))
 }
 
-/// By hand although the last primary may rely on a paused lease: its server is proven read-only before anything is claimed,
-/// and before anybody freezes: commits that wait for an acknowledgement would keep read-only from coming. A second look comes after the time that a statement of its agent to open it could still be on its way.
+/// Fences the old primary before a manual promotion overrides its paused lease.
+///
+/// This precedes stopping the IO threads, because commits that wait for semi-sync would block the fence. The fence is
+/// repeated until a pending write-enable from the old primary's agent can no longer take effect.
 pub fn prove_fenced(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let request = consent::told(case)?;
@@ -183,7 +185,8 @@ pub fn prove_fenced(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(if last.is_none_or(|at| case.now >= at + FENCE_AGAIN) { outcome.mysql(fence) } else { outcome })
 }
 
-/// The request that a claim fulfils is answered in the same transaction, so that it can be withdrawn only before.
+/// Returns the reason and request update for a manual promotion. The update is part of the claim, so the request can
+/// only be cancelled before it.
 pub(super) fn carried_out(case: &Case<'_>) -> Option<(Reason, Op)> {
     let request = consent::told(case)?;
     let reason = if request.record.force { Reason::Forced } else { Reason::PromotedByHand };

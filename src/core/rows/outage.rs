@@ -1,4 +1,4 @@
-//! The failsafe's own rows: ZooKeeper is back, or only its primary has lost it ([`crate::core::failsafe`]).
+//! Failsafe rules for ZooKeeper outages and unreachable primaries ([`crate::core::failsafe`]).
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub fn take_back(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         && record.proof_ms > 0
         && case.last_writer() == Some(case.me());
     let old = case.predecessors_master();
-    // With `master` there and a lease that holds nothing was lost but the session: P1, which leaves `topology` alone.
+    // If `master` and the lease survived, only the session was lost. P1 handles that without rewriting `topology`.
     let lost = case.view.ensemble.master.here().is_none() || (old.is_some() && !case.leased());
     if !ours || !lost || !case.may_write() || !case.writable() {
         return None;
@@ -48,11 +48,11 @@ pub fn take_back(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Primary, Reason::Failsafe, text).write(Purpose::TakeBack, ops).urgent())
 }
 
-/// What making the old primary read-only may cost before a freeze: as a rule it takes some 30 ms.
+/// Timeout for fencing the old primary before the IO thread stops. It usually takes about 30 ms.
 const CLOSE_FIRST: Duration = Duration::from_millis(600);
 
-/// Nobody holds `master`, and its last holder may still be writing on our acknowledgements: its server is made read-only over the
-/// network while it still gets them, so that commits in flight end. Once in a race, bounded, and only as long as we receive from it.
+/// Remotely fences an old primary that the failsafe may keep writable. This runs while we still acknowledge, so that
+/// in-flight commits can finish. It is tried once per election, with a timeout.
 pub fn close_first(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let lease = case.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0)?;
@@ -62,7 +62,7 @@ pub fn close_first(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let race = enter(case, memory, cause)?;
     let asked = *race.closing.get_or_insert(case.now);
     let answered = case.view.server.came_of(MysqlKind::FenceRemote, asked).is_some();
-    // Asked for until an answer is noted, or for as long as one may take.
+    // Repeat the request until it completes or times out.
     if !receives || answered || case.now >= asked + CLOSE_FIRST * 3 / 2 {
         return None;
     }
@@ -76,26 +76,27 @@ pub fn close_first(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, cause, text).mysql(fence).urgent())
 }
 
-/// How long a host may take to accept or refuse a connection: a round trip on a network on which replication works.
+/// Connection timeout for a reachability check. It allows a round trip on any network fit for replication.
 const REACH: Duration = Duration::from_millis(300);
-/// How often one that answers is looked at again.
+/// Interval between reachability checks.
 const REACH_AGAIN: Duration = Duration::from_millis(500);
 
-/// The lease has not been renewed for T − P, and the server of its holder does not answer: nothing is received from it until it is
-/// renewed. This is no vote; it lets P pass while the session expires. A lost packet is not yet silence: what we receive must
-/// have stopped growing too.
+/// Stops the IO thread if the primary is unreachable and only the failsafe window remains of its lease.
+///
+/// This is not a vote. It lets the window elapse while the session expires, and a renewal undoes it. The received set
+/// must also have stopped growing, so one lost packet does not trigger it.
 pub fn freeze_early(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     case.connected()?;
     early(case, memory)
 }
 
-/// The same while we have just lost ZooKeeper as well: the host that died ran the ensemble's leader, and electing another may take
-/// all of T. Stopping to receive needs no session, and costs nothing where that host is dead.
+/// Like `freeze_early`, but without a ZooKeeper session. If the dead host also ran the ZooKeeper leader, electing a new
+/// one can take the whole lease TTL.
 ///
-/// But the whole ensemble may be lost and that host well, and the network between us may have gone for a moment: then its
-/// commits need us, and no renewal will tell. So it takes more to begin: silence for longer, and two looks in a row that find
-/// nobody. It begins only until the lease is over; later nothing is gained. And it ends as it began, without a session, as soon
-/// as that host answers (`hears_again`).
+/// The primary may instead be healthy and briefly unreachable during a full ZooKeeper outage. It then needs our
+/// acknowledgements, and no renewal will show that. So this rule requires a longer silence and two consecutive failed
+/// checks. It starts only before the lease expires, since nothing is gained later. Replication resumes as soon as the
+/// host responds (`hears_again`).
 pub fn freeze_blind(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let Session::Lost { .. } = case.view.ensemble.session else { return None };
     let ours = case.agent(case.me()).is_some_and(|agent| agent.instance == case.view.own.instance);
@@ -112,10 +113,10 @@ fn early(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return None;
     };
     let stopped = case.facts()?.channel.as_ref().is_none_or(|channel| channel.io == IoThread::No);
-    // A renewal of before the silence that is seen only now, after a break, is no reason to begin anew.
+    // An old renewal that only becomes visible after a reconnect must not reset the state.
     let known = memory.early.filter(|early| early.lease == lease.version || (early.silent && stopped));
     if stopped && known.is_none_or(|early| !early.silent) {
-        return None; // not by us
+        return None; // we did not stop it
     }
     let due = Early { lease: lease.version, asked: case.now, missed: 0, silent: false, blind: is_blind(case) };
     memory.early = Some(Early { lease: lease.version, ..known.unwrap_or(due) });
@@ -134,34 +135,34 @@ fn early(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
 }
 
-/// Without a session there is nobody to say that the lease is renewed after all.
+/// Returns true if we have no session, and so cannot see renewals.
 fn is_blind(case: &Case<'_>) -> bool {
     case.connected().is_none()
 }
 
-/// Its renewals would have reached us: our session has not broken since the last one. Else its silence may be ZooKeeper's, also for
-/// a while after we are back, and it takes as much as without a session to hold it against that host: its network gone for a moment
-/// just then would cost a primary that is well its acknowledgements, in an outage that is none of MySQL (found by simulation,
-/// seed 504397).
+/// Returns true if we have stayed connected since the last renewal, and so would have seen a newer one.
+///
+/// Otherwise ZooKeeper may be the cause of the silence, and the stricter checks of `freeze_blind` apply. A brief
+/// network fault would else cost a healthy primary its acknowledgements (simulation seed 504397).
 fn would_have_heard(case: &Case<'_>) -> bool {
     let renewed = case.lease_node().map(|lease| lease.first_seen);
     case.connected().zip(renewed).is_some_and(|((since, _), renewed)| since <= renewed)
 }
 
-/// What the looks at the holder's host have shown.
+/// The result of the reachability checks on the primary's host.
 enum Looked {
-    /// It answers nobody, and nothing comes from it: found out now or earlier.
+    /// The host is unreachable and has stopped sending transactions.
     Silent,
-    /// Nobody answered; until it is certain that nothing comes any more.
+    /// The check failed, but transactions arrived too recently to be sure.
     NotYet,
-    /// It answers, or what we receive still grows: looked at again after a while.
+    /// The host responds or still sends transactions. The next check is not due yet.
     Rests,
-    /// The next look is due, after so many in a row that have found nobody.
+    /// The next check is due.
     Again {
-        /// How many.
+        /// Consecutive failed checks so far.
         missed: u32,
     },
-    /// The present look has not come back, or was dropped.
+    /// The current check is pending or was dropped.
     AsksStill,
 }
 
@@ -186,7 +187,7 @@ fn looked(case: &Case<'_>, memory: &mut Memory) -> Option<Looked> {
         return Some(Looked::Silent);
     }
     Some(match grew.is_some_and(|grew| grew > failed) {
-        // It writes, so somebody is there, whatever became of our look.
+        // Transactions arrived after the failed check, so the host is alive.
         true => rests_until(failed, 0),
         false if early.missed + 1 < misses => Looked::Again { missed: early.missed + 1 },
         false => Looked::NotYet,
@@ -216,7 +217,7 @@ fn silent(case: &Case<'_>, memory: &mut Memory, name: &str) -> Option<Outcome> {
     }
 }
 
-/// One more look at the host of this member.
+/// Adds a reachability check of this member's host to `outcome`.
 fn reach(case: &Case<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
     let address = case.topology()?.record.members.get(name)?.address.clone();
     Some(outcome.mysql(MysqlAction::Reach { address, limit: REACH }))
@@ -240,10 +241,11 @@ fn frozen(name: &str) -> Outcome {
     Outcome::wait(Role::Replica, Reason::FrozenEarly, text).urgent()
 }
 
-/// It answers again, and has not been heard of in ZooKeeper: receives from it as before. Nobody counts on our having stopped: a vote needs a
-/// session, and this began after the last one, or we have cast none. Nor has S lost us meanwhile: a member leaves it by its own agent's word, which
-/// needs one too, or is locked out, and then it connects to nobody. Whoever is elected without us has
-/// votes of so many that we alone acknowledge nothing.
+/// Resumes replication from a primary that is reachable again, although no renewal has been seen.
+///
+/// No election relies on our stop: either it began after we lost the session, or we have not voted. We cannot have left
+/// the sync set unknowingly either. Removal needs our confirmation, and an evicted member cannot connect. A quorum that
+/// excludes us leaves too few replicas to acknowledge the old primary's commits.
 fn hears_again(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = &case.others_master()?.record;
     memory.early = None;
@@ -251,7 +253,7 @@ fn hears_again(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(replica::follow(case, memory, primary, Reason::Following, text))
 }
 
-/// The lease of the present primary, where it is about to be T − P old and this agent could vote.
+/// Returns the primary's lease if little more than the failsafe window remains of it and this agent could vote.
 fn unrenewed<'a>(case: &Case<'a>, memory: &Memory) -> Option<&'a Seen<Lease>> {
     case.member()?;
     let epoch = case.topology()?.record.epoch;
@@ -262,7 +264,7 @@ fn unrenewed<'a>(case: &Case<'a>, memory: &Memory) -> Option<&'a Seen<Lease>> {
     if !holds || record.released || record.paused.is_some() || record.proof_ms == 0 || !case.healthy() {
         return None;
     }
-    // Nobody freezes before somebody may lead (`consent`).
+    // Do not stop replicating while the promotion policy forbids an election (`consent`).
     if consent::barred(case, memory).is_some() {
         return None;
     }

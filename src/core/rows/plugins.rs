@@ -1,18 +1,19 @@
-//! Semi-sync's plugins on a server that was started without them, as in a replica set that ran before us: loaded while it runs, since
-//! `lossless` would stay degraded until each mysqld was restarted with `packaging/mysql-ha.cnf`.
+//! Loads missing semi-sync plugins at runtime. Otherwise an adopted `lossless` cluster would stay degraded until each
+//! mysqld was restarted with `packaging/mysql-ha.cnf`.
 //!
-//! A read-only server refuses that. So on a replica `super_read_only` is lifted for some milliseconds, and `read_only` stays: only
-//! administrators could write.
+//! `super_read_only` prevents that, so a replica disables it for a few milliseconds. `read_only` stays on, and only
+//! administrators could write. The hazards and their rules:
 //!
-//! | hazard | rule |
-//! | --- | --- |
-//! | a probe looks just then, and S4 fences a replica | not while our own action may be under way (`loads`) |
-//! | the guard looks just then | it closes what is about to be closed anyway; where it sets `offline_mode`, row F5 lifts that |
-//! | `super_read_only` waits for a long transaction of the applier, is not back in time, and the fence for that kills mysqld | the applier stands still meanwhile, and is not stopped in the midst of a long one |
-//! | a former primary has been fenced, and this lifts it | only where another is the primary; whoever takes writes needs nothing lifted |
-//! | a server was fenced by hand | left alone |
-//! | it cannot be done (no privilege, no such library) | tried within bounds ([`Bounds`]) |
-//! | somebody holds a lock that `super_read_only` would wait for, a backup for hours | refused before anything is touched; that uses up no try |
+//! - A probe may see the gap. S4 does not fence while the action may be running (`loads`).
+//! - The guard may see the gap. Its fence is harmless, and rule F5 clears `offline_mode` if it was set.
+//! - A long applier transaction could block `super_read_only` until a fence kills mysqld. The applier is therefore
+//!   stopped meanwhile, but never during a long transaction.
+//! - The action could undo a former primary's fence. `super_read_only` is disabled only while another member is
+//!   primary.
+//! - A manually fenced server is left alone.
+//! - Failures (missing privilege or library) are retried with backoff ([`Bounds`]).
+//! - A lock, such as a backup's, could block `super_read_only` for hours. The action then fails before changing
+//!   anything, which does not count as an attempt.
 
 use std::time::Duration;
 
@@ -22,15 +23,15 @@ use crate::core::case::Case;
 use crate::core::memory::{Loading, Memory};
 use crate::core::records::DurabilityMode;
 
-/// From where the pauses between two tries double.
+/// Initial retry delay. It doubles with each attempt.
 const FIRST: Duration = Duration::from_secs(10);
-/// A transaction that the applier has been at for so long is a long one.
+/// An applier transaction that runs this long postpones loading.
 const LONG: Duration = Duration::from_secs(1);
-/// The longest that the action may take: a few statements, of which one may run into its limit.
+/// Upper bound on the action's duration, allowing one of its statements to time out.
 const LOADS: Duration = Duration::from_secs(30);
 
-/// What loads them on our server; none where both are there, where nobody asks for `lossless`, and between two tries. `lift`: it follows
-/// another, and is read-only.
+/// Returns the action that loads the plugins, if `lossless` needs them and an attempt is due. `lift` is true on a
+/// replica, where `super_read_only` must be disabled briefly.
 pub(super) fn load(case: &Case<'_>, memory: &mut Memory, lift: bool) -> Option<MysqlAction> {
     let semi_sync = case.facts().filter(|_| case.healthy() && !case.view.server.fenced_by_hand)?.semi_sync;
     let in_force = case.topology()?.record.durability.mode;
@@ -47,7 +48,7 @@ pub(super) fn load(case: &Case<'_>, memory: &mut Memory, lift: bool) -> Option<M
     if loading.bounds.left(case.now).is_some() {
         return None;
     }
-    // Asked for until it has come back, as a busy lane drops it; anew where other rows have decided for so long that `loads` knows of it no more.
+    // Repeat until it completes, since a busy executor drops actions. Refresh a timestamp too old for `loads`.
     let asked = loading.asked.filter(|asked| case.now.since(*asked) < LOADS).unwrap_or(case.now);
     loading.asked = Some(asked);
     if let Some(came) = case.view.server.came_of(MysqlKind::LoadSemiSync, asked) {
@@ -62,7 +63,7 @@ pub(super) fn load(case: &Case<'_>, memory: &mut Memory, lift: bool) -> Option<M
     Some(MysqlAction::LoadSemiSync { lift })
 }
 
-/// Whether that may be under way, and `super_read_only` lifted by it.
+/// Returns true if loading may be in progress, with `super_read_only` disabled.
 pub(super) fn loads(case: &Case<'_>, memory: &Memory) -> bool {
     let Some(asked) = memory.loading.as_ref().and_then(|loading| loading.asked) else { return false };
     case.now.since(asked) < LOADS && case.view.server.came_of(MysqlKind::LoadSemiSync, asked).is_none()

@@ -1,4 +1,4 @@
-//! We hold `master` and the lease of the present epoch: finish a promotion, keep the role, or give it up.
+//! Rules for the holder of `master` and the lease: complete a promotion, keep the role, or give it up.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::core::records::{
 use crate::core::time::{Moment, in_ms};
 use crate::core::view::{Health, Held, IoThread, Seen, ServerFacts};
 
-/// The nodes of our dead predecessor: the role goes on where it stopped.
+/// Takes over `master` and the lease from this agent's previous session.
 pub fn take_over(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let master = case.predecessors_master()?;
     let topology = case.topology()?;
@@ -32,8 +32,7 @@ pub fn take_over(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     if !ours || master.record.epoch != topology.record.epoch || case.now >= case.lease_over_at() {
         return None;
     }
-    // Its own server refuses it (a password that was changed and is wrong in the file): that is no reason for a change of roles. The
-    // server is the one that the last process on this boot knew. The same applies to a server too slow to be read.
+    // A rejected login or a slow server must not cause a failover. Reuse the UUID recorded earlier in this boot.
     let refused =
         case.facts().is_none() && matches!(case.view.server.health, Health::Unreachable { .. } | Health::Slow { .. });
     let own = match refused {
@@ -49,7 +48,7 @@ pub fn take_over(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         .write(
             Purpose::TakeOver,
             vec![
-                // The version of topology says that no other epoch has begun; that of the lease, that nobody renewed it.
+                // The versions ensure that no other epoch has begun and that the lease was not renewed.
                 Op::Check(Path::Topology, topology.version),
                 Op::Delete(Path::Master, master.version),
                 Op::Create(Path::Master, Record::Master(own)),
@@ -60,7 +59,7 @@ pub fn take_over(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// The case of a primary: our `master`, our lease, the present epoch.
+/// Returns `topology` and our local lease if we hold both `master` and the lease for the current epoch.
 pub(super) fn holder<'a>(case: &Case<'a>) -> Option<(&'a Seen<Topology>, &'a Held)> {
     let topology = case.topology()?;
     let held = case.view.held.as_ref()?;
@@ -72,12 +71,12 @@ fn is_published(case: &Case<'_>, topology: &Topology) -> bool {
     topology.primary.as_deref() == Some(case.me())
 }
 
-/// The holder of `master` is read-only because an operator wants it so.
+/// Returns true if an operator made the primary read-only.
 fn kept_read_only(topology: &Topology) -> bool {
     topology.primary.is_none() && topology.reason == Reason::ReadOnlyByHand
 }
 
-/// mysqld is gone: proven dead, so the role can pass on at once.
+/// Gives up the role when mysqld has exited. The server is proven dead, so the failover need not wait.
 pub fn mysqld_exited(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, held) = holder(case)?;
     let failed = matches!(case.view.server.health, Health::Failed { .. });
@@ -88,7 +87,7 @@ pub fn mysqld_exited(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if let Some(stays) = operator::keeps_role(case, &restart::who_starts(case)) {
         return Some(restart::in_role(case, memory, stays));
     }
-    // What `topology` and `history` give as the cause is what led to it, not the last rung of our own ladder.
+    // If our fence killed mysqld, record the original failure as the cause.
     let cause = case.view.server.exit_cause();
     let text = match cause {
         Reason::MysqlDown => "mysqld is not running; releasing the lease".to_owned(),
@@ -98,14 +97,14 @@ pub fn mysqld_exited(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(outcome.write(Purpose::Release, release_ops(case, topology, cause, held.opened)?).urgent())
 }
 
-/// mysqld lives and does not answer: it is fenced (at the last by SIGKILL), and the role passes on once that is proven.
+/// Fences an unresponsive mysqld, with SIGKILL if necessary. Gives up the role once the fence is confirmed.
 pub fn mysqld_silent(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, held) = holder(case)?;
     let Health::Failed { since, why } = &case.view.server.health else { return None };
     if let Some(stays) = operator::keeps_role(case, why) {
         return Some(stays);
     }
-    // The fence has returned, not only begun: while its statement waits for commits the variable reads ON already.
+    // The fence must have completed. The variable already reads ON while the statement waits for commits.
     let server = &case.view.server;
     let seen = case.facts_at().max(server.fenced_at).is_some_and(|at| at > *since);
     let read_only_since = server.fenced.is_some() && seen && !case.writable();
@@ -141,8 +140,8 @@ pub(super) fn release_ops(case: &Case<'_>, topology: &Seen<Topology>, reason: Re
     let master = case.own_master()?;
     let next = changes::without_primary(&topology.record, case, reason);
     let mut ops = vec![Op::set_topology(next, topology.version), Op::Delete(Path::Master, master.version)];
-    // A mysqld that has ended, or that a fence has killed and a disk keeps from being gone, is started again. It would come up writable where
-    // read-only is not persisted: then the lease has to run out, and the writer is fenced when it is back.
+    // A dead or killed mysqld (perhaps still stuck in disk I/O) restarts writable unless read-only is persisted. In
+    // that case let the lease expire, and fence the server when it returns.
     let ends = case.exited() || case.view.server.own_end.is_some();
     if proven && (!ends || case.facts().is_some_and(|facts| facts.persisted_read_only)) {
         ops.push(released_lease(case)?);
@@ -150,14 +149,16 @@ pub(super) fn release_ops(case: &Case<'_>, topology: &Seen<Topology>, reason: Re
     Some(ops)
 }
 
-/// The lease, given up in so many words. Its version is the keeper's, not the view's: a renewal may be under way.
+/// Returns the write that releases the lease. The lease keeper substitutes its own version, since a renewal may be in
+/// flight.
 pub(super) fn released_lease(case: &Case<'_>) -> Option<Op> {
     let lease = case.lease_node()?;
     let released = Lease { released: true, sequence: lease.record.sequence + 1, ..lease.record.clone() };
     Some(Op::Set(Path::Lease, Record::Lease(released), lease.version))
 }
 
-/// A promotion whose memory was lost (a restart between claiming and opening) waits a full T from now.
+/// Returns this epoch's promotion state, creating it if needed. After a restart since the claim, the full wait
+/// restarts.
 fn promotion<'m>(case: &Case<'_>, memory: &'m mut Memory, topology: &Topology) -> Option<&'m mut Promotion> {
     let stale = memory.promotion.as_ref().is_none_or(|promotion| promotion.epoch != topology.epoch);
     if stale {
@@ -192,13 +193,13 @@ fn promotion<'m>(case: &Case<'_>, memory: &'m mut Memory, topology: &Topology) -
     memory.promotion.as_mut()
 }
 
-/// When the newest heartbeat was written that our server has. Older than this host's boot: not known.
+/// Returns when the newest applied heartbeat was written. `None` if that is unknown or predates this host's boot.
 fn newest_heartbeat(case: &Case<'_>) -> Option<Moment> {
     let (age, read) = case.facts()?.heartbeat_age.zip(case.facts_at())?;
     (read.since(Moment(0)) > age).then(|| read - age)
 }
 
-/// Who has asked for the promotion that began this epoch.
+/// Returns who requested the promotion that began this epoch.
 fn asked_by(case: &Case<'_>, epoch: u64) -> Option<String> {
     let request = case.view.ensemble.switchover.record()?;
     let carried_out = matches!(request.progress, Progress::Released | Progress::Done);
@@ -220,26 +221,26 @@ fn reach(promotion: &mut Promotion, reached: Reached, now: Moment) {
     promotion.last = now;
 }
 
-/// What fencing the old primary over the network may cost where its lease is over and nothing else is waited for.
+/// Timeout for remotely fencing the old primary when nothing else delays the promotion.
 const REMOTE_FENCE: Duration = Duration::from_millis(200);
-/// How often it is tried again afterwards, and what each try may cost: the lane is taken meanwhile, yet a dozen round trips to another room, by a
-/// server that has just woken up, must find room in it, or it would never get beyond the first statement. A virtual machine that its hypervisor had stopped
-/// may not see that time has passed (its clock stood still, too), and its own agent would let it write on for the rest of its lease.
+/// Retry interval and timeout (`FENCE_LATER`) for remote fences after the promotion. Each attempt occupies the
+/// executor, but must allow a dozen cross-zone round trips to a server that just resumed. Retries matter because a
+/// suspended VM's clock may have stopped too, so its agent would allow writes for the rest of its lease.
 const FENCE_AGAIN: Duration = Duration::from_secs(1);
 const FENCE_LATER: Duration = Duration::from_millis(500);
-/// How long after an opening a fence over the network may still arrive: it is given up after a second, and its host may be slow.
+/// How long after writes are enabled a remote fence may still arrive. It times out in 1 s, but its host may be slow.
 const LATE_FENCE: Duration = Duration::from_secs(5);
-/// How long opening is tried before the role is left to another.
+/// How long to try enabling writes before yielding the role.
 const OPENING: Duration = Duration::from_secs(5);
-/// How long a failed try rests: refused at once it would come three hundred times a second.
+/// Delay between attempts to enable writes. Immediate failures would otherwise repeat 300 times a second.
 const OPEN_AGAIN: Duration = Duration::from_millis(100);
-/// How often it is tried again while opening waits for it.
+/// Retry interval for the remote fence while the promotion waits for it.
 const PROVE_AGAIN: Duration = Duration::from_secs(1);
 
-/// `master` is ours; the server stays read-only until the lease that was replaced cannot be in use any more.
+/// Keeps the winner read-only until the previous lease can no longer be in use.
 ///
-/// A lease that nobody gave up (its agent is gone) is as a rule over when its holder's session is: nothing is left to wait for,
-/// yet nobody says that the old server is read-only. It is fenced over the network before ours opens, where it answers.
+/// An unreleased lease has usually expired along with its holder's session. That does not prove the old primary
+/// read-only, so we try to fence it remotely before enabling writes.
 ///
 /// The old primary may stay writable for one failsafe window after our quorum stopped its IO threads
 /// (`docs/protocol.md#failsafe`). The wait ends early if a fence that began after its lease expired proves it
@@ -254,16 +255,16 @@ pub fn wait_old_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let waits = !held.opened && case.now < promotion.wait_until && !proven;
     let for_proof = waits && case.now >= promotion.lease_over;
     let old = promotion.from.clone().filter(|name| name != case.me());
-    // Over before the wait is: the action that opens must not find its lane taken by a host that is gone.
+    // Time out before the wait ends, so that the executor is free to enable writes.
     let rest = promotion.wait_until.until(case.now);
     let limit = if waits { (rest * 3 / 4).min(Duration::from_secs(1)) } else { REMOTE_FENCE };
     let asked = promotion.remote_fence;
-    // A busy lane drops an action: asked for until an answer is noted, or for as long as one may take.
+    // A busy executor drops actions, so repeat the request until it completes or times out.
     let tried = asked.is_some_and(|asked| remote_fence(case, asked).is_some() || case.now >= asked + limit * 2);
     let again = asked.is_some_and(|asked| asked < promotion.lease_over || (tried && case.now >= asked + PROVE_AGAIN));
     let tried = tried && !(for_proof && again);
     promotion.remote_fence = asked.filter(|_| tried || !(for_proof && again));
-    // Whatever the cause: also who promotes by hand may do it because agent and guard of a living server are gone.
+    // This includes manual promotions, where the old server may be running without its agent and guard.
     let unproven = !proven && !promotion.released && !case.writable() && case.healthy();
     let old = old.filter(|_| !tried).and_then(|name| Some((name.clone(), topology.record.members.get(&name)?)));
     if !waits && (old.is_none() || !unproven) {
@@ -311,13 +312,12 @@ fn fence_remote(old: &Member, limit: Duration) -> MysqlAction {
     }
 }
 
-/// How the last remote fence since `asked` came out: whether that server is proven read-only.
+/// Returns whether the last remote fence since `asked` succeeded, or `None` if there is no result.
 fn remote_fence(case: &Case<'_>, asked: Moment) -> Option<bool> {
     case.view.server.came_of(MysqlKind::FenceRemote, asked).map(|came| came.is_ok())
 }
 
-/// The old primary whose agent was lost, as long as nobody says that its server is read-only: neither its agent, come back,
-/// nor a fence over the network, tried again and again.
+/// Returns the old primary's name, and a remote fence if one is due, until its agent or a fence confirms it read-only.
 fn unfenced(case: &Case<'_>, memory: &mut Memory) -> Option<(String, Option<MysqlAction>)> {
     let name = memory.unfenced.clone().filter(|name| name != case.me())?;
     let by_agent = case.agent(&name).and_then(|agent| agent.server.as_ref()).is_some_and(|server| !server.writable);
@@ -331,7 +331,7 @@ fn unfenced(case: &Case<'_>, memory: &mut Memory) -> Option<(String, Option<Mysq
     Some((name, due.then(|| fence_remote(member, FENCE_LATER))))
 }
 
-/// The server is to take writes: `opened` is recorded first, then the statement, which carries the lease's end.
+/// Enables writes after `opened` is recorded in the lease. The statement carries the lease's deadline.
 pub fn open(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, _) = holder(case)?;
     if is_published(case, &topology.record)
@@ -344,7 +344,7 @@ pub fn open(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let now = case.now;
     let promotion = promotion(case, memory, &topology.record)?;
     reach(promotion, Reached::Waited, now);
-    // The target of a planned switch has claimed by a reading from before it; that of its IO thread's end is here before it opens.
+    // A switchover target may have claimed with an older probe. Use the one taken after its IO thread stopped.
     if promotion.reached < Reached::Opened {
         promotion.heartbeat = newest_heartbeat(case);
     }
@@ -368,7 +368,7 @@ pub fn open(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(outcome)
 }
 
-/// With the opening, once our lease says `opened`, which rides in the next renewal (`Decision::want_opened`), and a failed try has rested.
+/// Adds the write-enable action once a renewal has recorded `opened` (`Decision::want_opened`) and no retry delay runs.
 fn opens(case: &Case<'_>, memory: &Memory, topology: &Topology, outcome: Outcome) -> Outcome {
     let failed = case.view.server.failure_of(MysqlKind::Open);
     let rests = failed.is_some_and(|failure| case.now.since(failure.at) < OPEN_AGAIN);
@@ -399,16 +399,16 @@ fn open_action(case: &Case<'_>, memory: &Memory, held: &Held, topology: &Topolog
     MysqlAction::Open { not_after, acknowledgements }
 }
 
-/// The server takes writes: name it.
+/// Publishes this server as the primary once it is writable.
 pub fn publish(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, _) = holder(case)?;
-    // On acknowledgements alone nothing is published: `topology` would be rewritten in turn with members that name nobody.
+    // Require a lease. Under the failsafe alone, other members would keep clearing what we publish.
     if is_published(case, &topology.record) || !case.takes_writes() || !case.leased() {
         return None;
     }
     memory.opened_incarnation = case.facts().map(|facts| facts.incarnation.clone());
     memory.clients_to_end = None;
-    // Replicas connect to it anew: what kept them from acknowledging to the last primary, or to this one in an earlier term, says nothing.
+    // Replicas reconnect now, so acknowledgements missed in earlier epochs are irrelevant.
     memory.degrade = Counters::unfailed();
     let now = case.now;
     reach(promotion(case, memory, &topology.record)?, Reached::Opened, now);
@@ -423,7 +423,7 @@ pub fn publish(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// The request that a promotion fulfils or undoes is answered in the same transaction that names the primary.
+/// Marks a released switchover request as done or undone, in the transaction that publishes the primary.
 fn finished_request(case: &Case<'_>) -> Option<Op> {
     let seen = case.view.ensemble.switchover.here()?;
     if seen.record.progress != Progress::Released {
@@ -438,7 +438,7 @@ fn finished_request(case: &Case<'_>) -> Option<Op> {
     Some(Op::Set(Path::Switchover, Record::Switchover(record), seen.version))
 }
 
-/// A finished promotion is written down.
+/// Writes the history record of a completed promotion.
 pub fn record_history(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, _) = holder(case)?;
     if !is_published(case, &topology.record) {
@@ -482,7 +482,7 @@ pub fn record_history(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     })
 }
 
-/// Read-only though it should take writes: opened again where we did it, respected where an operator did.
+/// Handles a read-only primary. Re-enables writes after a fence or restart, but respects an operator's setting.
 pub fn read_only_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, _) = holder(case)?;
     let facts = case.facts()?;
@@ -490,7 +490,7 @@ pub fn read_only_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome
     if !named || case.takes_writes() || !case.healthy() {
         return None;
     }
-    // A switch has made it so, or is about to.
+    // A switchover has disabled writes, or is about to.
     if memory.switch.as_ref().is_some_and(|switch| switch.closing.is_some()) {
         return None;
     }
@@ -500,25 +500,23 @@ pub fn read_only_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome
         return give_up_read_only(case, memory, &request.record.to);
     }
     let server = &case.view.server;
-    // Where the process is not known all its lives look alike: it has run for no longer than since it was seen to take writes.
+    // If the process is unknown, the incarnation never changes. Detect a restart from the uptime instead.
     let younger =
         facts.uptime.zip(server.lifted).zip(case.facts_at()).is_some_and(|((ran, open), at)| at >= open + ran);
     let restarted = younger || memory.opened_incarnation.as_ref().is_some_and(|life| *life != facts.incarnation);
-    // `offline_mode` is set by fences alone: by ours, also one that was not needed any more, and by one over the network that
-    // its host sent late, when it thawed. None of them may leave the primary closed for ever (found by simulation).
+    // Only fences set `offline_mode`. Neither an obsolete local fence nor a late remote one from a resumed host may
+    // leave the primary read-only for good.
     //
-    // Where replicas still acknowledge, one over the network begins with read-only alone, and may be broken off there, since it
-    // fences a server whose agent comes back at that moment: it looked as if an operator had set it, and no server took writes until
-    // somebody cleared it (seen in chaos on real servers). So what comes right after an opening is none, nor what comes right after an outage
-    // of ZooKeeper in which it wrote on acknowledgements: the others may just have been about to close it.
+    // While replicas acknowledge, a remote fence starts with read-only alone. If it stops there, it looks like an
+    // operator's change. So assume a fence just after enabling writes, and during or just after the failsafe.
     let lately = |at: Option<Moment>| at.is_some_and(|at| case.now.since(at) < LATE_FENCE);
-    // An opening that a fence over the network has overtaken had lifted `offline_mode` already, and is noted as failed.
+    // A write-enable overtaken by a remote fence counts as failed, but has already cleared `offline_mode`.
     let tried = server.came_of(MysqlKind::Open, case.now - LATE_FENCE).is_some();
     let late = tried || lately(server.opened) || lately(memory.resumed) || memory.on_acknowledgements.is_some();
-    // One fence takes nothing back of what was set by hand: that with which such a server makes way for a promotion ([`give_up_read_only`]). The
-    // request may lapse before the lease is given up.
+    // The fence from [`give_up_read_only`] must not undo the operator's setting. The promotion request may expire
+    // before the lease is released.
     let made_way = server.fenced.or(server.fence_begun.and(server.fence_for)) == Some(Reason::ReadOnlyByHand);
-    // Recorded ahead of each closing for a switch. Whoever began that may have died while the statement waited, and have noted nothing.
+    // `closing` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
     let for_switch = topology.record.closing;
     let ours = server.fenced.is_some() || server.fence_begun.is_some() || facts.offline_mode || late || for_switch;
     if !restarted && (made_way || !ours) {
@@ -543,8 +541,8 @@ pub fn read_only_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome
     Some(opens(case, memory, &topology.record, outcome))
 }
 
-/// Read-only by hand, and an operator promotes another: the role passes on as after a loss, with the votes that takes. That the variable
-/// reads ON proves nothing, since somebody's statement may wait for commits still: our own fence has to have returned.
+/// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our
+/// own fence must complete first, since the variable reads ON while the operator's statement waits for commits.
 fn give_up_read_only(case: &Case<'_>, memory: &mut Memory, to: &str) -> Option<Outcome> {
     let (topology, held) = holder(case)?;
     let closed = case.view.server.fenced.is_some() && case.facts().is_some_and(|facts| facts.super_read_only);
@@ -559,7 +557,7 @@ fn give_up_read_only(case: &Case<'_>, memory: &mut Memory, to: &str) -> Option<O
     Some(Outcome::wait(Role::Replica, Reason::ReadOnlyByHand, text).write(Purpose::Release, ops).urgent())
 }
 
-/// Named again after the operator cleared what was set by hand.
+/// Publishes this server as the primary again after an operator clears read-only.
 pub fn name_again(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, _) = holder(case)?;
     if !kept_read_only(&topology.record) || !case.takes_writes() || !case.leased() {
@@ -576,7 +574,7 @@ pub fn name_again(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// Locks left from the race that made us the primary.
+/// Removes our votes from the election that we won.
 pub fn drop_own_locks(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     holder(case)?;
     let (sequence, lock) = case.own_locks().next()?;
@@ -587,10 +585,10 @@ pub fn drop_own_locks(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// Steady: keep what a restart needs, record members, report.
+/// The primary's steady state: persists settings, updates the members and reports status.
 pub fn steady(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (topology, _) = holder(case)?;
-    // None where it was never let in: see `take_over`.
+    // There are no facts if the agent could never log in (see `take_over`).
     if let Some(facts) = case.facts()
         && case.writable()
     {
@@ -630,7 +628,7 @@ pub fn steady(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         None => (reason, text),
     };
     let mut outcome = Outcome::wait(Role::Primary, reason, text);
-    // Not while the server does not answer: a silent one would be declared NA by ourselves and back again.
+    // Member states are updated below only while healthy, or we would flap our own state to NA and back.
     if let Some(since) = memory.on_acknowledgements.take_if(|_| case.leased()) {
         memory.resumed = Some(case.now);
         outcome = outcome.write(Purpose::Incident, vec![outage_is_over(case, since)]);
@@ -655,7 +653,7 @@ pub fn steady(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     })
 }
 
-/// What a primary needs, or still has of its time as a replica.
+/// Returns the next outstanding setup or cleanup action for a primary.
 fn missing(case: &Case<'_>, topology: &Seen<Topology>, facts: &ServerFacts) -> Option<MysqlAction> {
     if !facts.persisted_read_only {
         Some(MysqlAction::PersistReadOnly)
@@ -666,8 +664,7 @@ fn missing(case: &Case<'_>, topology: &Seen<Topology>, facts: &ServerFacts) -> O
     }
 }
 
-/// Whoever is recorded as new has an agent at that moment: one that has just left the cluster would be recorded again, by a look from before it was
-/// gone (found by a live test).
+/// Returns checks that each new member's agent is still registered. A stale snapshot could re-add one that just left.
 fn still_there(case: &Case<'_>, before: &Topology, next: &Topology) -> Vec<Op> {
     let new = next.members.keys().filter(|name| !before.members.contains_key(*name));
     let agent =
@@ -675,7 +672,7 @@ fn still_there(case: &Case<'_>, before: &Topology, next: &Topology) -> Vec<Op> {
     new.filter_map(agent).collect()
 }
 
-/// How long writes have gone on without ZooKeeper, for whoever asks later.
+/// Returns an incident that records how long the failsafe kept the primary writable.
 fn outage_is_over(case: &Case<'_>, since: Moment) -> Op {
     let length = case.now.since(since).as_secs_f64();
     Op::Create(
@@ -690,16 +687,16 @@ fn outage_is_over(case: &Case<'_>, since: Moment) -> Op {
     )
 }
 
-/// The channel to an earlier primary, stopped when this server was opened. One that points elsewhere is an operator's.
+/// Returns true if a stopped channel to another member can be removed. Any other channel belongs to the operator.
 fn left_over_channel(topology: &Topology, facts: &ServerFacts) -> bool {
-    // Not while clients may still wait for the first acknowledgement: what is deleted and synced would hold it up.
+    // Wait for a replica to connect. Deleting and syncing files would delay the first acknowledgement.
     !facts.replicas.is_empty()
         && facts.channel.as_ref().is_some_and(|channel| {
             channel.io == IoThread::No && topology.members.values().any(|member| member.address == channel.source)
         })
 }
 
-/// A lease for a claim: opened at once where nothing has to be waited for, which saves a renewal.
+/// Returns the lease for a claim. If no wait is needed it is already `opened`, which saves a renewal.
 pub(super) fn claim_lease(case: &Case<'_>, epoch: u64, wait_until: Moment) -> Option<Lease> {
     let lease = own_lease(case, epoch, case.now >= wait_until)?;
     Some(Lease { proof_ms: failsafe::claimed(case), ..lease })

@@ -23,14 +23,14 @@ use crate::core::reason::Reason;
 use crate::core::records::{AgentRecord, MemberState, Mode, Progress, Role, ServerRecord, Topology, Vote};
 use crate::core::view::{Enabling, Health, IoThread, Seen, ServerFacts};
 
-/// What each place behind in the ranking costs.
+/// Voting delay per position in the ranking.
 const RANK_DELAY: Duration = Duration::from_millis(25);
-/// A replica's delay is kept for as long as others may still vote with what it has received.
+/// How long a delayed replica keeps its delay, in case another voter has the same transactions.
 const DELAY_STAYS: Duration = Duration::from_secs(2);
-/// One try's limit for waiting on MySQL; the row asks again.
+/// Timeout for a single wait on MySQL. The rule repeats it as needed.
 pub(super) const SLICE: Duration = Duration::from_millis(500);
 
-/// Why there is no primary; none while there is one.
+/// Returns why there is no primary, or `None` if there is one.
 pub(super) fn vacancy(case: &Case<'_>, memory: &Memory) -> Option<Reason> {
     let topology = case.topology()?;
     let (since, _) = case.connected()?;
@@ -40,24 +40,24 @@ pub(super) fn vacancy(case: &Case<'_>, memory: &Memory) -> Option<Reason> {
     let known = topology.record.primary.is_none() && case.lease_node().is_none_or(|lease| lease.record.released);
     let cause = match topology.record.reason {
         _ if !known => Reason::AgentLost,
-        // Given up for a promotion by hand, which may have come to nothing. A claim that took this over would say that the claimer's own server was
-        // closed by hand: it would stay closed until a person came.
+        // The role was released for a manual promotion, which may have been abandoned. A winner that inherited this
+        // reason would appear manually read-only and never enable writes.
         Reason::ReadOnlyByHand => Reason::PromotedByHand,
         reason => reason,
     };
     if case.view.ensemble.master.here().is_none() {
         return Some(cause);
     }
-    // The node outlives the lease when the ensemble was busy electing: sessions then start anew, leases do not. The
-    // claim names the lease version that was seen unrenewed, so a primary that renews after all makes it fail.
+    // A ZooKeeper election resets session timeouts, so `master` can outlive the lease. The claim checks the lease
+    // version, so a late renewal makes it fail.
     let settled = case.now >= since + patience(case, memory, 2) || fell_silent_early(case, memory);
     (case.now >= case.lease_over_at() && settled).then_some(cause)
 }
 
-/// The lease is over, and its holder's writes had stopped reaching us in the first half of its life: its host or its
-/// network died, and waiting for it after a break of the session helps nobody (the killed host's ZooKeeper member led
-/// the ensemble). A holder that merely lost ZooKeeper with us went on writing until its fence, near the lease's end.
-/// Where we have not seen it write at all, or it had nothing to say, this says no: then it gets its moment.
+/// Returns true if the lease has expired and the primary's writes stopped arriving in its first half.
+///
+/// The primary's host or network has then failed, perhaps with the ZooKeeper leader, and a grace period is pointless. A
+/// primary that only lost ZooKeeper would have written until near the lease's end. False if we never saw it write.
 fn fell_silent_early(case: &Case<'_>, memory: &Memory) -> bool {
     let Some((lease, ((_, granted), wrote))) = case.lease_node().zip(case.connected().zip(memory.growth.grew())) else {
         return false;
@@ -66,10 +66,10 @@ fn fell_silent_early(case: &Case<'_>, memory: &Memory) -> bool {
     case.now >= case.lease_over_at() && wrote <= lease.first_seen + half
 }
 
-/// How long after a break of our session a primary gets to be back before anybody races.
+/// Returns the grace period that the primary gets after we reconnect, before an election starts.
 ///
-/// With the failsafe it may have gone on writing, with a lease long over, and each freezing would block its commits. So it gets
-/// one call more; and all of T as long as what we receive grows: writes go on then, and waiting costs nobody anything.
+/// Under the failsafe it may still be writable, and stopping IO threads would block its commits. It then gets two call
+/// timeouts, or a full lease TTL while its writes keep arriving.
 fn patience(case: &Case<'_>, memory: &Memory, calls: u32) -> Duration {
     let own = &case.view.own;
     let failsafe = case.lease_node().is_some_and(|lease| lease.record.proof_ms > 0);
@@ -82,11 +82,11 @@ fn patience(case: &Case<'_>, memory: &Memory, calls: u32) -> Duration {
     }
 }
 
-/// The race of this agent under the present version of `topology`, begun when it first saw that nobody holds the role.
+/// Returns this agent's election state, creating it when the vacancy is first seen.
 pub(super) fn enter<'m>(case: &Case<'_>, memory: &'m mut Memory, cause: Reason) -> Option<&'m mut Race> {
     let topology = &case.topology()?.record;
     if memory.race.is_none() {
-        // What is stopped or pointed elsewhere from here on is so by our own hand.
+        // From now on, replication changes are our own and must not trigger a repair.
         memory.follow = None;
         memory.repair = None;
     }
@@ -110,7 +110,7 @@ pub(super) fn enter<'m>(case: &Case<'_>, memory: &'m mut Memory, cause: Reason) 
     Some(race)
 }
 
-/// After a break of the session the primary gets a moment to take its node back before anybody races.
+/// After we reconnect, gives the primary time to recreate `master` before an election starts.
 pub fn settle(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     vacancy(case, memory)?;
     let (since, _) = case.connected()?;
@@ -131,9 +131,9 @@ pub fn settle(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 /// The first agent that notices the loss of the primary clears `topology.primary` (`docs/protocol.md#guarantees`).
 ///
-/// That `master` is gone is asked of the ensemble's leader, by making it and removing it in the same transaction, and not believed
-/// of the member that we read from: one that holds other data than the ensemble (ZOOKEEPER-4712; seen) can lack the node of a primary
-/// that renews all the time, and its own copy of `topology` has the right version. The refusal makes us use another member.
+/// The transaction also creates and deletes `master`, so that the ZooKeeper leader confirms its absence. An
+/// inconsistent ensemble member can lack a live primary's node yet have the current `topology` (ZOOKEEPER-4712,
+/// observed). If the write is refused, we switch to another member.
 pub fn name_nobody(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let topology = case.topology()?;
@@ -154,14 +154,14 @@ pub fn name_nobody(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// Refused by the leader where there is a `master`. An agent without a server can say so as well.
+/// Returns operations that fail if `master` exists. They do not need a reachable MySQL server.
 fn nobody_is_master(case: &Case<'_>, epoch: u64) -> Vec<Op> {
     let server_uuid = case.facts().map(|facts| facts.server_uuid.clone()).unwrap_or_default();
     let passing = master_of(&case.view.own, epoch, server_uuid);
     vec![Op::Create(Path::Master, Record::Master(passing)), Op::Delete(Path::Master, 0)]
 }
 
-/// A planned switch names another: hold back until its time is over on our own clock.
+/// Delays the election while a switchover targets another member, until the hold expires on our clock.
 pub fn held_back(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     vacancy(case, memory)?;
     let topology = case.topology()?;
@@ -182,13 +182,13 @@ pub fn held_back(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     })
 }
 
-/// The target of a planned switch needs no race: it has everything as soon as it has applied the final set.
+/// Promotes a switchover target without an election, once it has applied the final set.
 pub fn take_handover(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let topology = case.topology()?;
     let handover = topology.record.handover.as_ref().filter(|handover| handover.to == case.me())?;
     if case.view.server.fenced_by_hand {
-        return None; // since it was named; the old primary takes the role back
+        return None; // fenced after the handover began; the old primary reclaims the role
     }
     if permission::held_until(topology, &handover.operation).is_none_or(|until| case.now >= until) || !case.healthy() {
         return None;
@@ -198,7 +198,7 @@ pub fn take_handover(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let race = enter(case, memory, cause)?;
     race.led.get_or_insert(now);
     race.received = handover.final_set.clone();
-    // All that the old primary ever had is in there: written here by hand, the rest would be everybody's from now on.
+    // Anything outside the final set is errant, and a promotion would spread it to every member.
     let extra = facts.received().subtract(&handover.final_set).subtract(&no_ops::known(case));
     if !extra.is_empty() {
         let text = format!("switchover: this server cannot be promoted: {}", describe_errant(&extra));
@@ -209,7 +209,7 @@ pub fn take_handover(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         let wait = MysqlAction::WaitApplied { set: handover.final_set.clone(), limit: SLICE };
         return Some(Outcome::wait(Role::Replica, Reason::CatchingUp, text).mysql(wait).urgent());
     }
-    // Asked before the old primary became read-only, unless that one is of an earlier version: then it takes its role back.
+    // The hook has normally run already. An older primary does not wait for it, and reclaims the role on a refusal.
     match permission::of_switch(case, &handover.operation) {
         Permission::Given => {}
         Permission::Awaited => {
@@ -222,7 +222,7 @@ pub fn take_handover(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         }
     }
     let outcome = claim(case, memory, cause, &[])?;
-    // There is nothing more to receive. Opening would have to wait for the IO thread's end; now it ends beside the claim.
+    // Stop the IO thread in parallel with the claim, so that enabling writes need not wait for it.
     let receives = case.facts()?.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
     Some(if receives { outcome.mysql(MysqlAction::StopIo) } else { outcome })
 }
@@ -249,7 +249,7 @@ pub fn undo_handover(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     claim(case, memory, Reason::SwitchoverUndone, &[])
 }
 
-/// Takes no part: not a member, no answer, or transactions of its own.
+/// Keeps this server out of the election if it is not a member, is unhealthy, has diverged or cannot be trusted.
 pub fn unfit(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     enter(case, memory, cause)?;
@@ -282,13 +282,12 @@ fn why_unhealthy<'a>(case: &Case<'a>) -> &'a str {
     }
 }
 
-/// Transactions of our own: found by comparing with a primary, or such as nobody can have received from the last one.
+/// Returns the errant GTIDs that disqualify this server from the election.
 ///
-/// The second needs no memory and no primary to ask: an agent that was restarted, or whose server came back too late to be
-/// compared with a primary that is lost by now, must not bring the leader to fetch what died unacknowledged with an
-/// earlier primary. All that a member may hold is what the last claim held (the floor), what the last primary was known
-/// to hold (the watermark), what that one numbered itself, and what a returning server has given it, which all replicas have before any
-/// watermark has it: such a server says so before it does, and whoever followed the primary with us holds the same.
+/// There may be no comparison with a primary, if the agent restarted or the server returned too late. The leader still
+/// must not fetch an earlier primary's unacknowledged commits. So everything is errant except the floor, the watermark,
+/// no-ops, GTIDs with the last writer's UUID, announced heartbeat copies, and what the last writer's other replicas
+/// also have. The last two cover copies that reached replicas before any watermark.
 fn own_transactions(case: &Case<'_>) -> Option<GtidSet> {
     let compared = case.counting_against(&case.view.server.errant);
     if !compared.is_empty() {
@@ -297,7 +296,7 @@ fn own_transactions(case: &Case<'_>) -> Option<GtidSet> {
     let topology = &case.topology()?.record;
     let floor = &topology.durability.floor;
     let writer = topology.members.get(case.last_writer()?)?;
-    // No claim yet: what was there before the adoption is unknown.
+    // Without a floor, the history from before adoption is unknown.
     if floor.is_empty() {
         return None;
     }
@@ -317,9 +316,8 @@ pub fn freeze(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let noticed = enter(case, memory, cause)?.noticed;
     let facts = case.facts()?;
-    // A server that takes writes must not vote: what it acknowledges after its vote would be in nobody's count (a holder
-    // whose `master` was removed behind its back; found by simulation). In the life in which we opened it, read-only
-    // counts once our fence has returned: until then its commits may still end.
+    // A writable server must not vote, because its later commits would be in no vote. That can happen if `master` was
+    // deleted externally. If this incarnation was writable, commits may finish until our fence completes.
     if !facts.super_read_only || case.may_still_commit(memory) {
         let text = "no primary; fencing this server before voting, because it may still commit";
         return Some(Outcome::wait(Role::Replica, cause, text).act(Action::Fence(cause)).urgent());
@@ -342,7 +340,7 @@ pub fn freeze(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// One vote under the present version of `topology`; older ones are withdrawn.
+/// Casts one vote under the current `topology` version, and withdraws outdated ones.
 pub fn vote(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let topology = case.topology()?;
@@ -362,7 +360,7 @@ pub fn vote(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         let facts = case.facts()?;
         let (voted, _) = counted(case)?;
         let rank = rank(case, facts);
-        // Over as soon as those ahead have voted: theirs are the lower locks then, which is all the delay is for.
+        // The delay only orders the votes, so it ends once the higher-ranked members have voted.
         let all_ahead_voted = u32::try_from(voted.len()).is_ok_and(|voted| voted >= rank);
         if own.is_empty() && !all_ahead_voted && case.now < noticed + RANK_DELAY * rank {
             let text = "waiting briefly for a higher-ranked replica to vote first";
@@ -385,7 +383,7 @@ pub fn vote(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// A lock of our predecessor's session vanishes with it: it must not be counted on.
+/// Returns true if our current session owns the lock. A previous session's lock will disappear.
 fn is_ours(case: &Case<'_>, lock: &Seen<Vote>) -> bool {
     matches!(case.view.ensemble.session, crate::core::view::Session::Connected { id, .. } if id == lock.owner)
 }
@@ -417,12 +415,12 @@ fn rank(case: &Case<'_>, facts: &ServerFacts) -> u32 {
         })
         .collect();
     let published = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
-    // Compared as all see it, by what was published: a fresher reading of our own would put every agent first.
+    // Compare published sets. Using a fresher local one would make every agent rank itself first.
     let received = published.map_or_else(|| facts.received(), ServerRecord::received).subtract(&no_ops);
     election::rank(&Standing { name: case.me(), priority: case.view.own.priority, received }, &others)
 }
 
-/// Likely to vote. The lost primary is `NA` in `topology` before its own record says that it is ill.
+/// Returns true if this agent is likely to vote. `topology` marks a lost primary `NA` before its own record changes.
 pub(super) fn is_candidate(topology: &Topology, agent: &AgentRecord) -> bool {
     topology.members.get(&agent.name).is_some_and(|member| member.state != MemberState::Na)
         && agent.mode != Mode::Observe
@@ -430,14 +428,14 @@ pub(super) fn is_candidate(topology: &Topology, agent: &AgentRecord) -> bool {
         && agent.server.as_ref().is_some_and(|server| server.healthy && server.errant.is_empty())
 }
 
-/// The locks that count now.
+/// Returns the currently valid votes, and `topology`.
 pub(super) fn counted<'a>(case: &Case<'a>) -> Option<(Vec<Lock<'a>>, &'a Seen<Topology>)> {
     let topology = case.topology()?;
     let locks = case.view.ensemble.locks.iter().map(|(sequence, lock)| (*sequence, lock));
     Some((election::counted(locks, topology.version), topology))
 }
 
-/// [`election::quorum_missing`] of these votes, by what counts now. Without a `topology` nobody votes.
+/// Applies [`election::quorum_missing`] with the effective durability settings. `None` without a `topology`.
 pub fn votes_missing(case: &Case<'_>, counted: &[Lock<'_>]) -> Option<String> {
     election::quorum_missing(counted, &case.counted_by()?, case.last_writer())
 }
@@ -453,10 +451,10 @@ pub(super) fn vote_ops(case: &Case<'_>, memory: &Memory) -> Option<Vec<Op>> {
     Some(ops)
 }
 
-/// Another candidate's lock is lower. Meanwhile this one applies what it has received: the leader fetches from its binary
-/// log, which holds only what is executed. A mysqld that came back during the race has its applier stopped (we persist
-/// that), and so has one stopped by hand: where the acknowledged transactions were in its relay log alone, the leader would
-/// fetch for ever (found by a live test). Nothing more is received by that, so the vote stays what it is.
+/// Waits while another candidate leads, and applies the relay log so that the leader can fetch from our binlog.
+///
+/// The applier may be stopped after a restart or by an operator. The leader would then wait forever for transactions
+/// that are only in our relay log. Applying receives nothing new, so the vote stays valid.
 pub fn another_leads(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let noticed = enter(case, memory, cause)?.noticed;
@@ -470,7 +468,7 @@ pub fn another_leads(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             None => "no eligible candidate (failover.priority 0)".to_owned(),
         },
     };
-    // Ends sessions, a backup's for one: only where somebody may be promoted by it.
+    // Kill blocking sessions, such as a backup, only if that can lead to a promotion.
     let may_end = || {
         let forced = consent::by_hand(case).is_some_and(|request| request.record.force);
         forced || votes_missing(case, &counted).is_none()
@@ -490,8 +488,8 @@ pub fn another_leads(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     })
 }
 
-/// Our server applies with a delay, and nobody else has all that it has received. Whoever leads fetches it from our binary log, where it
-/// would be after that delay: writes would stop for an hour.
+/// Returns true if this is a delayed replica with unapplied transactions that no other voter has. The leader's fetch,
+/// and so the outage, would last for the whole delay.
 fn holds_alone_with_delay(case: &Case<'_>, counted: &[Lock<'_>]) -> bool {
     let channel = case.facts().and_then(|facts| facts.channel.as_ref());
     channel.is_some_and(|channel| !channel.delay.is_zero()) && holds_unapplied_alone(case, counted)
@@ -505,7 +503,7 @@ pub(super) fn holds_unapplied_alone(case: &Case<'_>, counted: &[Lock<'_>]) -> bo
     !elsewhere.contains(&facts.received())
 }
 
-/// Something received is not applied, and the applier has stopped: where the data differ that needs a person.
+/// Returns true if the applier is stopped with work left and should be started. Data conflicts need an operator.
 fn has_idle_applier(case: &Case<'_>) -> bool {
     let channel = case.facts().and_then(|facts| facts.channel.as_ref());
     let idle = channel.is_some_and(|channel| {

@@ -17,31 +17,28 @@ use crate::core::rejoin::{
 use crate::core::time::Moment;
 use crate::core::view::Enabling;
 
-/// Between two attempts. Long enough for a mysqld that ends after a complete copy to have ended.
+/// Delay between clone attempts. It also gives mysqld time to exit after a completed clone.
 const REST: Duration = Duration::from_secs(5);
-/// The same after [`ATTEMPTS`], on a server whose data is gone: what was in the way may have been mended.
+/// Retry interval after [`ATTEMPTS`] failures, if the data is already gone. The cause may have been fixed since.
 const NOW_AND_THEN: Duration = Duration::from_secs(600);
-/// A copy whose donor seems dead and that has not grown for so long is ended: by itself it waits for minutes.
+/// A clone that stalls this long with an unhealthy donor is aborted. MySQL itself would wait for minutes.
 const STUCK: Duration = Duration::from_secs(10);
-/// How long the action that begins a copy may take: all of its limits together. Whether it has come back is known of the last action
-/// alone, so this is the end of not knowing.
+/// The sum of all timeouts in the action that starts a clone. Only the last action's result is kept, so after this time
+/// we assume that it has finished.
 const BEGINS: Duration = Duration::from_secs(700);
 
-/// How long a replica that was pointed at the primary may take to be let in, before whoever has asked is told that it has failed. Its
-/// server goes on trying all the same.
+/// How long `rejoin` waits for replication to start before it reports failure. MySQL keeps retrying afterwards.
 const CONNECTS: Duration = Duration::from_secs(60);
 
-/// How far a copy that was begun has come.
+/// The progress of a clone attempt.
 enum Phase<'a> {
-    /// Not known: the server does not answer, or has not been asked yet.
+    /// The server is not responding or has not been queried yet.
     Unknown,
-    /// The action that begins it has not come back.
+    /// The action that starts the clone is pending.
     Beginning,
-    /// Copies.
     Running(&'a CopySeen),
-    /// Complete.
     Complete,
-    /// Broken off, or never begun.
+    /// The clone failed or never started.
     Broken(String),
 }
 
@@ -59,7 +56,7 @@ fn phase<'a>(case: &Case<'a>, memory: &Memory, copy: &Copy) -> Phase<'a> {
     }
 }
 
-/// The server has not said that it has begun.
+/// Returns the phase of a clone that the server has not reported yet.
 fn not_begun<'a>(case: &Case<'a>, memory: &Memory, copy: &Copy) -> Phase<'a> {
     if begins(case, memory) {
         return Phase::Beginning;
@@ -69,15 +66,15 @@ fn not_begun<'a>(case: &Case<'a>, memory: &Memory, copy: &Copy) -> Phase<'a> {
         memory.copying.as_ref().filter(|asked| asked.number == copy.attempt && asked.operation == copy.operation);
     match asked.map(|asked| (asked, case.view.server.came_of(MysqlKind::Clone, asked.asked))) {
         Some((_, Some(Err(failure)))) => Phase::Broken(failure.why.clone()),
-        // It has begun, and what was read is older. A mysqld that was started since would know of it.
+        // The clone started after the last probe. A restarted mysqld would report it.
         Some((asked, Some(Ok(_)))) if seen.life == copy.life && case.now.since(asked.asked) < BEGINS => Phase::Unknown,
         Some(_) => Phase::Broken("the clone did not start".to_owned()),
         None => Phase::Broken("the agent exited before the clone started".to_owned()),
     }
 }
 
-/// Whether `super_read_only` may be lifted for a copy: CLONE is refused under that. It goes on dropping tables when the agent dies that has
-/// begun it, and a fence of the next one would kill mysqld in the midst. Once CLONE has ended it is nobody's but a fault.
+/// Returns true if `super_read_only` may be off for a clone, which ends when CLONE does. CLONE keeps dropping tables
+/// across an agent restart, and a fence by the new process would kill mysqld midway.
 pub(super) fn lifts(case: &Case<'_>, memory: &Memory) -> bool {
     let server = &case.view.server;
     let goes_on = || server.copying.as_ref().is_none_or(|seen| seen.said.running);
@@ -85,14 +82,14 @@ pub(super) fn lifts(case: &Case<'_>, memory: &Memory) -> bool {
     begins(case, memory) || (of_before && goes_on())
 }
 
-/// Whether the action that begins a copy may be under way.
+/// Returns true if the action that starts a clone may be running.
 fn begins(case: &Case<'_>, memory: &Memory) -> bool {
     let Some(asked) = memory.copying.as_ref().filter(|_| case.view.server.copy.is_some()) else { return false };
     let came = case.view.server.came_of(MysqlKind::Clone, asked.asked);
     came.is_none() && case.now.since(asked.asked) < BEGINS
 }
 
-/// Its data is being replaced, or was dropped: it takes no part in anything, and the copy is brought to its end.
+/// Drives an unfinished clone to completion, and keeps the server out of elections and replication meanwhile.
 pub fn copying(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     case.connected()?;
     let copy = case.view.server.copy.as_ref()?;
@@ -127,8 +124,8 @@ fn rebuilding(text: impl Into<String>) -> Outcome {
     Outcome::wait(Role::Replica, Reason::Rebuilding, text)
 }
 
-/// The same, broken since then: an operator has to say how it goes on. What looks broken may be complete, and its mysqld about to end: so whoever
-/// waits for it is not told at once ([`crate::core::published`]).
+/// Hands a clone that failed at `since` over to an operator. The report ([`crate::core::published`]) is delayed,
+/// because a completed clone can look failed until mysqld exits.
 fn left_to_operator(case: &Case<'_>, since: Moment, text: String) -> Outcome {
     let reason = if case.now.since(since) < REST { Reason::Rebuilding } else { Reason::WaitingForRejoin };
     Outcome::wait(Role::Replica, reason, text)
@@ -140,7 +137,7 @@ fn running(case: &Case<'_>, copy: &Copy, seen: &CopySeen) -> Outcome {
         of => format!(", {} %", seen.said.bytes.min(of) * 100 / of),
     };
     let megabytes = seen.said.bytes / 1_000_000;
-    // The server names none before it has begun with the first.
+    // The stage is empty until the first one starts.
     let stage = if seen.said.stage.is_empty() { String::new() } else { format!("{}, ", seen.said.stage) };
     let attempt = numbered(copy.attempt);
     let text = format!("cloning from {} ({stage}{megabytes} MB{percent}; {attempt})", copy.donor);
@@ -153,7 +150,6 @@ fn running(case: &Case<'_>, copy: &Copy, seen: &CopySeen) -> Outcome {
     rebuilding(text)
 }
 
-/// Which attempt, in words.
 fn numbered(attempt: u32) -> String {
     match attempt {
         ..=ATTEMPTS => format!("attempt {attempt} of {ATTEMPTS}"),
@@ -165,14 +161,14 @@ fn broken(case: &Case<'_>, memory: &mut Memory, copy: &Copy, why: &str) -> Outco
     let server = &case.view.server;
     let what = format!("the clone from {} failed ({}): {why}", copy.donor, numbered(copy.attempt));
     let since = *memory.broken.get_or_insert(case.now);
-    // Asked for anew by hand: counted anew.
+    // A new manual request resets the attempt count.
     let again = server.rejoin.as_ref().filter(|wish| wish.clone && wish.operation != copy.operation);
     if let Some(outcome) = restored(case, copy, since, &what).filter(|_| again.is_none()) {
         return outcome;
     }
     let drops = |seen: &CopySeen| seen.said.began != copy.before && seen.said.dropped;
     let dropped = copy.dropped || server.copying.as_ref().is_some_and(drops);
-    // What has come since counts as not dropped.
+    // Data restored since then has not been dropped.
     let dropped = dropped && !holds_other_data(server, copy);
     let (operation, from) = match again {
         Some(wish) => (wish.operation.as_str(), wish.from.as_deref()),
@@ -184,7 +180,7 @@ fn broken(case: &Case<'_>, memory: &mut Memory, copy: &Copy, why: &str) -> Outco
             let detail = format!("gave up, and this server's data is unchanged; {what}");
             return rebuilding(detail.clone()).act(ended(operation, false, detail));
         }
-        // Behind a note that cannot be read there may be good data: only an operator has it thrown away.
+        // If the state file is unreadable, the data may be good. Only an operator may discard it.
         let unknown = copy.life.is_empty();
         if unknown || case.now.since(since) < NOW_AND_THEN {
             let tries = if unknown { "" } else { ", retrying every 10 minutes" };
@@ -210,17 +206,17 @@ fn broken(case: &Case<'_>, memory: &mut Memory, copy: &Copy, why: &str) -> Outco
         None => rebuilding(text),
         Some(donor) => {
             attempt(case, memory, operation, next);
-            // The number says which wish it is for: a second one counts from 1 again, and the first is over.
+            // Attempts are numbered per request, and a new request supersedes the old one.
             rebuilding(text).mysql(begin(donor, operation, from, next, dropped)).urgent()
         }
     }
 }
 
-/// A backup was put in the place of what was dropped. Only an operator can say that it is whole, and only he has it thrown away.
+/// Handles a backup restored after a failed clone. Only an operator may accept or discard it.
 fn restored(case: &Case<'_>, copy: &Copy, since: Moment, what: &str) -> Option<Outcome> {
     let server = &case.view.server;
     let said = server.rejoin.as_ref().is_some_and(|wish| wish.data_complete);
-    // Without a single transaction it is not whole, whoever says so.
+    // A server without any GTIDs cannot be complete, even with `--data-complete`.
     if said && case.facts().is_some_and(|facts| !facts.executed.is_empty()) {
         let detail = format!("clone cancelled by --data-complete; {what}");
         return Some(rebuilding(detail.clone()).act(ended(&copy.operation, false, detail)));
@@ -234,13 +230,13 @@ fn restored(case: &Case<'_>, copy: &Copy, since: Moment, what: &str) -> Option<O
     })
 }
 
-/// Also where it could not be noted that an attempt begins, and the one before is what stands there.
+/// Returns true if the clone action just failed, even before it could record the new attempt.
 fn failed_just_now(case: &Case<'_>) -> bool {
     let failure = case.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Clone);
     failure.is_some_and(|failure| case.now.since(failure.at) < REST)
 }
 
-/// Notes when an attempt was first asked for.
+/// Records when an attempt was first requested.
 fn attempt(case: &Case<'_>, memory: &mut Memory, operation: &str, number: u32) {
     let known = memory.copying.as_ref().filter(|attempt| attempt.number == number && attempt.operation == operation);
     let asked = known.map_or(case.now, |known| known.asked);
@@ -251,7 +247,7 @@ fn ended(operation: &str, done: bool, detail: impl Into<String>) -> Action {
     Action::Rejoined(Ended { operation: operation.to_owned(), done, detail: detail.into() })
 }
 
-/// A rebuild is wanted and was not begun: out of the sync set first, then the copy.
+/// Starts a pending clone, after this server has left the sync set.
 pub fn rebuild(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     replica::primary(case)?;
     let wanted = wanted(case)?;
@@ -259,11 +255,11 @@ pub fn rebuild(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if let Some(outcome) = void(case, topology.epoch) {
         return Some(outcome);
     }
-    // Fenced in so many words first, as ever: F5 sees to it.
+    // A former primary must be fenced first, which F5 does.
     if !case.healthy() || hindered(case, &wanted).is_some() || case.may_still_commit(memory) {
         return None;
     }
-    // What it throws away is kept and named first, as far as that can be done: by F4.
+    // Let F4 report the errant transactions first, once they have been saved if possible.
     let errant = &case.view.server.errant;
     let told = memory.diverged.as_ref().is_some_and(|known| known.extra == *errant && known.told);
     if !errant.is_empty() && !told {
@@ -290,7 +286,7 @@ pub fn rebuild(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 fn first(case: &Case<'_>, memory: &mut Memory, donor: &AgentRecord, operation: &str, from: Option<&str>) -> Outcome {
     let failed = memory.copying.as_ref().and_then(|known| case.view.server.came_of(MysqlKind::Clone, known.asked));
-    // Refused before it was noted (the disk of `state_dir`): asked for again after a rest.
+    // The action failed before writing its state file (a `state_dir` disk error). Retry after a delay.
     if let Some(Err(failure)) = failed {
         if case.now.since(failure.at) < REST {
             return rebuilding(format!("cannot clone yet: {}", failure.why));
@@ -309,7 +305,7 @@ fn first(case: &Case<'_>, memory: &mut Memory, donor: &AgentRecord, operation: &
     }
 }
 
-/// A wish of an epoch that has ended, before anything was dropped for it.
+/// Cancels a request from an earlier epoch. No data has been dropped for it yet.
 fn void(case: &Case<'_>, epoch: u64) -> Option<Outcome> {
     let wish = case.view.server.rejoin.as_ref()?;
     if wish.epoch.is_none_or(|of| of == epoch) {
@@ -319,7 +315,7 @@ fn void(case: &Case<'_>, epoch: u64) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, detail).act(ended(&wish.operation, false, detail)))
 }
 
-/// `rejoin` without `--clone`, and the last step of one with it: pointed at the primary, or told why not.
+/// Handles a plain `rejoin`, and the last step of a clone: starts replication from the primary or reports why not.
 pub fn follow(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = replica::primary(case)?;
     let wish = case.view.server.rejoin.as_ref().filter(|wish| !wish.clone)?;
@@ -340,7 +336,7 @@ pub fn follow(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if let Some(why) = channel.and_then(replica::what_is_purged) {
         return end(false, why);
     }
-    // Taken as said, it would be forgotten with the next reading, and whoever said it would count on this server.
+    // The next probe would flag the filters again, while the operator believed the server eligible.
     let filters =
         facts.channel.as_ref().map(|channel| channel.filters.join(", ")).filter(|filters| !filters.is_empty());
     let shared = crate::core::filters::shared(case).join(", ");
@@ -369,7 +365,7 @@ pub fn follow(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             return end(true, format!("replicating from {}", primary.name));
         }
     }
-    // What the server says of its threads counts once it has been pointed there: before, it is of another source.
+    // Thread errors from before the change refer to the previous source.
     let stands = match came {
         Some(Err(failure)) => Some(failure.why.clone()),
         Some(Ok(_)) => channel.and_then(replica::what_is_broken),
@@ -390,7 +386,7 @@ pub fn follow(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     })
 }
 
-/// Forgets what was noted of a wish that is over.
+/// Clears the state of a finished request or clone.
 pub fn forget(case: &Case<'_>, memory: &mut Memory) {
     if case.view.server.rejoin.is_none() {
         memory.rejoining = None;

@@ -1,20 +1,19 @@
-//! A replica that had replicated from the primary and does not any more, in the same life of its server: mended, within bounds, and
-//! written down (row F12).
+//! Repairs replication that broke after it had worked in this mysqld incarnation (rule F12).
 //!
-//! **What is mended.** A thread that stopped, by an error or by hand, is started again; replication from another server than the primary,
-//! or none at all, is pointed back. Each try is an incident. They come at growing intervals ([`crate::core::bounds`]); then it is given up, which
-//! `status` says with what to do.
+//! **Repaired.** A stopped thread is restarted, and a wrong or missing source is changed back to the primary. Attempts
+//! back off ([`crate::core::bounds`]) and are recorded as incidents. If they all fail, `status` reports that with a
+//! hint, and retries become infrequent.
 //!
-//! **What is not.** Error 1032 or 1062: the data differ, and nothing is ever skipped, so starting again shows the same. What the
-//! primary has purged. During a `pause` a stopped thread stays stopped: that is how an operator keeps it so; without a pause a
-//! clean stop of the applier is left alone for [`BY_HAND`], for a short look or a backup's last step. Not so where an agent has died
-//! while it made an old primary a replica: that stop is our own.
+//! **Not repaired.** Errors 1032 and 1062 mean that the data differs. Transactions are never skipped, so a restart
+//! would fail again. The same goes for purged binlogs. During a `pause`, stopped threads stay stopped. Otherwise a
+//! cleanly stopped applier is left alone for [`BY_HAND`], for an inspection or a backup's last step. That delay does
+//! not apply if an agent died while turning an old primary into a replica.
 //!
-//! **What could be lost by it.** Nothing: it is the action with which every replica follows ([`MysqlAction::Follow`](crate::core::action::MysqlAction)), which never purges what
-//! is received and not executed. The exception is an unreadable relay log whose transactions the primary has.
+//! **Safety.** A repair uses [`MysqlAction::Follow`](crate::core::action::MysqlAction), which never purges unapplied
+//! transactions. The exception is an unreadable relay log whose transactions the primary has.
 //!
-//! **What our own hand has stopped** is no fault: a freeze is remembered ([`Memory::frozen`]), and a race forgets whom this server
-//! had followed (`enter`), so that row F5 follows anew without a word.
+//! **The agent's own stops** are not faults. It remembers stopping the IO thread ([`Memory::frozen`]), and an election
+//! clears the recorded source (`enter`). Rule F5 then restarts replication without an incident.
 
 use std::time::Duration;
 
@@ -32,29 +31,29 @@ use crate::core::view::{Channel, IoThread};
 
 /// How long an applier that has stopped without an error is left alone.
 pub const BY_HAND: Duration = Duration::from_secs(30);
-/// The same for all else; the pauses double from there.
+/// Delay before the first repair of any other fault. It doubles with each attempt.
 const FIRST: Duration = Duration::from_secs(2);
-/// A row that is to be changed or deleted is not there; one that is to be added is.
+/// `ER_KEY_NOT_FOUND` and `ER_DUP_ENTRY`.
 const DATA_DIFFER: [u32; 2] = [1032, 1062];
 
-/// What is wrong.
+/// A repairable replication fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// The IO thread does not run.
+    /// The IO thread is stopped.
     Receiver,
-    /// The applier does not run; without an error, or with one.
+    /// The applier is stopped, with or without an error.
     Applier,
-    /// It replicates from another server, or from none.
+    /// The source is wrong or missing.
     Source,
 }
 
-/// The applier has stopped for good: only a person can tell which data are right.
+/// Returns true if the applier stopped on a data conflict, which only an operator can resolve.
 #[must_use]
 pub fn data_differ(channel: &Channel) -> bool {
     !channel.sql_running && DATA_DIFFER.contains(&channel.sql_errno)
 }
 
-/// What is to be mended, and in words.
+/// Returns the fault to repair and its description.
 fn fault(case: &Case<'_>, memory: &Memory, primary: &Master) -> Option<(Fault, String)> {
     let facts = case.facts()?;
     let ran = memory.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation));
@@ -72,7 +71,7 @@ fn fault(case: &Case<'_>, memory: &Memory, primary: &Master) -> Option<(Fault, S
     let because = |error: &str| if error.is_empty() { "without an error".to_owned() } else { error.to_owned() };
     let stopped = channel.io == IoThread::No;
     let both_by_hand = stopped && channel.io_error.is_empty() && channel.sql_error.is_empty();
-    // Both stopped is also how a restart of mysqld leaves them: a fault only where they had run in this life.
+    // A mysqld restart also leaves both threads stopped. That is a fault only if they ran in this incarnation.
     if !channel.sql_running && (!stopped || !channel.sql_error.is_empty() || (both_by_hand && ran)) {
         return Some((Fault::Applier, format!("the applier stopped ({})", because(&channel.sql_error))));
     }
@@ -81,16 +80,16 @@ fn fault(case: &Case<'_>, memory: &Memory, primary: &Master) -> Option<(Fault, S
         .then(|| (Fault::Receiver, format!("the IO thread stopped ({})", because(&channel.io_error))))
 }
 
-/// How long after its sight the first try comes.
+/// Returns the delay between detecting a fault and the first repair.
 fn patience(case: &Case<'_>, memory: &Memory, fault: Fault) -> Duration {
     let Some(facts) = case.facts() else { return FIRST };
     let clean = facts.channel.as_ref().is_some_and(|channel| channel.sql_error.is_empty());
-    // It took writes in this life and has not followed since, and this process has not made it follow: the one before was about to.
+    // The previous agent process died while turning this former primary into a replica.
     let ours = memory.follow.is_none() && memory.opened_incarnation.as_ref() == Some(&facts.incarnation);
     if fault == Fault::Applier && clean && !ours { BY_HAND } else { FIRST }
 }
 
-/// Mends what had been right in this life of the server.
+/// Repairs a replication fault, with backoff.
 pub fn repair(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = primary(case)?;
     let Some((fault, words)) = fault(case, memory, primary) else {
@@ -116,7 +115,7 @@ pub fn repair(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (mends, given_up) = (format!("{words}; {}", does(fault, primary)), format!("{words}; {}", gives_up(fault)));
     let text = if tries > TRIES { given_up.clone() } else { mends.clone() };
     let outcome = follow(case, memory, primary, Reason::ReplicationBroken, text);
-    // Else it would count as never having run, and be followed anew without bounds.
+    // Otherwise replication would look as if it had never run, and be restarted without backoff.
     if let Some(attempt) = &mut memory.follow {
         attempt.ran = true;
     }

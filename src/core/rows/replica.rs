@@ -1,4 +1,4 @@
-//! Another agent holds `master`: follow it, or say why not.
+//! Rules for a replica while another agent holds `master`: replicate from it, or report why not.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use crate::core::records::{Handover, Master, Member, MemberState, Progress, Role
 use crate::core::rejoin::{self, Policy};
 use crate::core::view::{Channel, Health, IoThread, ServerFacts};
 
-/// How long after a failed attempt the next one comes.
+/// Delay before a failed attempt is retried.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long our record may take to reach ZooKeeper before the old primary of a planned switch follows without acknowledging.
+/// How long the old primary in a switchover waits for its record to be published before it connects without semi-sync.
 const SAYS_SO: Duration = Duration::from_millis(200);
-/// How often a replica that the primary does not let in tries the file's password again.
+/// How often a rejected replica retries with the configured password.
 const REFUSED_AGAIN: Duration = Duration::from_secs(5);
-/// How long an attempt to replicate by another account than before rests where it has failed.
+/// Delay before a failed change of replication account is retried.
 const ACCOUNT_AGAIN: Duration = Duration::from_secs(60);
 /// How often a diverged server is compared again.
 const COMPARE_AGAIN: Duration = Duration::from_secs(10);
-/// How long the incident of a diverged server waits for what its binary log tells.
+/// How long the incident for a diverged server waits for the binlog scan.
 const EXAMINED_WITHIN: Duration = Duration::from_secs(10);
 
-/// The holder of the present epoch.
+/// Returns the `master` record if another agent holds it for the current epoch.
 pub(super) fn primary<'a>(case: &Case<'a>) -> Option<&'a Master> {
     let master = &case.others_master()?.record;
     (master.epoch == case.topology()?.record.epoch).then_some(master)
@@ -59,7 +59,8 @@ pub fn withdraw(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// After a planned switch, on the old primary: asked for until it has been done or has failed, as a busy lane drops it.
+/// Disconnects the old primary's clients after a switchover. Repeats until it runs, since a busy executor drops
+/// actions.
 fn end_clients(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let asked = memory.clients_to_end.filter(|_| case.healthy())?;
     if case.view.server.came_of(MysqlKind::EndClientConnections, asked).is_some() {
@@ -70,7 +71,7 @@ fn end_clients(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::Switchover, text).mysql(MysqlAction::EndClientConnections).urgent())
 }
 
-/// Our server does not answer.
+/// Reports that the local server is down or not responding.
 pub fn unhealthy(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     primary(case)?;
     let text = match &case.view.server.health {
@@ -82,7 +83,7 @@ pub fn unhealthy(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::Unhealthy, text))
 }
 
-/// A server that is not recorded and does not replicate from the primary is not touched.
+/// Leaves a server that is not a member unchanged, and reports how it can join.
 pub fn stranger(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let primary = primary(case)?;
     if case.member().is_some() {
@@ -106,7 +107,7 @@ pub fn stranger(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::NotMember, text))
 }
 
-/// Replicates from `primary`, acknowledging where this member may.
+/// Starts replication from `primary`, with semi-sync if this member may acknowledge.
 pub(super) fn follow(case: &Case<'_>, memory: &mut Memory, primary: &Master, reason: Reason, text: String) -> Outcome {
     let incarnation = case.facts().map(|facts| facts.incarnation.clone()).unwrap_or_default();
     memory.follow = Some(FollowAttempt { source: primary.address.clone(), incarnation, at: case.now, ran: false });
@@ -121,17 +122,18 @@ fn to_follow(case: &Case<'_>, primary: &Master) -> MysqlAction {
     }
 }
 
-/// An attempt of a moment ago, and whether it is to be asked for again: a busy lane drops an action, and commits may wait for this one.
+/// Returns whether a recent attempt must be resubmitted, or `None` if there was none. A busy executor drops actions,
+/// and commits may be waiting for this one.
 fn lately(case: &Case<'_>, memory: &Memory, source: &str, kind: MysqlKind) -> Option<bool> {
     let attempt = memory.follow.as_ref().filter(|attempt| attempt.source == source)?;
     (case.now.since(attempt.at) < RETRY).then(|| case.view.server.came_of(kind, attempt.at).is_none())
 }
 
-/// The target of a planned switch is followed as soon as it is named: the first write that it takes waits for an
-/// acknowledgement, so its replicas had better be there. None where nothing is to be done.
+/// Returns the action that changes our source to a switchover target before its promotion, if appropriate. The target's
+/// first write is then acknowledged without delay.
 ///
-/// The old primary does it too where there are not enough others: then it has the acknowledgement that is waited for. Else it
-/// waits until the new one is named (see [`repoint`]): making its channel takes as long as all the rest of the switch.
+/// The old primary does this only if there are too few other replicas. Otherwise it waits until the new primary is
+/// published (see [`repoint`]), because creating its channel takes as long as the rest of the switchover.
 ///
 /// This is safe: this server has no vote outstanding (`docs/hazards.md#3-stale-votes`), the old primary is read-only
 /// with a final GTID set, and the target writes nothing before it holds `master`. If the target never claims the role,
@@ -144,8 +146,8 @@ pub(super) fn follow_target(case: &Case<'_>, memory: &mut Memory, handover: &Han
     if gives && enough_others(case, &handover.to) {
         return None;
     }
-    // A channel that does not run is somebody's wish or broken: not now; that of a primary is what an earlier life left.
-    // More than the final set: for the check of the transactions against the new primary's.
+    // Skip a replica's stopped channel, which is deliberate or broken. The old primary's is only a leftover. A server
+    // with more than the final set needs the regular errant transaction check.
     let runs = match &facts.channel {
         Some(channel) if channel.source == target.address && channel.io != IoThread::No => return None,
         Some(channel) => gives || (channel.io != IoThread::No && channel.sql_running && channel.auto_position),
@@ -172,8 +174,10 @@ pub(super) fn follow_target(case: &Case<'_>, memory: &mut Memory, handover: &Han
     })
 }
 
-/// We are to acknowledge, and our record that says so is on its way: connected before, the IO thread would have to be started again, and the
-/// first commits wait. In a set of two for a second, since semi-sync's source side is switched off first (seen on 9.7, three of ten switches).
+/// Returns true while the record that announces our semi-sync is being published.
+///
+/// Connecting earlier would need an IO thread restart, which delays the first commits. With two nodes that takes 1 s,
+/// because source-side semi-sync is disabled first (3 of 10 switchovers on 9.7).
 fn says_so_soon(case: &Case<'_>) -> bool {
     let soon = case.topology().is_some_and(|topology| case.now < topology.first_seen + SAYS_SO);
     soon && durability::may(case) && !durability::said_so(case)
@@ -188,7 +192,7 @@ fn enough_others(case: &Case<'_>, primary: &str) -> bool {
     topology.record.durability.is_enough(topology.record.members.iter().filter(|member| readable(*member)).count())
 }
 
-/// Whether the next attempt to follow is due.
+/// Returns true if the next attempt to start replication is due.
 pub(super) fn rested(case: &Case<'_>, memory: &Memory, primary: &Master) -> bool {
     last_attempt_age(case, memory, primary).is_none_or(|age| age > RETRY)
 }
@@ -198,7 +202,7 @@ fn last_attempt_age(case: &Case<'_>, memory: &Memory, primary: &Master) -> Optio
     Some(case.now.since(attempt.at))
 }
 
-/// Transactions of its own: stays read-only and is named; compared again now and then.
+/// Reports errant transactions and keeps the server read-only. Repeats the comparison periodically.
 pub fn diverged(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = primary(case)?;
     let errant = &case.view.server.errant;
@@ -229,12 +233,14 @@ pub fn diverged(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     })
 }
 
-/// Replicates, and holds what the primary is not known to have: written by hand between two probes, or found by an agent that has been
-/// restarted since. Before it acknowledges: it would vote for nobody. What the primary publishes is older than what it has, so its
-/// server is asked, which tells what is merely late (an empty transaction of another's number, committed there by hand) from the rest.
+/// Checks a running replica for transactions that the primary has not published, such as a write between two probes or
+/// before an agent restart.
+///
+/// This precedes enabling semi-sync, since a diverged member cannot vote. The published set may be stale, for example
+/// after an operator injects an empty transaction, so we query the primary directly.
 pub fn compare(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = primary(case)?;
-    // Who is to be pointed there is compared by that.
+    // Changing the source includes its own comparison.
     let replicates = case.facts().is_some_and(|facts| case.healthy() && !wants_follow(facts, primary));
     let extra = changes::held_beyond_published(case).filter(|extra| replicates && !extra.is_empty());
     let Some(extra) = extra else {
@@ -252,8 +258,8 @@ pub fn compare(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     ended.is_none().then(|| Outcome::wait(Role::Replica, Reason::Following, text).mysql(compare))
 }
 
-/// `rejoin.policy: manual`: a server that comes back is not pointed at the primary before `rejoin`. One that was replicating is, when
-/// the primary changes, and so is the old primary after a planned switch: neither has been away.
+/// Under `rejoin.policy: manual`, makes a returning server wait for `rejoin`. Running replicas, and the old primary
+/// after a switchover, still change their source automatically.
 pub fn left_alone(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = primary(case)?;
     let facts = case.facts()?;
@@ -273,8 +279,8 @@ pub fn left_alone(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text))
 }
 
-/// Whether the incident is to be written now: once for each set, as soon as it is known what can be known of it. Where nothing comes of
-/// that, since a disk hangs, without it.
+/// Returns true if the divergence incident is due. It is written once per errant set, after the binlog scan finishes or
+/// times out.
 pub(super) fn tells_of(case: &Case<'_>, memory: &mut Memory, examined: bool) -> bool {
     let errant = &case.view.server.errant;
     let fresh = Diverged { extra: errant.clone(), since: case.now, told: false };
@@ -284,15 +290,15 @@ pub(super) fn tells_of(case: &Case<'_>, memory: &mut Memory, examined: bool) -> 
     tells
 }
 
-/// Not replicating from the primary, or not at all: re-point and start.
+/// Changes the source to the primary and starts replication, if needed.
 pub fn repoint(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = primary(case)?;
     let facts = case.facts()?;
     if !wants_follow(facts, primary) {
         return None;
     }
-    // Our last process died in the midst of its fence: the statement still waits for commits that nobody will acknowledge, and
-    // would for ever. The ladder's last rung ends it (found by simulation).
+    // If the previous agent process died while fencing, its statement waits forever for unacknowledged commits. A new
+    // fence escalates until they end.
     if case.may_still_commit(memory) {
         let text = "another server is primary; fencing this former primary";
         let fence = Action::Fence(Reason::LeaseLost);
@@ -323,19 +329,19 @@ pub fn repoint(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 fn wants_follow(facts: &ServerFacts, primary: &Master) -> bool {
     if facts.offline_mode {
-        return true; // a fence of ours, to be lifted now that the role is known
+        return true; // lift our fence now that the role is known
     }
     let Some(channel) = &facts.channel else { return true };
     if channel.source != primary.address || !channel.auto_position {
         return true;
     }
-    // What had run in this life and has stopped is for row F12. An applier that runs has got over its last error.
+    // Rule F12 handles threads that failed in this incarnation. A running applier's last error is obsolete.
     let broken = (!channel.sql_running && !channel.sql_error.is_empty()) || channel.is_purged();
     channel.io == IoThread::No && !broken
 }
 
-/// Replicates from the right server, but a thread does not run, or is not let in: the password of the replication account was
-/// rotated, and the channel has the old one. The file may have the new one by now, which only setting it shows.
+/// Reports broken replication from the correct source. Retries after a purged binlog or a rejected login, since the
+/// configuration may have a newer password than the channel.
 pub fn broken(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = primary(case)?;
     let channel = case.facts()?.channel.as_ref()?;
@@ -354,12 +360,12 @@ pub fn broken(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
 }
 
-/// The primary refuses the replication account (error 1045, in the server's own words).
+/// Returns true if the primary rejects the replication account (error 1045, matched by its message).
 fn is_refused(channel: &Channel) -> bool {
     channel.io == IoThread::Connecting && channel.io_error.contains("Access denied")
 }
 
-/// What keeps the threads of a channel from their work, in words.
+/// Describes a data conflict, purged binlog or connection error on this channel.
 pub(super) fn what_is_broken(channel: &Channel) -> Option<String> {
     if data_differ(channel) {
         return Some(format!(
@@ -383,7 +389,7 @@ pub(super) fn what_is_broken(channel: &Channel) -> Option<String> {
     None
 }
 
-/// The primary has no binary logs any more of what this server lacks.
+/// Returns a message if the primary has purged binlogs that this server needs.
 pub(super) fn what_is_purged(channel: &Channel) -> Option<String> {
     channel.is_purged().then(|| {
         format!(
@@ -394,12 +400,12 @@ pub(super) fn what_is_purged(channel: &Channel) -> Option<String> {
     })
 }
 
-/// Steady: follows.
+/// A replica's steady state.
 pub fn following(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let primary = primary(case)?;
     let facts = case.facts()?;
     if !memory.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation)) {
-        // Found running: from now on a stop of both threads in this life is somebody's wish.
+        // Replication has run, so a later stop of both threads in this incarnation is deliberate.
         memory.follow = Some(FollowAttempt {
             source: primary.address.clone(),
             incarnation: facts.incarnation.clone(),
@@ -410,10 +416,10 @@ pub fn following(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if let Some(outcome) = other_account(case, memory, primary) {
         return Some(outcome);
     }
-    // A replica now: that this life of the server was opened once says nothing any more.
+    // It no longer matters that this incarnation was once writable.
     memory.opened_incarnation = None;
     let outcome = Outcome::wait(Role::Replica, Reason::Following, format!("replicating from {}", primary.name));
-    // First: what is persisted then covers them.
+    // Load the plugins first, so that the persisted settings include theirs.
     if let Some(load) = plugins::load(case, memory, true) {
         return Some(outcome.mysql(load));
     }
@@ -427,9 +433,8 @@ pub fn following(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(if named_by_a_switch(case) { outcome.mysql(MysqlAction::FlushBinaryLog) } else { outcome })
 }
 
-/// The file names another replication account than the channel uses: an account of its own, as a rule. Replication is pointed at the
-/// same server by it, once that is recorded where this server acknowledges ([`super::shut_out`]); where it is not let in by it, all
-/// stays as it is.
+/// Switches the channel to the configured replication account. A sync set member acknowledges only once the account is
+/// recorded ([`super::shut_out`]). If the new login fails, the channel is left unchanged.
 fn other_account(case: &Case<'_>, memory: &mut Memory, primary: &Master) -> Option<Outcome> {
     let channel = case.facts()?.channel.as_ref()?;
     let wanted = &case.view.own.replication_user;
@@ -442,22 +447,22 @@ fn other_account(case: &Case<'_>, memory: &mut Memory, primary: &Master) -> Opti
         Some(failure) => format!("replicating from {}, still as '{}': {}", primary.name, channel.user, failure.why),
         None => format!("replicating from {}, switching to account '{wanted}'", primary.name),
     };
-    // A switch to us is under way: it has better uses for the lane.
+    // Keep the executor free during a switchover to this server.
     if !rested || named_by_a_switch(case) {
         return failed.is_some().then(|| Outcome::wait(Role::Replica, Reason::Following, text));
     }
     Some(follow(case, memory, primary, Reason::Following, text))
 }
 
-/// A planned switch to us has been asked for and its preparation is not done: what can be done before the primary becomes
-/// read-only need not be done after it.
+/// Returns true if a pending switchover targets this server and it has not prepared yet. Preparing while the primary is
+/// writable shortens the outage.
 fn named_by_a_switch(case: &Case<'_>) -> bool {
     let Some(request) = case.view.ensemble.switchover.here() else { return false };
     let prepared = case.view.server.came_of(MysqlKind::FlushBinaryLog, request.first_seen).is_some();
     request.record.progress == Progress::Requested && request.record.to == case.me() && !prepared
 }
 
-/// None of the rows above: `master` and `topology` are of different epochs for the moment, or a vacancy is settling.
+/// Fallback rule: waits while `master` and `topology` have different epochs, or a vacancy is not yet confirmed.
 pub fn between(_: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(
         Outcome::wait(

@@ -1,34 +1,35 @@
-//! A mysqld that is down by our own hand and that nobody starts again: its systemd unit is started (`mysql.service_unit`), within bounds, and
-//! written down (rows C5, R16, F13 and P2: after a copy, without a primary, beside one, and where the role stays).
+//! Starts `mysql.service_unit` if we caused mysqld to exit and nothing else restarts it. Attempts back off and are
+//! recorded as incidents. The rules are C5 (after a clone), R16 (no primary), F13 (replica) and P2 (role kept).
 //!
-//! **What is started.** A mysqld that a fence of the agent or the guard ended (by `fencing.command` or SIGKILL), or that ended by itself because its copy was
-//! complete and nothing restarts it (error 3707). Nothing else: who stopped mysqld by hand, or in what a mysqld failed by itself, is for the
-//! operator and the service manager.
+//! **Scope.** The agent starts mysqld only after its own or the guard's fence killed it (`fencing.command` or SIGKILL),
+//! or after a completed clone (error 3707). Manual stops and crashes are left to the operator and the service manager.
 //!
-//! **What could be lost by it.** Nothing: the start is the unit's own (`prestart` ahead of it where that is installed), comes up read-only, as it is
-//! persisted, and gives no role.
+//! **Safety.** The unit starts normally, including `prestart` if installed. The server comes up read-only and gains no
+//! role.
 //!
 //! # Race conditions, case by case
 //!
-//! 1. **The unit restarts mysqld by itself** (`Restart=`), or waits to. → It has [`FIRST`] for it; from then on its unit is looked at first, and left
-//!    alone while systemd says that something is being done with it. A mysqld that was seen since ends the matter.
-//! 2. **An operator stops the unit in the same moment.** → Without a kill, or with one of `prestop`'s: that is no fence, and nothing is started. With a kill
-//!    of ours in the midst of it: `prestop`, which runs at each stop, has noted which life it was to end, and that one is left. Where
-//!    `prestop` is not installed: a stop under way is a job or `deactivating`, and left; one that came later (also of a unit that
-//!    waits for its restart) leaves the unit inactive and not failed as what is killed, and is left. What remains is a unit that was killed by us while it was being stopped,
-//!    without `prestop`: it cannot be told from one that was killed alone.
-//! 3. **The stop, or the shutdown of the host, comes between the look and the start.** → The start fails where another job waits (`--job-mode=fail`), instead
-//!    of taking its place.
-//! 4. **The agent is restarted between the kill and the start.** → Its end is noted in `state_dir`, for this boot; the guard's in its own file. An agent that dies before the note
-//!    is on the disk leaves a mysqld that is left alone. That nobody answers is not enough then: systemd has to say that the unit has failed.
-//! 5. **A fence begins while the start runs.** → They share nothing: the fence goes through its own connection and the process itself. What it ends is another
-//!    life, tried again within the same bounds.
-//! 6. **`prestart` waits at the start for the roles to settle**, and would wait in vain. → While nobody is primary the start comes after [`SETTLED`] only; then it may
-//!    be this server that is waited for, so it is started all the same.
-//! 7. **The unit's start limit was reached.** → `reset-failed` first. Our own bounds ([`crate::core::bounds`]) take its place.
-//! 8. **A server that must not run**: fenced by hand, no member any more, a unit that is masked or unknown; a pause; ZooKeeper that cannot be
-//!    asked whether there is one. → Left alone, and `status` says which.
-//! 9. **systemctl hangs.** → It is killed after a time, and never waited for by anything else; what it had begun is seen at the next look.
+//! 1. **systemd restarts mysqld** (`Restart=`). → It gets [`FIRST`] to do so. After that, we check the unit and wait
+//!    while it is busy. We stop once mysqld has been seen again.
+//! 2. **An operator stops the unit at the same time.** → A stop is not a fence, even if `prestop` kills mysqld. If our
+//!    fence overlaps it, `prestop` has recorded the incarnation, which we leave down. Without `prestop`, a stop in
+//!    progress shows as a job or `deactivating`. A later stop, even during the restart delay, leaves the unit inactive
+//!    rather than failed. We start it in neither case. Only a kill during a stop without `prestop` is indistinguishable
+//!    from a plain kill.
+//! 3. **A stop or host shutdown comes between the check and the start.** → `--job-mode=fail` makes the start fail
+//!    rather than replace that job.
+//! 4. **The agent restarts between the kill and the start.** → The agent records the kill in `state_dir` for this boot,
+//!    and the guard in its own file. If the record was not written, mysqld is left down. Silence from mysqld is not
+//!    enough: systemd must also report the unit as failed.
+//! 5. **A fence begins during the start.** → The fence is independent, and uses its own connection and the process. If
+//!    it kills the new incarnation, the same backoff continues.
+//! 6. **`prestart` would wait in vain for a new primary.** → Without a primary, the start is delayed by [`SETTLED`]. It
+//!    then proceeds, because the election may need this server.
+//! 7. **The unit's start limit was reached.** → We run `reset-failed` first. Our backoff ([`crate::core::bounds`])
+//!    replaces that limit.
+//! 8. **The server must stay down**: manual fence, not a member, masked or unknown unit, a pause, or no ZooKeeper to
+//!    check for one. → It is left alone, and `status` says why.
+//! 9. **systemctl hangs.** → It blocks nothing else and is killed after a timeout. The next check shows its effect.
 
 use std::time::Duration;
 
@@ -45,14 +46,14 @@ use crate::core::reason::Reason;
 use crate::core::records::Role;
 use crate::core::unit::{Hand, OwnEnd, Start, Unit};
 
-/// The service manager's turn; the pauses between tries double from there.
+/// How long systemd gets to restart mysqld first. Also the initial retry delay, which then doubles.
 pub const FIRST: Duration = Duration::from_secs(5);
-/// The same while nobody is primary.
+/// Delay before the first start while there is no primary.
 pub const SETTLED: Duration = Duration::from_secs(30);
-/// What systemd said longer ago counts for nothing.
+/// Maximum age of a usable unit state.
 const FRESH: Duration = Duration::from_secs(10);
 
-/// A mysqld of ours is to be started, or is left down for a reason worth saying.
+/// A mysqld that is down because of a fence or a clone.
 struct Down<'a> {
     unit: &'a str,
     end: &'a OwnEnd,
@@ -62,12 +63,12 @@ fn down<'a>(case: &Case<'a>) -> Option<Down<'a>> {
     case.connected()?;
     let server = &case.view.server;
     let (unit, end) = (case.view.own.service_unit.as_deref()?, server.own_end.as_ref()?);
-    // A lock of ours is withdrawn first: by the rows that decide without us.
+    // Let other rules withdraw our vote first.
     let takes_part = case.member().is_some() && case.own_locks().next().is_none();
     (takes_part && server.is_down()).then_some(Down { unit, end })
 }
 
-/// Its copy is complete, and mysqld has ended as it does where nothing restarts it.
+/// Starts mysqld after it exited at the end of a clone.
 pub fn after_copy(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let copy = case.view.server.copy.as_ref()?;
     let down = down(case).filter(|down| down.end.hand == Hand::Copy)?;
@@ -75,7 +76,7 @@ pub fn after_copy(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(start(case, memory, &down, FIRST, Reason::Rebuilding, &what))
 }
 
-/// Ended by a fence, and nobody is primary.
+/// Starts a mysqld that a fence killed, while there is no primary.
 pub fn without_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let cause = vacancy(case, memory)?;
     let down = fenced(case)?;
@@ -83,16 +84,16 @@ pub fn without_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> 
     Some(start(case, memory, &down, SETTLED, Reason::Unhealthy, FENCED))
 }
 
-/// Ended by a fence, and another is primary.
+/// Starts a mysqld that a fence killed, while another member is primary.
 pub fn beside_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     primary(case)?;
     let down = fenced(case)?;
     Some(start(case, memory, &down, FIRST, Reason::Unhealthy, FENCED))
 }
 
-/// Ended by a fence, and its role stays here (`stays`): nobody takes over meanwhile, so no race has to settle.
+/// Starts a mysqld that a fence killed, on a primary that keeps its role (`stays`). There is no election to wait for.
 pub(super) fn in_role(case: &Case<'_>, memory: &mut Memory, stays: Outcome) -> Outcome {
-    // First what `stays` writes: that nobody takes writes.
+    // Let `stays` publish first that no server is writable.
     let Some(down) = fenced(case).filter(|_| stays.actions.is_empty()) else { return stays };
     let started = start(case, memory, &down, FIRST, stays.reason, FENCED);
     Outcome { role: stays.role, detail: join(&stays.detail, &started.detail), ..started }
@@ -101,9 +102,9 @@ pub(super) fn in_role(case: &Case<'_>, memory: &mut Memory, stays: Outcome) -> O
 const FENCED: &str = "mysqld was stopped by a fence";
 const EXITED: &str = "mysqld is not running";
 
-/// That mysqld has exited, whether by a fence, and who starts it again.
+/// Returns a message that mysqld is down, with a hint on how to start it.
 pub(super) fn who_starts(case: &Case<'_>) -> String {
-    // Then the agent does, and says so itself.
+    // The agent will start it, and reports that separately.
     if fenced(case).is_some() {
         return EXITED.to_owned();
     }
@@ -112,7 +113,7 @@ pub(super) fn who_starts(case: &Case<'_>) -> String {
     if let Some(unit) = &case.view.own.service_unit {
         return format!("{what}; hint: run 'systemctl start {unit}' unless systemd restarts it");
     }
-    // What has ended otherwise the agent would not start either.
+    // `mysql.service_unit` would only help after a fence.
     let why = if by_fence { "; set mysql.service_unit to let the agent start it" } else { "" };
     format!("{what}; hint: start mysqld unless its service manager does{why}")
 }
@@ -121,7 +122,7 @@ fn fenced<'a>(case: &Case<'a>) -> Option<Down<'a>> {
     down(case).filter(|down| down.end.hand == Hand::Fence)
 }
 
-/// Waits, starts it, or says why it is left.
+/// Starts the unit when an attempt is due, or reports why not.
 fn start(
     case: &Case<'_>,
     memory: &mut Memory,
@@ -156,7 +157,7 @@ fn start(
     outcome.write(Purpose::Incident, vec![incident(case, Reason::Repaired, case.me(), told)])
 }
 
-/// Why nothing is to be done at this moment, in words; none where the unit may be started.
+/// Returns why the unit must not be started now.
 fn left_alone(case: &Case<'_>, down: &Down<'_>) -> Option<String> {
     let server = &case.view.server;
     let unit = down.unit;
@@ -175,7 +176,7 @@ fn left_alone(case: &Case<'_>, down: &Down<'_>) -> Option<String> {
         Start::Answered { at, .. } => Some(*at),
         Start::None => None,
     };
-    // What was said before the last start came back is of the time before it.
+    // A state read before the last start completed is stale.
     let seen = server.unit.as_ref().filter(|seen| Some(seen.at) >= answered && case.now.since(seen.at) < FRESH);
     let Some(seen) = seen else { return Some(format!("querying systemd for the state of {unit}")) };
     if seen.unit.may_start(down.end.hand) {
@@ -218,7 +219,7 @@ fn gives_up(case: &Case<'_>, unit: &str) -> String {
     )
 }
 
-/// Forgets what was tried once mysqld has been answering for a while.
+/// Resets the backoff once mysqld has been healthy for a while.
 pub fn forget(case: &Case<'_>, memory: &mut Memory) {
     if case.healthy() {
         memory.restart = memory.restart.take().filter(|restart| !restart.bounds.is_over(case.now));

@@ -1,4 +1,4 @@
-//! What comes before everything else: a server that must not take writes, an ensemble that cannot be asked.
+//! The highest-priority rules: unsupported servers, writes without a lease, and an unusable ZooKeeper.
 
 use super::{plugins, rejoin};
 use crate::core::action::{Action, Op, Path, Purpose};
@@ -11,17 +11,17 @@ use crate::core::reason::Reason;
 use crate::core::records::{Lease, Role};
 use crate::core::view::Node;
 
-/// A server this agent cannot manage: leave before anything is changed.
+/// Exits without changing anything if the agent cannot manage this server.
 pub fn unsupported(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let unsuited =
         || fitness::settings(case.facts()?, case.view.own.durability).into_iter().next().map(|unfit| unfit.why);
     let why = case.view.server.unsupported.clone().or_else(unsuited)?;
     let outcome = Outcome::wait(Role::Unknown, Reason::Unsupported, why.clone());
-    // A member that was managed before keeps its agent: it has a lease to keep or a server to fence.
+    // An existing member still needs its agent, to renew the lease or to fence.
     if case.member().is_some() { None } else { Some(outcome.act(Action::Refuse(why))) }
 }
 
-/// Another server of the cluster has our `server_uuid`: their GTIDs cannot be told apart.
+/// Exits if another server has our `server_uuid`, because their GTIDs would collide.
 pub fn duplicate_uuid(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let uuid = &case.facts()?.server_uuid;
     case.connected()?;
@@ -38,7 +38,7 @@ pub fn duplicate_uuid(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         twin.map(|agent| agent.name.clone())
     };
     if case.member().is_some() && recorded.is_none() {
-        return None; // the one that came later has to go
+        return None; // the newcomer must exit instead
     }
     let twin = recorded.or_else(present)?;
     let copy = "stop mysqld, remove auto.cnf from the copied data directory, then start mysqld and the agent";
@@ -53,10 +53,10 @@ pub fn duplicate_uuid(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Unknown, Reason::DuplicateUuid, text.clone()).act(Action::Refuse(text)))
 }
 
-/// A writable server that never belonged to this cluster's roles: the operator has to say what it is.
+/// Exits if this server is writable but was never a member. An operator must decide its role.
 pub fn foreign_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let topology = &case.topology()?.record;
-    // One whose data is being replaced is not read-only while that drops tables: S4 judges it.
+    // A clone disables `super_read_only` while it drops tables. S4 handles that case.
     if case.member().is_some() || !case.writable() || case.view.own.managed || case.view.server.copy.is_some() {
         return None;
     }
@@ -74,18 +74,17 @@ pub fn foreign_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 /// fencing task handles lease expiry independently. This rule covers the other causes: a restart after expiry, an
 /// operator's `SET GLOBAL`, or a lease that another agent took.
 pub fn writable_without_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    // Ours: by the marker, by a lease of this process, or because our name is. Who has none of them may be a second agent beside
-    // the one that holds the lease. The lease counts before the name is taken in a new session: what is read first then may be
-    // that another epoch has begun, and a primary on acknowledgements ends there (failsafe; found by simulation). And who has had
-    // one once has had it: a lease that is found lost in a new session says no end any more, and where ZooKeeper is lost again
-    // before anything could be read, nobody would ever fence (found by simulation).
+    // We manage this server if the marker file says so, we have held a lease, or our name is registered. Otherwise we
+    // may be a second agent on the lease holder's server. The lease must count before a new session registers the name,
+    // because its first read may show a new epoch, which ends the failsafe.
+    //
+    // Remember that we held a lease. A lost lease has no deadline, so a second disconnect would leave MySQL unfenced.
     memory.had_lease |= case.view.held.as_ref().is_some_and(|held| held.opened && !held.inherited);
     let ours = case.view.own.managed || memory.had_lease || (case.topology().is_some() && case.connected().is_some());
-    // Offline alone is not enough: an account with CONNECTION_ADMIN still writes, and commits that wait for an
-    // acknowledgement keep read-only from coming until the ladder's last rung ends them.
-    // What a former life of the server allowed is no reason to fence one that is only starting: a slow one was killed for it (seen).
+    // `offline_mode` is not enough: CONNECTION_ADMIN accounts can still write, and commits waiting for semi-sync block
+    // read-only until the fence escalates. Ignore a previous incarnation's facts, or we could kill a starting mysqld.
     let read_only = case.unread() || case.facts().is_none_or(|facts| facts.super_read_only);
-    // Our own action lifts it for a moment, and leaves `read_only`.
+    // Our own actions briefly disable `super_read_only` but keep `read_only`.
     let lifts = rejoin::lifts(case, memory) || plugins::loads(case, memory);
     let lifted = lifts && case.facts().is_some_and(|facts| facts.read_only);
     if !ours || read_only || case.may_write() || lifted {
@@ -108,22 +107,23 @@ pub fn writable_without_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Ou
     )
 }
 
-/// The present epoch is not that of our lease because we have begun it ourselves, writable (an adoption anew after `topology` was lost), and
-/// ZooKeeper's answer to that comes behind what it shows: clients were refused for the moment between (seen on real servers). Only our session can
-/// have made that `master`, and our last lease holds still.
+/// Returns true if we began the current epoch ourselves, by adopting again after `topology` was lost.
+///
+/// The snapshot can show the new epoch before our write is confirmed, and a fence would then reject clients needlessly.
+/// Only our session can have created this `master`, and our previous lease is still valid.
 fn has_begun_epoch(case: &Case<'_>) -> bool {
     let epoch = case.topology().map(|topology| topology.record.epoch);
     let ours = case.own_master().map(|master| master.record.epoch);
     epoch.is_some() && epoch == ours && case.lease().is_some_and(|held| held.opened && Some(held.epoch) < epoch)
 }
 
-/// The same of the first epoch, where there is no lease before it. For as long as an answer may take: the others wait for the lease that stands there.
+/// Returns true while a first adoption may be awaiting confirmation. The other members respect the lease it wrote.
 fn has_adopted(case: &Case<'_>, memory: &Memory) -> bool {
     let lately = memory.adopting.is_some_and(|at| case.now < at + case.view.own.op_timeout * 2);
     lately && !memory.had_lease && case.view.held.is_none() && case.others_master().is_none()
 }
 
-/// Nothing can be asked of ZooKeeper: nothing is decided but what safety needs.
+/// Suspends all later rules while ZooKeeper is unavailable.
 pub fn no_zookeeper(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if case.connected().is_some() {
         return None;
@@ -148,14 +148,14 @@ pub fn no_zookeeper(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             Outcome::wait(Role::Primary, Reason::Failsafe, on_acknowledgements(case))
         }
         _ if case.view.ensemble.complete => {
-            // Not urgent: the name is seen when it stands there, and may be refused for good.
+            // Not urgent: we will see the registration when it appears, and it may never succeed.
             Outcome::wait(Role::Unknown, Reason::Starting, "registering this agent in ZooKeeper")
         }
         _ => Outcome::wait(Role::Unknown, Reason::NoZookeeper, "waiting for a ZooKeeper session"),
     })
 }
 
-/// The lease is over, and heartbeats are acknowledged.
+/// Describes a primary that the failsafe keeps writable after its lease expired.
 fn on_acknowledgements(case: &Case<'_>) -> String {
     let sync = case.topology().map(|topology| topology.record.durability.sync.join(", ")).unwrap_or_default();
     let left = failsafe::until(case).map(|until| (until - case.view.own.fencing_budget).until(case.now));
@@ -166,7 +166,7 @@ fn on_acknowledgements(case: &Case<'_>) -> String {
     )
 }
 
-/// `topology` is there and cannot be read: nobody may act on a guess.
+/// Suspends role changes while `topology` is unreadable.
 pub fn unreadable_topology(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let Node::Unreadable { why, .. } = &case.view.ensemble.topology else { return None };
     let role = if case.may_write() { Role::Primary } else { Role::Unknown };
@@ -181,7 +181,7 @@ pub fn unreadable_topology(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 /// timed out and was applied later can leave one (`docs/hazards.md#20-ambiguous-write`).
 pub fn stray_master(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let master = case.own_master()?;
-    // Our own release is under way, or its effect not read yet: it takes the node with it.
+    // Our pending release will delete the node.
     if memory.switch.as_ref().is_some_and(|switch| switch.closing.is_some() && case.now < switch.deadline) {
         return None;
     }
@@ -215,14 +215,15 @@ pub fn stray_master(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// The lease that stands there may be ours, and only the next renewal tells. Its release may not have landed: the keeper lets go of the lease
-/// before it sends that, and is to give it up again where the answer was lost. Or the answer was lost to what has given it to us: a claim, or the
-/// take-over of our last process's. Were `master` removed before, nobody would give the lease up, and whoever wins would wait out all of T.
+/// Returns true if the recorded lease may still be ours, which the next renewal will show.
+///
+/// The reply to a claim, takeover or release may have been lost. The keeper drops its local lease before sending a
+/// release, and may have to repeat it. Removing `master` now would make the next primary wait for the full TTL.
 fn may_hold_still(case: &Case<'_>) -> bool {
     let own = &case.view.own;
     let epoch = case.topology().map(|topology| topology.record.epoch);
     let ours = |lease: &Lease| lease.name == own.name && Some(lease.epoch) == epoch && !lease.released;
-    // That transaction and a renewal, each with a look at what became of it.
+    // Allow for that transaction and one renewal, each with a read to verify it.
     let patience = (own.renew_interval + own.op_timeout) * 2;
     case.lease_node().is_some_and(|lease| ours(&lease.record) && case.now < lease.first_seen + patience)
 }

@@ -1,26 +1,36 @@
-//! A member of S whose agent is gone confirms nothing: it is shut out by the replication account that it alone has.
+//! Evicts a sync set member whose agent is gone, by locking its dedicated replication account.
 //!
 //! A dead host never confirms that it has stopped acknowledging, and a partitioned or suspended one may acknowledge the
 //! next commit. While it stays in the sync set, an election needs its vote. The primary therefore locks all of the
 //! member's accounts, kills its connections, and verifies that they are gone. The member then cannot acknowledge, even
-//! if it resumes. Numbers in the table refer to `docs/hazards.md`.
+//! if it resumes. Numbers below refer to `docs/hazards.md`.
 //!
-//! | hazard | rule |
-//! | --- | --- |
-//! | the account is locked: the connection that stands goes on acknowledging; the connection is ended: it comes back (6) | lock, then end, then look until none is left; then a heartbeat; only then the record without it |
-//! | the connection that acknowledges uses another account than the one that is locked | by which users a member may connect is recorded first and used then ([`learn`], `covered`), by a transaction that checks the version of `agents/<member>` it was read from, as with intents (18). And a member that the server still lists as connected is not removed |
-//! | others connect by the same account: commits would lose their acknowledgements, or our own agent its server | an account of its own or none ([`own_accounts`]); shared, the member stays in S, and that is said |
-//! | the primary dies between locking and recording: the account stays locked, and nobody knows by whom | recorded first that this primary locks ([`Durability::shut_out`]); it is kept through changes of roles, since a lock is in no binary log: each primary has its own, and lifts it when it is the primary again |
-//! | the role passes on: the member, locked at the old primary, is pointed at the new one's server and acknowledges there (found by simulation) | being shut out holds for one term. Whoever claims the next one counts such a member in S again, from before it opens ([`crate::core::changes::claimed`]), unless its agent is back and says that it acknowledges nothing; then it shuts it out itself |
-//! | what an earlier term locked is relied on, and was unlocked meanwhile (by hand, by a rebuilt server) | done anew in each term, and by each process: only what this process did, and has not begun to undo ([`crate::core::view::Server::accounts`]), counts |
-//! | what was acknowledged by the member alone is in no other member's count (5) | a heartbeat sent *after* the connections were gone is acknowledged by the others; its watermark is the floor |
-//! | the member's agent comes back meanwhile | the ordinary way: taken back if it follows, asked to confirm if not; then let in |
-//! | the member is let in and acknowledges without being in S | let in only where it counts in S, or where its own agent says that it acknowledges nothing: it does so again only once it is recorded |
-//! | letting in and removing cross: decided upon one record, done under another | both are ours. The removal names the version of `topology` in which the member is retiring, and under that one nobody lets it in; one lane does both actions, and on the server one lock holds back what a dead process of ours had sent |
-//! | the account statement waits for an acknowledgement and holds up every login (16) | it is not in the binary log |
-//! | `topology` was deleted and made anew, or a server is primary again whose marks an earlier one recorded: accounts stay locked, and nobody knows (seen) | a primary that sees a replica of its own refused looks for the marks on its accounts, and records them ([`take_over_locks`]); the ordinary way lets in |
-//! | a member was let in, and this server has since got the data of another, on which it is locked | found locked, it is let in once more ([`let_in`]) |
-//! | agents are stopped on purpose while a pause is in force | nobody is shut out then |
+//! - A lock does not end existing connections, and a killed connection reconnects (6). The order is: lock, kill,
+//!   verify, wait for a heartbeat, record the removal.
+//! - The member may use another account. Accounts are recorded before use ([`learn`], `covered`), conditional on the
+//!   version of `agents/<member>` (18). A member that is still listed as connected is not removed.
+//! - Locking a shared account would cut off other replicas or our agent. A member with one stays in the sync set and is
+//!   reported ([`own_accounts`]).
+//! - A crash could leave an untracked lock, so the intent is recorded first ([`Durability::shut_out`]). Locks are not
+//!   replicated. The record therefore survives role changes, and each server unlocks when it is next the primary.
+//! - An evicted member could acknowledge to a new primary, so an eviction lasts for one epoch. The next claim puts it
+//!   back in the sync set ([`crate::core::changes::claimed`]), unless its agent confirms that it does not acknowledge.
+//!   The new primary then repeats the eviction.
+//! - An operator or a clone may have removed an earlier lock. A lock counts only if this process set it in this epoch
+//!   and has not begun to undo it ([`crate::core::view::Server::accounts`]).
+//! - Only the evicted member may have acknowledged a recent write (5). The others must acknowledge a heartbeat sent
+//!   *after* its connections ended. That heartbeat's watermark becomes the floor.
+//! - If the agent returns meanwhile, the member stays if it replicates, or else confirms its removal. It is then
+//!   readmitted.
+//! - A readmitted member must not acknowledge from outside the sync set. It is readmitted only if it is in the set, or
+//!   confirms that it does not acknowledge. It resumes only after it is recorded.
+//! - Readmission could race with removal. The removal checks a `topology` version in which the member is retiring,
+//!   which rules out readmission. One executor runs both, and a server-side lock orders a dead process's statements.
+//! - An account statement that waited for semi-sync would block all logins (16), so it is not written to the binlog.
+//! - Recreating `topology` loses track of locks, including those on former primaries. A primary that sees a replica
+//!   rejected searches for marked accounts and records them ([`take_over_locks`]). Normal readmission follows.
+//! - A clone can bring back a lock on a readmitted member. It is then unlocked again ([`let_in`]).
+//! - Agents may be stopped deliberately during a pause, so no member is evicted then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -37,13 +47,13 @@ use crate::core::records::{AgentRecord, Durability, DurabilityMode, Role, Topolo
 use crate::core::time::Moment;
 use crate::core::view::{AccountChange, Seen};
 
-/// How long shutting out rests where it has failed: as a rule a privilege is missing, and other actions have their own rests.
+/// Retry delay after a failed eviction, usually for a missing privilege. Other actions have separate delays.
 const AGAIN: Duration = Duration::from_secs(60);
-/// The same of letting in: commits may wait for who is back.
+/// Retry delay after a failed readmission. It is shorter because commits may be waiting for the member.
 const IN_AGAIN: Duration = Duration::from_secs(15);
 
-/// By which users a server may connect to its source: that of its file and that of its channel. None: not known at this moment.
-/// None inside: its agent is of a version that does not tell, nor obey what is recorded.
+/// Returns a server's configured and current replication users. `None` if they are not known yet. `Some(None)` if the
+/// agent does not report them, as with older versions, which also ignore the recorded accounts.
 pub(in crate::core) fn told(agent: &AgentRecord) -> Option<Option<BTreeSet<String>>> {
     let Some(of_file) = &agent.replication_user else { return Some(None) };
     let server = agent.server.as_ref()?;
@@ -52,14 +62,14 @@ pub(in crate::core) fn told(agent: &AgentRecord) -> Option<Option<BTreeSet<Strin
     Some(users.filter(|users| !users.contains("")))
 }
 
-/// The replica's part: an entry, where there is one, covers both users by which this server may connect.
+/// Returns true if our recorded accounts, if any, include both the configured user and the channel's.
 pub(super) fn covered(case: &Case<'_>, durability: &Durability) -> bool {
     let Some(entry) = durability.accounts.get(case.me()) else { return true };
     let channel = case.facts().and_then(|facts| facts.channel.as_ref());
     entry.contains(&case.view.own.replication_user) && channel.is_none_or(|channel| entry.contains(&channel.user))
 }
 
-/// Records by which accounts a member of S connects, as soon as its agent tells otherwise: it acknowledges nothing meanwhile.
+/// Records a sync set member's accounts when its agent reports a change. The member does not acknowledge until then.
 pub fn learn(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
@@ -88,10 +98,10 @@ fn in_words<'a>(users: impl IntoIterator<Item = &'a String>) -> String {
     users.into_iter().map(|user| format!("'{user}'")).collect::<Vec<_>>().join(", ")
 }
 
-/// The users by which this member may connect and nobody else does.
+/// Returns this member's replication users, provided that no other member uses them.
 ///
 /// # Errors
-/// Why it cannot be shut out, in words.
+/// An account is shared or unknown, so the member cannot be evicted.
 pub fn own_accounts<'a>(
     topology: &'a Topology,
     agents: &BTreeMap<String, Seen<AgentRecord>>,
@@ -119,8 +129,8 @@ pub fn own_accounts<'a>(
     Err(format!("the replication account {} is shared with {}", in_words(users), sharing.join(", ")))
 }
 
-/// A retiring member whose agent has been gone for longer than T, with accounts of its own, and without which enough others
-/// acknowledge.
+/// Returns a retiring member to evict, and its dedicated accounts. Its agent must have been gone for a lease TTL, and
+/// enough others must acknowledge.
 fn gone<'a>(
     case: &Case<'a>,
     memory: &mut Memory,
@@ -149,7 +159,8 @@ fn rested(case: &Case<'_>, rest: Duration) -> bool {
     failure.is_none_or(|failure| case.now.since(failure.at) > rest)
 }
 
-/// Recorded as about to be done, then done, then a heartbeat that the others acknowledge, then S without it.
+/// Evicts a member: records the intent, locks its accounts, awaits an acknowledged heartbeat, then shrinks the sync
+/// set.
 pub fn shut_out(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
@@ -179,7 +190,7 @@ pub fn shut_out(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     rested(case, AGAIN).then(|| Outcome::wait(Role::Primary, Reason::ShutOut, text).mysql(action))
 }
 
-/// Shut out since then: S without it, once the others have acknowledged a heartbeat.
+/// Removes a member locked out at `since` from the sync set, once the others have acknowledged a later heartbeat.
 fn without(
     case: &Case<'_>,
     memory: &mut Memory,
@@ -191,7 +202,7 @@ fn without(
     let durability = &topology.record.durability;
     let (facts, read) = case.view.server.facts.as_ref()?;
     let uuid = &topology.record.members.get(name)?.server_uuid;
-    // It is connected all the same: by an account that somebody gave it by hand, and that is not recorded.
+    // If it is still connected, it uses an unrecorded account.
     if facts.replicas.iter().any(|connected| connected.eq_ignore_ascii_case(uuid)) {
         memory.shutting_out = memory.shutting_out.take().filter(|_| case.now.since(since) < AGAIN);
         return None;
@@ -204,37 +215,37 @@ fn without(
     let mut next = durability.clone();
     next.sync.retain(|member| member != name);
     next.retiring.retain(|member| member != name);
-    // Its accounts stay: the next primary has to shut it out as well.
+    // Keep its accounts, because the next primary must evict it too.
     next.floor = watermark.clone();
     let text = format!(
         "{name} was evicted from the sync set: its replication account {} is locked on {} until its agent returns",
         in_words(users),
         case.me()
     );
-    // With the incident in one, as for `degrade`: this is asked for until the record stands.
+    // Write the incident atomically with the record, since this rule repeats until the write succeeds.
     let note = incident(case, Reason::ShutOut, name, text.clone());
     Some(record(topology, next, vec![note], text))
 }
 
-/// Whether a member that was shut out may connect again: it counts in S, or acknowledges nothing by its own agent's word.
+/// Returns true if an evicted member may be readmitted: it counts in the sync set, or reports not acknowledging.
 fn may_connect(case: &Case<'_>, topology: &Topology, name: &str) -> bool {
-    // Who has left the cluster has proved as much.
+    // A member that left the cluster has already proven that.
     !topology.members.contains_key(name) || does_no_harm(case, &topology.durability, name)
 }
 
-/// The same of whoever is no member: in a `topology` that was made anew that proves nothing.
+/// Like `may_connect`, but does not exempt non-members. Absence from a recreated `topology` proves nothing.
 fn does_no_harm(case: &Case<'_>, durability: &Durability, name: &str) -> bool {
     let Some(agent) = case.agent(name) else { return false };
     let silent = agent.server.as_ref().is_some_and(|server| server.acknowledges == Some(false));
     match durability.mode {
-        DurabilityMode::Async => true, // nobody is waited for
+        DurabilityMode::Async => true, // commits do not wait
         DurabilityMode::Lossless if durability.sync.iter().any(|member| member == name) => durability.counts_on(name),
         DurabilityMode::Lossless => silent,
     }
 }
 
-/// Unlocks what was locked here for a member that is back, in this term or in an earlier one. Commits may be waiting for it, so it
-/// comes right after opening (before that the server takes no account statement).
+/// Unlocks the accounts of a returning member that this server evicted in any epoch. Commits may be waiting for it, so
+/// this runs right after writes are enabled. A read-only server rejects account statements.
 pub fn let_in(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let topology = writing(case)?;
     let durability = &topology.record.durability;
@@ -242,7 +253,7 @@ pub fn let_in(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let mut shut_out = durability.shut_out.iter().filter(by_us).map(|(name, _)| name);
     let name = shut_out.find(|name| may_connect(case, &topology.record, name))?;
     let action = MysqlAction::LetIn { member: name.clone() };
-    // Who is let in is no longer among these: found since, in accounts that came with another server's data.
+    // Readmission clears this entry. If it is back, a clone brought the lock with it.
     let locked = case.view.server.locked.as_ref().is_some_and(|locked| locked.members.contains(name));
     if locked || case.view.server.accounts.as_ref().is_none_or(|change| change.action != action) {
         let text = format!("readmitting {name}: unlocking its replication account");
@@ -254,7 +265,7 @@ pub fn let_in(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(record(topology, next, Vec::new(), format!("{name} was readmitted")))
 }
 
-/// Whether the server of an agent that is here tries to replicate from ours and does not come in.
+/// Returns true if this agent's server is failing to replicate from ours.
 fn is_refused(case: &Case<'_>, agent: &AgentRecord) -> bool {
     let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else { return false };
     let own_uuid = case.facts().map(|facts| facts.server_uuid.as_str());
@@ -263,9 +274,10 @@ fn is_refused(case: &Case<'_>, agent: &AgentRecord) -> bool {
     ours && !source.io_running && source.error.is_some()
 }
 
-/// Accounts that are locked here, marked as ours, and that the record does not know of: `topology` was deleted and made anew. They are
-/// looked for once a term, and only where somebody is refused; recorded only when that member may come in (who is no member any more
-/// is let in as soon as it is recorded), and from there the ordinary way goes on. In this term all that is locked is recorded first.
+/// Records eviction locks that a recreated `topology` does not know about, so that normal readmission removes them.
+///
+/// The search runs only if a replica is rejected. Once per epoch is enough, since new locks are recorded first. A lock
+/// is recorded only when readmission is safe, because a non-member would be readmitted immediately.
 pub fn take_over_locks(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = writing(case)?;
     let (durability, epoch) = (&topology.record.durability, topology.record.epoch);
@@ -285,7 +297,7 @@ pub fn take_over_locks(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> 
     Some(record(topology, next, Vec::new(), text))
 }
 
-/// What is to be said of the members that are shut out, or cannot be, in words; for the primary's own report.
+/// Describes evictions and eviction problems for the primary's status message.
 #[must_use]
 pub fn note(case: &Case<'_>) -> Option<String> {
     let topology = writing(case)?;
@@ -298,11 +310,11 @@ pub fn note(case: &Case<'_>) -> Option<String> {
         .reduce(|all, next| join(&all, &next))
 }
 
-/// The same for `status`: by member.
+/// Returns a message for each member that is evicted or cannot be evicted, keyed by name.
 #[must_use]
 pub fn words(topology: &Topology, agents: &BTreeMap<String, Seen<AgentRecord>>) -> BTreeMap<String, String> {
     let durability = &topology.durability;
-    // Locked by an earlier primary alone, and back: it follows the present one as if nothing were.
+    // A lock on a former primary does not affect a member that has returned.
     let at_primary = |by: &BTreeSet<String>| topology.primary.as_ref().is_some_and(|primary| by.contains(primary));
     let out = |(name, by): &(&String, &BTreeSet<String>)| {
         !durability.sync.contains(*name) && (at_primary(by) || !agents.contains_key(*name))

@@ -4,12 +4,12 @@
 //! deadline and then enable writes. If we die after the release, the others hold an election once the hold has expired
 //! on their clocks. If a long statement blocks read-only, the switchover is undone before anything else has changed.
 //!
-//! Before any write is refused `topology` says that it will be, for `LED_AWAY`: whoever follows it finishes what is under way and holds back
-//! what is new. Applications that go by it would see errors 1290 and 3032 for some milliseconds else.
+//! `topology` tells clients to drain `LED_AWAY` before writes are disabled. They finish current work and hold new work,
+//! instead of seeing errors 1290 and 3032.
 //!
-//! Two times bound it. The request's own limit is for the whole, and mostly waiting: for the target to catch up, for a lock to be
-//! given back. Clients' writes are held up for a short time alone: `CLOSE_WITHIN` for a try to become read-only, after which they
-//! go on and it is tried again, and `HAND_OVER_WITHIN` from then until the target has taken over, after which it is undone.
+//! The request's timeout covers the whole switchover, which mostly waits for the target or for locks. Writes block only
+//! briefly. Each attempt to disable them gets `CLOSE_WITHIN`, and they resume if it fails. The target must take over
+//! within `HAND_OVER_WITHIN`, or the switchover is rolled back.
 
 use std::time::Duration;
 
@@ -26,18 +26,18 @@ use crate::core::records::{Handover, Mode, Progress, Role, SwitchoverRequest, To
 use crate::core::time::Moment;
 use crate::core::view::{Ensemble, Health, Seen, ServerFacts};
 
-/// How long a try to become read-only may hold writes up.
+/// How long one attempt to disable writes may block them.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
-/// How long writes go on between two such tries.
+/// Delay between attempts to disable writes.
 const TRY_AGAIN: Duration = Duration::from_secs(4);
-/// The same where somebody was in the way and nothing has been tried.
+/// Retry delay if a blocking session was found before writes were affected.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
-/// How long clients have to finish what is under way, from when we see ourselves that they are told. They are told as fast as we are.
+/// How long clients get to drain, from when we see `closing` in `topology`. They see it at about the same time.
 const LED_AWAY: Duration = Duration::from_millis(20);
-/// How long the target may take from the final set to the claim; it was caught up before.
+/// Time limit from starting to disable writes until the target's claim. The target has already caught up.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
 
-/// A request that waits for us.
+/// Returns the pending switchover request if we are the primary.
 fn pending<'a>(case: &Case<'a>) -> Option<(&'a Seen<SwitchoverRequest>, &'a Seen<Topology>)> {
     case.own_master()?;
     let request = case.view.ensemble.switchover.here()?;
@@ -51,11 +51,11 @@ fn answer(seen: &Seen<SwitchoverRequest>, progress: Progress, detail: String) ->
     Op::Set(Path::Switchover, Record::Switchover(record), seen.version)
 }
 
-/// The answer says whether anything was tried: a refused request has held up nobody's writes.
+/// Ends a request as refused if writes were never blocked, and otherwise as rolled back.
 fn refuse(memory: &mut Memory, seen: &Seen<SwitchoverRequest>, why: String) -> Outcome {
     let switch = memory.switch.take();
     let tries = switch.as_ref().and_then(|switch| switch.failed.as_ref()).map_or(0, |failed| failed.tries);
-    // The answer may get lost, and the next one is to say the same: row W0 forgets the tries once it is seen.
+    // Keep the count so that a repeated answer is the same. Rule W0 clears it once the answer is visible.
     memory.switch = switch.filter(|_| tries > 0);
     let (progress, reason, word) = match tries {
         0 => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
@@ -66,7 +66,7 @@ fn refuse(memory: &mut Memory, seen: &Seen<SwitchoverRequest>, why: String) -> O
         .urgent()
 }
 
-/// Not now: waited for as long as the request's limit allows, then refused for that. Writes go on.
+/// Waits until the request times out, then refuses it. Writes continue meanwhile.
 fn wait_or_refuse(case: &Case<'_>, memory: &mut Memory, seen: &Seen<SwitchoverRequest>, why: String) -> Outcome {
     if memory.switch.as_ref().is_none_or(|switch| case.now >= switch.deadline) {
         return refuse(memory, seen, why);
@@ -75,16 +75,16 @@ fn wait_or_refuse(case: &Case<'_>, memory: &mut Memory, seen: &Seen<SwitchoverRe
         .urgent()
 }
 
-/// What speaks against a planned switch to a member at this moment.
+/// An obstacle to a switchover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Against {
-    /// In words.
+    /// A human-readable explanation.
     pub why: String,
-    /// Its agent is seeing to it already: a switch waits for that.
+    /// The obstacle is transient, so the switchover waits for it.
     pub passes: bool,
 }
 
-/// Why `to` could not take over now; none where it could. Also used by `promote --dry-run`.
+/// Returns why `to` cannot take over now. Also used by `promote --dry-run`.
 #[must_use]
 pub fn unfit(case: &Case<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Against> {
     let lasting = |why| Against { why, passes: false };
@@ -101,7 +101,7 @@ fn unclassified_errant(case: &Case<'_>, to: &str) -> Option<Against> {
     Some(Against { why: format!("{to} has {}", describe_errant(&extra)), passes: true })
 }
 
-/// What does not mend itself.
+/// Returns an obstacle that waiting will not resolve.
 fn unfit_as_it_stands(case: &Case<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
     if topology.primary.as_deref() == Some(to) {
         return Some(format!("{to} is already the primary"));
@@ -117,15 +117,15 @@ fn unfit_as_it_stands(case: &Case<'_>, topology: &Topology, to: &str, allow_newe
     Some(format!("replication on {to} has failed: {error}"))
 }
 
-/// A server that has just come back, or whose primary has just changed, follows within a moment. Judged by what its agent says rather than by its
-/// state in `topology`: that is written by a later row than the one that waits here.
+/// Returns an obstacle if the target is not replicating, which is transient after a restart or role change. This uses
+/// its agent's record, because the rule that updates its state in `topology` does not run while we wait.
 fn does_not_follow(case: &Case<'_>, topology: &Topology, to: &str) -> Option<Against> {
     let (agent, primary) = (case.agent(to)?, topology.members.get(topology.primary.as_ref()?)?);
     if changes::follows(agent, &primary.server_uuid) && changes::receives(agent) {
         return None;
     }
     let left_so = matches!(agent.reason, Reason::ReplicationBroken | Reason::WaitingForRejoin | Reason::Rebuilding);
-    // Its own words: it may receive, and apply nothing.
+    // Quote its agent, since it may be receiving but not applying.
     let why = match left_so {
         true => format!("{to}: {}", agent.detail),
         false => format!("{to} is not replicating from the primary yet"),
@@ -133,7 +133,7 @@ fn does_not_follow(case: &Case<'_>, topology: &Topology, to: &str) -> Option<Aga
     Some(Against { why, passes: !left_so })
 }
 
-/// The same where there is no primary to replicate from: why `to` could not lead a race.
+/// Returns why `to` cannot lead an election. This does not require a primary.
 #[must_use]
 pub fn unfit_to_lead(ensemble: &Ensemble, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
     let Some(member) = topology.members.get(to) else {
@@ -173,7 +173,7 @@ pub fn unfit_to_lead(ensemble: &Ensemble, topology: &Topology, to: &str, allow_n
     if let Some(unfit) = server.unfit.iter().find(|unfit| !unfit.only_behind_others()) {
         return Some(format!("{to} cannot be promoted: {}", unfit.why));
     }
-    // Where there is no primary a stopped applier is started again; one with an error needs a person.
+    // An election restarts a stopped applier, but one with an error needs an operator.
     let broken = server.source.as_ref().filter(|source| !source.sql_running).and_then(|source| source.error.as_ref());
     if let Some(error) = broken.filter(|_| !server.executed.contains(&server.retrieved)) {
         return Some(format!("replication on {to} has failed: {error}"));
@@ -183,28 +183,28 @@ pub fn unfit_to_lead(ensemble: &Ensemble, topology: &Topology, to: &str, allow_n
     newer.map(|why| format!("{to} cannot be promoted: {why}"))
 }
 
-/// How old the target's newest heartbeat may be: it is written every interval and seen by a probe every interval.
+/// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval.
 pub(crate) fn caught_up_within(case: &Case<'_>) -> Duration {
     case.view.own.heartbeat_interval * 2 + Duration::from_secs(1)
 }
 
-/// A new request: refused at once where it cannot work, and left waiting where the target has yet to catch up.
+/// Validates a request. Refuses it if it cannot succeed, and waits if the target is not ready yet.
 pub fn consider(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (request, topology) = pending(case)?;
     let outcome = considered(case, memory, request, topology)?;
-    // An answer goes out first: the rows below see to the rest.
+    // Send the answer first. Later rules clean up.
     if !outcome.actions.is_empty() {
         return Some(outcome);
     }
-    // Clients that were led away already are not to wait for as long as it does.
+    // Release drained clients while the switchover waits.
     if topology.record.closing {
         return Some(tell_clients(outcome, topology, false));
     }
     Some(meanwhile(case, memory, outcome))
 }
 
-/// While it waits writes go on, and so does what they need. Where a commit waits that no replica acknowledges any more, the switch waits for that
-/// commit: without these rows it would be the one thing that keeps it waiting (seen in a set of two).
+/// Runs the durability rules while the switchover waits. Otherwise it could wait for an unacknowledged commit that only
+/// those rules can release.
 fn meanwhile(case: &Case<'_>, memory: &mut Memory, outcome: Outcome) -> Outcome {
     let rows = [durability::count, durability::degrade, durability::mark, durability::keep_waiting];
     let needed = rows.into_iter().find_map(|row| row(case, memory));
@@ -231,7 +231,7 @@ fn considered(
             operation: wanted.operation.clone(),
             to: wanted.to.clone(),
             started: case.now,
-            // From first sight: one that has waited while we were not named is not carried out long after it was asked for.
+            // Count from first sight, so that a request made while we were not primary cannot run much later.
             deadline: request.first_seen + Duration::from_millis(wanted.timeout_ms),
             preparing: None,
             closing: None,
@@ -242,7 +242,7 @@ fn considered(
     if switch.closing.is_some() {
         return None;
     }
-    // Not by this switch: restarted, fenced, or by hand. It is opened or reported (row P6), and nothing is waited for meanwhile.
+    // A restart, fence or operator disabled writes. Refuse now, so that rule P6 can handle it.
     if !case.writable() {
         let failed = switch.failed.as_ref().map(|failed| failed.why.clone());
         let why = failed.unwrap_or_else(|| format!("the primary {} is currently read-only", case.me()));
@@ -265,7 +265,7 @@ fn considered(
         let why = format!("{times}{}", failed.why);
         return Some(refuse(memory, request, why));
     }
-    // Before anything is said of the target: its newest heartbeat is old because ours is not written.
+    // Check this first: if our heartbeat is blocked, the target only appears to lag.
     if let Health::Blocked { by } | Health::Slow { why: by } = &case.view.server.health {
         let why = format!("a write on {} is blocked: {by}", case.me());
         return Some(wait_or_refuse(case, memory, request, why));
@@ -273,7 +273,7 @@ fn considered(
     behind(case, memory, request)
 }
 
-/// The target's hook `pre_promote` is asked while writes go on, and has to agree before anything is touched. Passes where it has, or there is none.
+/// Waits for the target's `pre_promote` hook while writes continue. Returns `None` if it approved or there is no hook.
 fn not_permitted(case: &Case<'_>, memory: &mut Memory, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
     let (to, said) = (&request.record.to, case.agent(&request.record.to)?.pre_promote.as_ref()?);
     if said.operation != request.record.operation {
@@ -284,11 +284,10 @@ fn not_permitted(case: &Case<'_>, memory: &mut Memory, request: &Seen<Switchover
     Some(refuse(memory, request, why))
 }
 
-/// The target has yet to catch up: it is waited for. Passes where it has.
+/// Waits for the target to catch up. Returns `None` once it has.
 fn behind(case: &Case<'_>, memory: &mut Memory, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
     let (to, switch) = (&request.record.to, memory.switch.as_ref()?);
-    // What was published before the request may be out of date, and so may what was published within a heartbeat after
-    // it: the target is judged by a reading made after the request. Writes go on meanwhile.
+    // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
     let fresh = switch.started + case.view.own.heartbeat_interval;
     let late = case.now >= switch.deadline;
     if case.view.ensemble.agents.get(to).is_none_or(|seen| seen.first_seen <= fresh) && !late {
@@ -300,7 +299,7 @@ fn behind(case: &Case<'_>, memory: &mut Memory, request: &Seen<SwitchoverRequest
         let why = "the request timed out before the switchover could start".to_owned();
         return late.then(|| refuse(memory, request, why));
     }
-    // Lag is the difference of two hosts' clocks, and nothing here tells whether they agree.
+    // Lag compares two hosts' clocks, which may disagree.
     let behind = match lag.map(|lag| lag.as_secs_f64()) {
         Some(lag) => {
             format!("{lag:.1} s behind; hint: if that looks wrong, compare clocks with 'mysql-ha-agent check'")
@@ -310,7 +309,7 @@ fn behind(case: &Case<'_>, memory: &mut Memory, request: &Seen<SwitchoverRequest
     Some(wait_or_refuse(case, memory, request, format!("{to} has not caught up: {behind}")))
 }
 
-/// Clients are led away first, unless somebody is in the way of read-only: they would be sent off for nothing.
+/// Tells clients to drain, after checking that no session would block read-only.
 pub fn lead_away(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (request, topology) = pending(case)?;
     let switch = memory.switch.as_mut()?;
@@ -323,7 +322,7 @@ pub fn lead_away(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     };
     let since = *switch.preparing.get_or_insert(case.now);
     match case.view.server.came_of(MysqlKind::LookBeforeClose, since) {
-        // Answered once is enough: another action's answer may stand there since.
+        // Once `closing` is set the check has passed, even if a later action replaced its result.
         None if !topology.record.closing => {
             return says("checking for blocking sessions").map(|outcome| outcome.mysql(MysqlAction::LookBeforeClose));
         }
@@ -344,7 +343,7 @@ fn tell_clients(outcome: Outcome, topology: &Seen<Topology>, closing: bool) -> O
     outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)])
 }
 
-/// Nothing else is moved before the primary is read-only.
+/// Disables writes, retrying until the timeout. The role is not released before this succeeds.
 pub fn close(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (request, topology) = pending(case)?;
     let switch = memory.switch.as_mut()?;
@@ -364,7 +363,7 @@ pub fn close(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if let (None, Some(failed)) = (switch.closing, &switch.failed) {
         let text = format!("switchover to {to}: retrying until the timeout: {}", failed.why);
         let outcome = Outcome::wait(Role::Primary, Reason::Switchover, text).urgent();
-        // One that was closed in vain is opened first: P11 sees to the rest.
+        // If the server is still read-only, writes must be enabled first. P11 then clears `closing`.
         let may_come_back = topology.record.closing && case.writable();
         return Some(if may_come_back { tell_clients(outcome, topology, false) } else { outcome });
     }
@@ -373,7 +372,7 @@ pub fn close(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Primary, Reason::Switchover, text).mysql(MysqlAction::Close { limit }).urgent())
 }
 
-/// The server takes writes as before, the heartbeat's too, until the next try. `touched`: writes were held up.
+/// Schedules another attempt. Writes and heartbeats continue until then. `touched` means that writes were blocked.
 fn give_up_for_now(switch: &mut Switch, why: &str, touched: bool, now: Moment) {
     let before = switch.failed.as_ref().map_or(0, |failed| failed.tries);
     let (tries, pause) = if touched { (before + 1, TRY_AGAIN) } else { (before, LOOK_AGAIN) };
@@ -381,25 +380,26 @@ fn give_up_for_now(switch: &mut Switch, why: &str, touched: bool, now: Moment) {
     switch.failed = Some(FailedClose { why: why.to_owned(), tries, again: now + pause });
 }
 
-/// The final reading: read-only, read after it was asked for, and the statement has *returned* (only then is the fence
-/// noted). While `SET GLOBAL super_read_only=ON` still waits for commits in flight the variable reads ON already (seen
-/// on 9.7): a probe's reading would hand over a set that lacks the last of them.
+/// Returns the final facts, read after the statement that disables writes has *returned*.
+///
+/// `super_read_only` already reads ON while `SET GLOBAL` waits for in-flight commits (seen on 9.7). An earlier probe
+/// could omit those commits from the final set.
 fn closed<'a>(case: &Case<'a>, switch: &Switch) -> Option<&'a ServerFacts> {
     case.view.server.fenced?;
     let facts = case.facts().filter(|facts| facts.super_read_only && case.read_since_fence())?;
     (case.facts_at()? > switch.closing?).then_some(facts)
 }
 
-/// Read-only: the final set is known, the lease goes to the target in one transaction.
+/// Releases the lease to the target with the final GTID set, in one transaction.
 pub fn release(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let (request, topology) = pending(case)?;
     let switch = memory.switch.as_mut()?;
     let facts = closed(case, switch)?;
     switch.deadline = switch.deadline.min(switch.closing? + HAND_OVER_WITHIN);
     if case.now >= switch.deadline {
-        // Nothing was released, so `master` is still ours: the row of a read-only primary opens it again.
+        // We still hold `master`, so `read_only_primary` will re-enable writes.
         let why = "the deadline passed before the role could be released".to_owned();
-        // The answer may not get out, and the next one is to say the same (row W1): writes were held up.
+        // Record that writes were blocked, so that W1 gives the same answer if this one is lost.
         give_up_for_now(switch, &why, true, case.now);
         let ops = vec![answer(request, Progress::Undone, why)];
         return Some(
@@ -409,7 +409,7 @@ pub fn release(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         );
     }
     let rest = switch.deadline.until(case.now);
-    // The others hold back a little longer than we wait ourselves: whoever undoes it, does it without a race.
+    // The others wait a little longer than we do, so a rollback needs no election.
     let hold = rest + case.view.own.op_timeout * 2;
     let handover = Handover {
         operation: switch.operation.clone(),
@@ -428,12 +428,12 @@ pub fn release(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::Switchover, text).write(Purpose::Release, ops).urgent())
 }
 
-/// A request whose answer is known, or that came to nothing: forget it.
+/// Clears the state of a finished or abandoned switchover.
 pub fn forget(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let switch = memory.switch.as_ref()?;
     let named = case.topology().is_some_and(|topology| topology.record.primary.as_deref() == Some(case.me()));
     if !named && switch.closing.is_none() && case.own_master().is_some() {
-        // Read-only for another reason meanwhile: that is for row P6 to judge (found by simulation).
+        // The server became read-only for another reason, which rule P6 handles.
         memory.switch = None;
         return None;
     }
@@ -443,7 +443,7 @@ pub fn forget(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             || matches!(request.progress, Progress::Done | Progress::Refused | Progress::Undone)
     });
     if over {
-        // Only now: they find the new primary at once, and nothing competes with its opening.
+        // Disconnect clients only now, so that they find the new primary at once and do not slow its promotion.
         let another = case
             .topology()
             .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != case.me()));

@@ -2,17 +2,21 @@
 //! values in `topology`, and those apply to all members regardless of their own configuration
 //! (`docs/hazards.md#5-quorum-change`).
 //!
-//! | hazard | rule |
-//! | --- | --- |
-//! | k is raised in the record first; a commit that waits for fewer is acknowledged, and the smaller quorum lacks it | the server first, then the record: not before a heartbeat sent under the new number is acknowledged; what was executed before it is the floor |
-//! | a statement that sets the old number is on its way while the new one is read (`durability::settled`) | the new number is set by an action of its own, and read after that has come back |
-//! | k is raised to what the replicas cannot give: every commit waits | not before so many members of S acknowledge; if one fails before the record, the server goes back to the number in force |
-//! | k is lowered on the server first; a commit acknowledged by fewer is in no vote of the smaller quorum | the record first (a larger quorum), then the server |
-//! | `async`: commits stop waiting, and the record still promises a quorum | recorded as degraded first, so that nobody is promoted by votes; then the server stops waiting, by an action of its own; then `async` with S empty |
-//! | the agent dies in between | degraded stands in the record: whoever goes on finds it there, and does what its own file asks for |
-//! | `lossless`: the record promises a quorum, and commits do not wait yet | recorded as degraded, with every member in S (any of them may acknowledge: a left-over of earlier times, an operator's setting), then restored like any degraded cluster |
-//! | one host's old file asks for `async`, and that host becomes the primary | `lossless` is given up only where no present agent's file asks for it. Anything else the primary's file decides alone: it gives up no promise |
-//! | degraded, and k is changed | lowered at once: nobody counts votes. Raised only after it was restored: it would have to wait for more |
+//! - Raising the ack count shrinks the quorum, which could miss commits made under the old count. Change MySQL first.
+//!   Record it once a later heartbeat is acknowledged, with that heartbeat's watermark as the floor.
+//! - A statement that sets the old count may be in flight. Set the new count in a separate action, and verify it after
+//!   that completes (`durability::settled`).
+//! - Too high a count blocks all commits. Wait until enough members acknowledge, and revert MySQL if one fails before
+//!   the change is recorded.
+//! - Lowering the count needs a larger quorum. Record it first, then change MySQL.
+//! - Changing to `async` invalidates the quorum. Record `degraded`, disable semi-sync in a separate action, then record
+//!   `async` with an empty sync set. After a crash, the next agent finds `degraded` and follows its own configuration.
+//! - On changing to `lossless`, commits do not wait yet. Record `degraded`, then restore as usual. Every member starts
+//!   in the sync set, since any of them may already have semi-sync enabled.
+//! - A new primary may have a stale `async` configuration. `lossless` stays while any running agent is configured for
+//!   it. The primary alone decides other changes, which give up no guarantee.
+//! - While degraded, no quorum applies, so a lower count is recorded at once. A higher one waits, because it would
+//!   delay restoring semi-sync.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +31,7 @@ use crate::core::reason::Reason;
 use crate::core::records::{Durability, DurabilityMode, Mode, Role, Topology};
 use crate::core::view::Seen;
 
-/// Whether `lossless` is to be given up: our file says so, and no present agent's says otherwise.
+/// Returns true if the cluster should leave `lossless`: we are configured for `async` and no running agent disagrees.
 #[must_use]
 pub(super) fn gives_up(case: &Case<'_>, durability: &Durability) -> bool {
     durability.mode == DurabilityMode::Lossless
@@ -35,7 +39,7 @@ pub(super) fn gives_up(case: &Case<'_>, durability: &Durability) -> bool {
         && keepers(case).next().is_none()
 }
 
-/// The other agents whose files ask for `lossless`. An observer has no say.
+/// Returns the other agents configured for `lossless`, except those in `observe` mode.
 fn keepers<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a str> {
     let keeps = |terms: crate::core::records::Terms| terms.durability == DurabilityMode::Lossless;
     case.others()
@@ -43,14 +47,14 @@ fn keepers<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a str> {
         .map(|agent| agent.name.as_str())
 }
 
-/// The larger k that our file asks for, where so many members of S acknowledge.
+/// Returns our configured ack count if it exceeds the recorded one and enough members acknowledge.
 #[must_use]
 pub(super) fn higher_k(case: &Case<'_>, durability: &Durability) -> Option<u32> {
     let wanted = Durability { sync_replicas: case.view.own.sync_replicas, ..durability.clone() };
     (wanted.k() > durability.k() && wanted.is_enough(able(case, durability).count())).then(|| wanted.k())
 }
 
-/// Why `async` cannot become `lossless` now, in words.
+/// Returns why `async` cannot become `lossless` yet.
 fn not_yet(case: &Case<'_>) -> Option<String> {
     let topology = &case.topology()?.record;
     if case.facts()?.semi_sync.source.is_none() {
@@ -63,7 +67,7 @@ fn not_yet(case: &Case<'_>) -> Option<String> {
     (!wanted.is_enough(follow)).then(|| format!("only {follow} of {} required replicas are replicating", wanted.k()))
 }
 
-/// From `lossless` to `async` and back.
+/// Switches between `lossless` and `async`.
 pub fn change_mode(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = writing(case)?;
     let durability = &topology.record.durability;
@@ -123,7 +127,7 @@ fn give_up(case: &Case<'_>, memory: &mut Memory, topology: &Seen<Topology>) -> O
     }
 }
 
-/// Another number of acknowledgements.
+/// Changes the ack count.
 pub fn change_k(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
@@ -152,14 +156,13 @@ pub fn change_k(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(recorded(case, topology, Durability { floor, ..next }, text))
 }
 
-/// The next record, and in the same transaction the note for those who look later: this is asked for at every turn until the record
-/// stands, and may be refused.
+/// Writes the new settings and an incident atomically, since the rule repeats until the write succeeds.
 fn recorded(case: &Case<'_>, topology: &Seen<Topology>, next: Durability, text: String) -> Outcome {
     let note = incident(case, Reason::DurabilityChanged, case.me(), text.clone());
     record(topology, next, vec![note], text).urgent()
 }
 
-/// What our file asks for and is not in force, in words; none where it is.
+/// Explains why our configured durability settings are not in effect, if they are not.
 #[must_use]
 pub fn note(case: &Case<'_>) -> Option<String> {
     let durability = &writing(case)?.record.durability;

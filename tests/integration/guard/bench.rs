@@ -1,4 +1,4 @@
-//! A mysqld, a folder with configuration, lease file and marker, and guards started on it.
+//! Fixture for guard tests: a mysqld, a configuration, a lease file and a membership marker.
 
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use support::{Unread, binary};
 /// `fencing.budget` of these tests.
 pub(crate) const BUDGET: Duration = Duration::from_secs(1);
 
-/// Whether that is a release. What cargo builds for tests stands in a folder `debug`.
+/// Returns whether the binary is a release build, judging by its path.
 pub(crate) fn is_release() -> bool {
     !binary().components().any(|part| part.as_os_str() == "debug")
 }
@@ -33,14 +33,14 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    /// A writable server that nobody has marked.
+    /// Starts a writable, unmanaged server.
     pub(crate) async fn start() -> Self {
         let bench = Self { folder: tempfile::tempdir().unwrap(), server: Server::start().await };
         bench.configure("agent-secret");
         bench
     }
 
-    /// A writable server under our care.
+    /// Starts a writable, managed server.
     pub(crate) async fn managed() -> Self {
         let bench = Self::start().await;
         bench.mark(&bench.server.uuid().await);
@@ -73,18 +73,18 @@ impl Bench {
         LeaseFile::path_in(&self.folder.path().join("run"), "c", "db1")
     }
 
-    /// The lease file as an agent of this boot has it.
+    /// Opens the lease file as an agent would, with the current boot id.
     pub(crate) fn lease_file(&self) -> LeaseFile {
         LeaseFile::open(&self.lease_path(), &boot_id(), "agent").unwrap()
     }
 
-    /// What the guard says of its last fence, as the agent reads it.
+    /// Reads the guard's fence report as the agent would.
     pub(crate) fn word(&self) -> Option<Word> {
         let path = presence::guard_path(&self.folder.path().join("run"), "c", "db1");
         Told::of(&presence::line(&path)?, &boot_id()).word
     }
 
-    /// Waits until the guard says nothing of a fence any more.
+    /// Waits until the guard clears its fence report.
     pub(crate) async fn is_unsaid(&self) {
         let limit = clock::now() + LONG;
         while let Some(word) = self.word() {
@@ -97,7 +97,7 @@ impl Bench {
         self.server.value("@@global.super_read_only").await == "0"
     }
 
-    /// Waits until the server is read-only: when it was asked last with the answer "open", and when it answered "closed".
+    /// Waits for read-only. Returns when the last writable probe was sent and when the read-only one returned.
     pub(crate) async fn closes(&self) -> (Moment, Moment) {
         let mut connection = self.server.login().await;
         let mut last_open = Moment(0);
@@ -114,7 +114,7 @@ impl Bench {
         }
     }
 
-    /// Starts a guard, whose log is a file of its own.
+    /// Starts a guard with its own log file.
     pub(crate) fn guard(&self) -> Guard {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let log = self.folder.path().join(format!("guard-{}.log", NEXT.fetch_add(1, Ordering::Relaxed)));
@@ -122,7 +122,7 @@ impl Bench {
         self.guard_with(log, file, None)
     }
 
-    /// Starts a guard to whom nobody listens: neither who reads its log nor systemd. Both stand still for as long as what is given back lives.
+    /// Starts a guard whose log pipe and systemd socket are full. Both stay blocked while the returned handles live.
     pub(crate) fn guard_unheard(&self) -> (Guard, (Unread, UnixDatagram)) {
         let (log, systemd) = (self.folder.path().join("unread.log"), self.folder.path().join("systemd"));
         let unread = Unread::at(&log);
@@ -137,7 +137,7 @@ impl Bench {
     }
 
     fn guard_with(&self, log: PathBuf, stderr: std::fs::File, systemd: Option<&Path>) -> Guard {
-        // Dies with the test, however that dies.
+        // Kill the guard when the test exits for any reason.
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL"])
             .arg(binary())
@@ -153,11 +153,11 @@ impl Bench {
     }
 }
 
-/// A guard that runs.
+/// A running guard.
 pub(crate) struct Guard {
     child: Child,
     log: PathBuf,
-    /// How much of the log is of the past.
+    /// The number of log bytes to skip.
     read: AtomicUsize,
 }
 
@@ -167,7 +167,7 @@ impl Guard {
         String::from_utf8_lossy(&bytes[self.read.load(Ordering::Relaxed)..]).into_owned()
     }
 
-    /// What was said up to now does not count any more.
+    /// Ignores everything logged so far.
     pub(crate) fn forget(&self) {
         self.read.fetch_add(self.log().len(), Ordering::Relaxed);
     }
@@ -181,7 +181,7 @@ impl Guard {
         }
     }
 
-    /// Waits until this row has decided.
+    /// Waits until the guard logs a match of rule `row`.
     pub(crate) async fn decides(&self, row: &str) {
         self.says(&format!("row=\"{row}\"")).await;
     }
@@ -191,7 +191,7 @@ impl Guard {
         assert!(sent.unwrap().success());
     }
 
-    /// Waits until it has ended, and gives its exit code.
+    /// Waits for the guard to exit and returns its exit code.
     pub(crate) async fn ends(&mut self) -> Option<i32> {
         let limit = clock::now() + LONG;
         loop {
@@ -203,7 +203,7 @@ impl Guard {
         }
     }
 
-    /// What it takes.
+    /// Returns the guard's memory usage.
     pub(crate) fn memory(&self) -> Memory {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let value = |name: &str| {
@@ -219,11 +219,11 @@ impl Guard {
 #[allow(dead_code, reason = "printed whole")]
 pub(crate) struct Memory {
     pub(crate) resident: u64,
-    /// Of these, no pages of a file: not shared with the agent.
+    /// Resident anonymous memory, which is not shared with the agent.
     own: u64,
-    /// Resident at the most since its start.
+    /// Peak resident memory.
     pub(crate) most: u64,
-    /// Locked, in addresses: of those the ones that were touched.
+    /// Locked address space. Only the touched pages are resident.
     pub(crate) locked: u64,
 }
 

@@ -18,8 +18,7 @@ use support::mysqld::LONG;
 /// A lease long enough to do something in, short enough to wait for.
 const LEASE: Duration = Duration::from_secs(3);
 
-/// 1 and 2: nothing happens while the lease is renewed; after its last renewal the server is closed between `until − budget` and
-/// `until`.
+/// 1 and 2: the guard does nothing while the lease is renewed. It then fences between `until − budget` and `until`.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn fenced_at_the_end_of_the_lease_and_not_before() {
@@ -43,7 +42,7 @@ async fn fenced_at_the_end_of_the_lease_and_not_before() {
     assert!(matches!(word.state, WordState::Returned(at) if at >= last_open && at <= now()), "{word:?}");
 }
 
-/// 4: what the guard has closed counts as its own until it sees the server open again; a later read-only is somebody else's.
+/// 4: the guard reports its fence until it sees the server writable. It does not claim a later read-only state.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_fence_is_told_until_the_server_is_seen_open() {
@@ -62,7 +61,7 @@ async fn a_fence_is_told_until_the_server_is_seen_open() {
     assert_eq!(bench.word(), None, "the operator's read-only is not the guard's");
 }
 
-/// 20: who reads its log stands still, and so does systemd: it fences in time.
+/// 20: a stalled log reader and a stalled systemd do not delay the fence.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn fenced_in_time_though_nobody_listens_to_the_guard() {
@@ -74,7 +73,7 @@ async fn fenced_in_time_though_nobody_listens_to_the_guard() {
     assert!(last_open <= until, "open {:?} after the lease's end", last_open.since(until));
 }
 
-/// 3: a guard that was frozen over the lease's end fences within a second of thawing.
+/// 3: a guard that was suspended past the lease expiry fences within a second of resuming.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn frozen_over_the_end_and_thawed() {
@@ -111,7 +110,7 @@ async fn interleaving_14_reopened_and_fenced_again() {
     }
 }
 
-/// 5: and a new lease ends that.
+/// 5: a new lease stops the repeated fencing.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_new_lease_lets_it_be_opened() {
@@ -127,7 +126,7 @@ async fn a_new_lease_lets_it_be_opened() {
     assert!(bench.is_writable().await);
 }
 
-/// 8: no file at all; a file of another boot.
+/// 8: the lease file is missing, or is from another boot.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_managed_server_without_a_lease_of_this_boot_is_fenced() {
@@ -144,7 +143,7 @@ async fn a_managed_server_without_a_lease_of_this_boot_is_fenced() {
     bench.closes().await;
 }
 
-/// 9: a lease that was granted is granted, whatever becomes of the file; and not for longer.
+/// 9: a corrupt or deleted file neither shortens nor extends a known lease.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn the_file_breaks_and_goes() {
@@ -160,7 +159,7 @@ async fn the_file_breaks_and_goes() {
     assert!(closed >= until - BUDGET && last_open <= until);
 }
 
-/// 21: the lease of whoever has the same `state_dir` counts, and to its end, whatever name it stands under.
+/// 21: the guard honours the lease of the agent with the same `state_dir`, even under another name.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn the_agent_goes_by_another_name() {
@@ -177,7 +176,7 @@ async fn the_agent_goes_by_another_name() {
     assert!(closed >= until - BUDGET && last_open <= until);
 }
 
-/// 11: a new process is found again. This one comes up writable, which a managed server does not.
+/// 11: the guard finds a restarted mysqld. Unlike a real managed server, this one starts writable.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn mysqld_restarts() {
@@ -192,7 +191,7 @@ async fn mysqld_restarts() {
     guard.decides("G10").await;
 }
 
-/// 12: a server that hangs when its lease ends is killed by then; one that hangs without a lease is nobody's business.
+/// 12: the guard kills a server that hangs at lease expiry, but leaves a hung server without a lease alone.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_hanging_server_is_killed_only_after_a_lease() {
@@ -203,20 +202,20 @@ async fn a_hanging_server_is_killed_only_after_a_lease() {
     guard.decides("G2").await;
     let mysqld = Mysqld::behind(&bench.server.socket()).unwrap();
     bench.server.signal("STOP");
-    // From here on, however long all that took: a server that still answers at the end of its lease is made read-only, not killed.
+    // Shorten the lease only now. A server that still responded at expiry would be made read-only instead.
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
     guard.says("Dead").await;
     assert!(now() >= until - BUDGET);
     mysqld.exited().await;
-    // Dead already: this reaps it, since mysqld takes a zombie for the owner of its socket's lock.
+    // Reap the process. A new mysqld would treat the zombie as the owner of the socket lock.
     bench.server.kill();
-    // The same guard, and the next one, know that nothing can be open under that lease.
+    // Both this guard and the next know that the old lease does not cover the new process.
     bench.server.restart().await;
     bench.server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     guard.decides("G11").await;
     drop(guard);
-    // It may have fenced a server that had just come up writable before the test closed that.
+    // The guard may have fenced the restarted server before the test made it read-only.
     bench.server.root_runs(&["SET GLOBAL offline_mode=OFF"]).await;
     bench.server.signal("STOP");
     let guard = bench.guard();
@@ -226,7 +225,7 @@ async fn a_hanging_server_is_killed_only_after_a_lease() {
     assert_eq!(bench.server.value("@@global.offline_mode").await, "0");
 }
 
-/// 13: rotated while the guard holds connections, with a reload, and its old connections killed.
+/// 13: the guard can still fence after a password change, a reload and the loss of its connections.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn the_password_is_rotated() {
@@ -239,7 +238,7 @@ async fn the_password_is_rotated() {
     bench.configure("rotated");
     guard.signal("HUP");
     guard.says("event=\"reloaded\"").await;
-    // Both are open before they are killed: on a busy machine one may have been closed for being slow.
+    // Wait for both connections first. On a busy machine, one may have timed out.
     bench.server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 2").await;
     bench.server.kill_sessions_of("agent").await;
     bench.server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 2").await;
@@ -264,7 +263,7 @@ async fn a_server_that_is_not_under_our_care_is_left_alone() {
             None => {}
         }
         bench.configure_mode("agent-secret", mode);
-        // Nothing that ends: a lease that ended long ago would be the strongest reason to fence.
+        // A long-expired lease would be the strongest reason to fence.
         bench.lease_file().write(Some(Moment(1))).unwrap();
         let guard = bench.guard();
         guard.decides(row).await;
@@ -309,7 +308,7 @@ async fn interleaving_10_a_waiting_commit_never_returns_ok() {
     guard.says("event=\"fenced\"").await;
 }
 
-/// 17: one at a time; and what a killed guard held is free.
+/// 17: only one guard runs at a time, and killing it frees its lock.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_second_guard_is_refused() {
@@ -326,7 +325,7 @@ async fn a_second_guard_is_refused() {
     assert!(bench.is_writable().await);
 }
 
-/// It sees whether an agent lives by the lock on the lease file; the test holds it like one.
+/// The guard detects the agent by its lock on the lease file. Here the test holds that lock.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn it_says_when_the_agent_comes_and_goes() {
@@ -341,8 +340,8 @@ async fn it_says_when_the_agent_comes_and_goes() {
     assert_eq!(boot_id().len(), 36);
 }
 
-/// What it takes at rest and after a fence: less than at its start, of which it gives back what it does not need; and what it
-/// has needed since is locked. The figures are printed; those of the release build stand in the documentation, and are held to what is wanted there.
+/// The guard frees unneeded memory after startup and after a fence, and locks the rest. The test prints the usage, and
+/// checks a release build against the documented limit.
 #[tokio::test]
 #[ignore = "needs root"]
 async fn resident_memory() {
@@ -361,7 +360,7 @@ async fn resident_memory() {
     bench.closes().await;
     guard.says("event=\"fenced\"").await;
     let began = std::time::Instant::now();
-    // What the fence has touched is given back, once there is nothing to fence.
+    // The fence's memory is freed once the guard is idle again.
     let after = loop {
         let after = guard.memory();
         if after.locked > 0 && after.resident <= rest.resident + rest.resident / 10 {

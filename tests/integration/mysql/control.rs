@@ -1,4 +1,4 @@
-//! The actions, each on real servers.
+//! Runs each MySQL action against real servers.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use support::mysqld::{LONG, Server, until};
 
 use super::fence::{server, session};
 
-/// For what is expected not to come.
+/// The timeout for waits that are expected to fail.
 const SHORT: Duration = Duration::from_millis(300);
 
 pub(crate) fn settings(replication_tls: bool) -> Settings {
@@ -77,7 +77,7 @@ pub(crate) async fn pair() -> (Server, Server) {
     (primary, replica)
 }
 
-/// Rows that the replica receives and cannot apply while the returned session lives.
+/// Inserts rows that the replica receives but cannot apply until the returned connection is dropped.
 pub(crate) async fn held_back(primary: &Server, replica: &Server, rows: u32) -> Connection {
     let lock = hold(&replica.root(), &["LOCK TABLES app.x READ"]).await;
     let inserts: Vec<String> = (1..=rows).map(|id| format!("INSERT INTO app.x VALUES ({id})")).collect();
@@ -122,7 +122,7 @@ async fn waiting_for_the_applier_ends_by_success_limit_or_its_error() {
     drop(lock);
     assert_eq!(act(&replica, wait(LONG)).await.unwrap(), Done::Done);
 
-    // A row that is there already stops the applier with an error: waiting on would be for nothing.
+    // A duplicate key stops the applier, so the wait must fail early.
     replica
         .root_runs(&["SET GLOBAL super_read_only=OFF", "SET SESSION sql_log_bin=0", "INSERT INTO app.x VALUES (77)"])
         .await;
@@ -132,7 +132,7 @@ async fn waiting_for_the_applier_ends_by_success_limit_or_its_error() {
     assert!(text.contains("failed executing transaction"), "{text}");
 }
 
-/// Nothing of the relay logs is lost by that, though both threads stand still while the delay is changed. Following goes on as before.
+/// Removing the delay keeps the relay logs, although both threads are stopped. Replication then resumes normally.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_delayed_replica_applies_at_once_what_it_has_received() {
@@ -153,7 +153,7 @@ async fn a_delayed_replica_applies_at_once_what_it_has_received() {
     replica.catch_up(&primary).await;
 }
 
-/// What was received and not applied survives re-pointing, even where the old source is gone for good.
+/// Unapplied transactions survive a source change, even if the old source is gone.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_15_repointing_keeps_what_was_received() {
@@ -176,7 +176,8 @@ async fn interleaving_15_repointing_keeps_what_was_received() {
     assert_eq!(status(&replica, "Source_Port").await, new.address().rsplit_once(':').unwrap().1);
 }
 
-/// The same where the applier has to be started for it and fails at its first transaction: by then both threads would stand still.
+/// The source change starts the applier, which fails at once. With both threads stopped, MySQL would purge the relay
+/// log.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_15_repointing_waits_for_an_applier_that_fails() {
@@ -212,7 +213,7 @@ async fn a_new_server_follows_the_one_that_is_meant_unless_it_holds_more() {
     fresh.catch_up(&primary).await;
     assert!(is_read_only(&fresh).await);
     assert_eq!(fresh.value("@@global.offline_mode").await, "0");
-    // Not by the server's default, which is TLS in 9.x.
+    // The configuration overrides the server's default, which is TLS in 9.x.
     assert_eq!(status(&fresh, "Source_SSL_Allowed").await, "No");
     let relay_log = status(&fresh, "Relay_Log_File").await;
     assert_eq!(follow(&fresh, &primary).await.unwrap(), Done::Done);
@@ -224,7 +225,7 @@ async fn a_new_server_follows_the_one_that_is_meant_unless_it_holds_more() {
     assert!(matches!(&error, ControlError::WrongServer { .. }), "{error}");
     assert!(!is_read_only(&primary).await);
 
-    // Diverged it is left as it is.
+    // A diverged server is left unchanged.
     let before = executed(&primary).await;
     fresh.root_runs(&["SET GLOBAL super_read_only=OFF", "INSERT INTO app.x VALUES (9)", "STOP REPLICA"]).await;
     let extra = executed(&fresh).await.subtract(&before);
@@ -233,8 +234,8 @@ async fn a_new_server_follows_the_one_that_is_meant_unless_it_holds_more() {
     assert_eq!(status(&fresh, "Replica_IO_Running").await, "No");
 }
 
-/// A lower lock that has received less gets the rest from another candidate, and is frozen again afterwards. That one was fenced and lets
-/// only administrators in, and the fetching one was a primary whose commits had to wait for acknowledgements.
+/// An election leader fetches missing transactions from another voter, then stops its IO thread again. The voter is in
+/// `offline_mode`, and the leader still has source-side semi-sync enabled, like a former primary.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn what_another_candidate_has_received_more_is_fetched() {
@@ -292,7 +293,7 @@ async fn opening_is_refused_while_something_received_is_not_applied_and_then_end
     Connection::open(&replica.app(), LONG).await.unwrap().run("INSERT INTO app.x VALUES (2)", LONG).await.unwrap();
 }
 
-/// The lease had ended when the server got the statement.
+/// The lease expires before the action starts.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_14_a_lease_that_has_ended_opens_nothing() {
@@ -303,7 +304,7 @@ async fn interleaving_14_a_lease_that_has_ended_opens_nothing() {
     assert!(is_read_only(&server).await);
 }
 
-/// The agent was paused between composing the statement and sending it: the server itself sees that it comes late.
+/// The agent stalls between building and sending the statement. The server itself checks the deadline.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_14_a_statement_that_arrives_late_leaves_the_server_read_only() {
@@ -340,8 +341,8 @@ async fn interleaving_14_a_server_that_thaws_after_the_leases_end_stays_read_onl
     assert!(is_read_only(&server).await);
 }
 
-/// On a replica an event that is off on the primary looks like any other. One that goes on and off again is noted anew. Enabling one must
-/// change neither whose rights it has nor how its statement is read.
+/// A replica cannot tell which events are disabled on the primary, so the primary records each change. Enabling an
+/// event must preserve its definer, SQL mode and time zone.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn events_that_were_disabled_on_the_primary_stay_so_and_the_others_run_as_before() {
@@ -375,7 +376,7 @@ async fn events_that_were_disabled_on_the_primary_stay_so_and_the_others_run_as_
     let made = replica.value(how).await;
     assert!(made.contains("ANSI_QUOTES|+05:00"), "{made}");
     open_until(&replica, clock::now() + LONG).await.unwrap();
-    // Before or after they were enabled, it notes the same.
+    // The record must be the same whether or not the events are enabled yet.
     note_disabled(&mut Line::new(replica.agent()), "mysql_ha", LONG).await.unwrap();
     replica.until(&format!("{} = 'made_off,put_off'", with("DISABLED"))).await;
     replica.until(&format!("{} = 'put_on,runs'", with("ENABLED"))).await;
@@ -391,7 +392,7 @@ async fn closing_waits_for_nobody_longer_than_its_limit_and_then_leaves_the_serv
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     let mut lock = hold(&server.app(), &["LOCK TABLES app.x WRITE"]).await;
     let error = loop {
-        // Seen to do something just now; on a machine that stalls it may be seen later, and then it is not even tried.
+        // Keep the lock holder recently active. After a machine stall it looks idle, and no attempt is made.
         lock.run("DO 1", LONG).await.unwrap();
         match act(&server, MysqlAction::Close { limit: SHORT }).await.unwrap_err() {
             ControlError::HeldUp { .. } => {}
@@ -400,26 +401,26 @@ async fn closing_waits_for_nobody_longer_than_its_limit_and_then_leaves_the_serv
     };
     assert!(matches!(&error, ControlError::NotClosed { .. }) && error.touched(), "{error}");
     assert!(error.to_string().contains("app"), "{error}");
-    // Nothing of it is left waiting to come true later. A busy server ends the statement a moment after it was killed, and shows the variables as
-    // set until then.
+    // The statement must not take effect later. A busy server needs a moment to end it after `KILL`, and shows the
+    // variables as set until then.
     server.until("NOT EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'SET GLOBAL super%')").await;
     assert_eq!(server.value("CONCAT(@@global.read_only, @@global.super_read_only)").await, "00");
     drop(lock);
     for _ in 0..2 {
         let done = act(&server, MysqlAction::Close { limit: LONG }).await.unwrap();
-        // All that it will ever have executed as the primary, also where it was closed already.
+        // The final GTID set is returned even if the server was already read-only.
         assert_eq!(done, Done::Closed { executed: executed(&server).await });
         assert!(is_read_only(&server).await);
     }
 }
 
-/// Whoever sits on a lock is named before anything is tried: trying would hold up everybody's writes for the length of the limit.
+/// A long-held lock is reported up front, because an attempt would block all writes until its timeout.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn closing_is_not_tried_while_somebody_sits_on_a_lock() {
     let server = server().await;
     server.root_runs(&["CREATE TABLE app.y (id INT PRIMARY KEY)"]).await;
-    // A long transaction that is idle holds nothing that read-only waits for.
+    // An idle open transaction does not block `super_read_only`.
     let _idle = hold(&server.app(), &["BEGIN", "INSERT INTO app.y VALUES (1)"]).await;
     for (statement, target) in
         [("LOCK TABLES app.x WRITE", server.app()), ("FLUSH TABLES WITH READ LOCK", server.root())]
@@ -438,7 +439,7 @@ async fn closing_is_not_tried_while_somebody_sits_on_a_lock() {
     assert!(matches!(act(&server, MysqlAction::Close { limit: LONG }).await, Ok(Done::Closed { .. })));
 }
 
-/// A role's privileges count where the role is active, and only there.
+/// Only the privileges of active roles count.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn what_an_account_may_do_by_its_roles_is_read_alike() {
@@ -472,7 +473,7 @@ async fn what_an_account_may_do_by_its_roles_is_read_alike() {
     }
 }
 
-/// The failsafe looks whether a primary's host is there at all: no login, since one may hang.
+/// The failsafe only checks that the primary is reachable. It does not log in, because a login can hang.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_host_is_reached_by_whoever_may_log_in_there_or_not() {
@@ -498,15 +499,15 @@ async fn an_old_primary_is_fenced_over_the_network_and_keeps_the_mark_of_it() {
     let error = fence("11111111-1111-1111-1111-111111111111", false).await.unwrap_err();
     assert!(matches!(&error, ControlError::WrongServer { .. }), "{error}");
     assert_eq!(closed().await, (false, false), "another server was meant");
-    // Its own agent, back in time, tells it by `offline_mode` from an operator's read-only (row P6).
+    // `offline_mode` lets a returning agent distinguish this from an operator's read-only (rule P6).
     assert_eq!(fence(&uuid, true).await.unwrap(), Done::Done);
     assert_eq!(closed().await, (true, true));
     primary.reopen().await;
 
-    // That agent takes its lease over and opens the server while it is being fenced: what is left then must not look as if an operator
-    // had set it.
+    // The returning agent takes over its lease and enables writes during the fence. The result must still not look like
+    // an operator's read-only.
     let mut holder = session(&primary.root(), &["LOCK TABLES app.x WRITE"]).await;
-    // Logged in before the fence: `offline_mode` cuts also an administrator whose login is under way.
+    // Connect first: `offline_mode` also aborts an administrator's login that is in progress.
     let mut other = session(&primary.root(), &[]).await;
     let opening = async {
         until(
@@ -608,7 +609,7 @@ async fn clients_are_ended_and_replicas_spared_accounts_and_later_readers_are_no
         (answer, asks)
     });
     primary.until("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE STATE = 'User sleep')").await;
-    // Its answer may have come a moment before it counts as idle, and whoever is busy is left some time.
+    // The response can arrive before the session shows as idle, and busy sessions get a grace period.
     let command = format!("(SELECT COMMAND FROM performance_schema.processlist WHERE ID = {})", client.id());
     primary.until(&format!("{command} = 'Sleep'")).await;
     act(&primary, MysqlAction::EndClientConnections).await.unwrap();
@@ -620,7 +621,7 @@ async fn clients_are_ended_and_replicas_spared_accounts_and_later_readers_are_no
     spared.run("INSERT INTO app.x VALUES (3)", LONG).await.unwrap();
     replica.catch_up(&primary).await;
 
-    // Clients take the old primary for a replica from the moment it is closed.
+    // Readers may use the old primary as a replica as soon as it is read-only.
     let mut control = control(&primary);
     let mut client = hold(&primary.app(), &["SELECT 1"]).await;
     control.execute(&MysqlAction::Close { limit: LONG }).await.unwrap();

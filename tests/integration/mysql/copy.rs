@@ -1,4 +1,4 @@
-//! A copy of another server's data, from its first statement until what was there is gone.
+//! Tests cloning, from the first statement until the old data is dropped.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use support::mysqld::{LONG, Server};
 
 use super::control::settings;
 
-/// Begins to copy `donor` on a server that the agent reaches as `own`.
+/// Starts cloning `donor` onto the server at `own`.
 pub(crate) async fn copy(own: Target, donor: &Server) -> Result<Done, ControlError> {
     let begin = Begin {
         donor: "donor".into(),
@@ -25,7 +25,7 @@ pub(crate) async fn copy(own: Target, donor: &Server) -> Result<Done, ControlErr
     Control::new(own, settings(false)).execute(&MysqlAction::Clone(Box::new(begin))).await
 }
 
-/// What it held is there still, and it takes no writes.
+/// Asserts that the server still has its data and is read-only.
 pub(crate) async fn is_as_it_was(server: &Server) {
     let tables = "(SELECT COUNT(*) FROM information_schema.TABLES WHERE TABLE_NAME = 'of_its_own')";
     assert_eq!(server.value(tables).await, "1");
@@ -38,7 +38,7 @@ pub(crate) const OF_ITS_OWN: [&str; 3] = [
     "SET GLOBAL super_read_only=ON",
 ];
 
-/// Waits until the server says how much it has copied, and of how much. mysqld ends when all is copied: whoever asks then gets an error.
+/// Waits until the server reports clone progress. Panics if the clone finishes first, because mysqld then exits.
 async fn tells_its_progress(line: &mut Line) {
     let told = async {
         while !said(line, LONG).await.map(|said| said.bytes > 0 && said.of > 0).unwrap() {
@@ -54,21 +54,21 @@ async fn whether_anything_was_dropped_is_told() {
     let (donor, mut server) = tokio::join!(Server::start(), Server::start());
     let [plugin, table, read_only] = OF_ITS_OWN;
     server.root_runs(&[table, read_only]).await;
-    // Loaded by the copy itself the plugin would be gone with the data, and with it what has become of the copy.
+    // If the action installed the plugin, the clone would drop it, and the clone status with it.
     let refused = copy(server.agent(), &donor).await.unwrap_err().to_string();
     assert!(refused.contains("clone not started") && refused.contains("mysql-ha.cnf"), "{refused}");
     is_as_it_was(&server).await;
     server.root_runs(&["SET GLOBAL super_read_only=OFF", plugin, read_only]).await;
-    // A donor that refuses costs nothing, and so this server stays who it is.
+    // A refusal by the donor leaves the data intact.
     donor.root_runs(&["REVOKE BACKUP_ADMIN ON *.* FROM mysql_ha_agent"]).await;
     let refused = copy(server.agent(), &donor).await;
     assert!(matches!(refused, Ok(Done::Copies { dropped: false }) | Err(_)), "{refused:?}");
     is_as_it_was(&server).await;
     donor.root_runs(&["GRANT BACKUP_ADMIN ON *.* TO mysql_ha_agent"]).await;
-    // Logged in before it begins, as the agent is.
+    // Connect before the clone starts, as the agent does.
     let mut line = Line::new(server.agent());
     line.open(LONG).await.unwrap();
-    // MiB/s: slow enough to be looked at, also by a test that gets no processor for a while.
+    // In MiB/s. Slow enough to observe progress on a busy machine.
     server.root_runs(&["SET GLOBAL clone_max_data_bandwidth = 30"]).await;
     assert_eq!(copy(server.agent(), &donor).await.unwrap(), Done::Copies { dropped: true });
     tells_its_progress(&mut line).await;

@@ -1,5 +1,5 @@
-//! Transactions that a server alone holds, on the files of real servers: where they stand, what can be said of them, and the copy. The cluster
-//! is made up here; the whole way is a live test.
+//! Finds, classifies and saves errant transactions in real binary logs. The cluster state is simulated. A live test
+//! covers the complete flow.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -25,13 +25,13 @@ use super::control::{act, executed, follow};
 use super::fence::{server, session};
 use super::probe::{no_acknowledgement, prober, tried};
 
-/// A primary whose commits wait without end, as its agent has noted it, and what it had before.
+/// A primary whose commits block on semi-sync, with its agent's state file and its initial GTIDs.
 struct Bed {
     server: Server,
     state_dir: tempfile::TempDir,
     before: GtidSet,
     asked: Asked,
-    /// The client tool: a shell's script.
+    /// A shell script that runs `mysqlbinlog`.
     tool: String,
 }
 
@@ -71,7 +71,7 @@ impl Bed {
         Self { server, state_dir, before, asked, tool }
     }
 
-    /// So many sessions commit `statements`, and wait.
+    /// Runs each statement in its own session and waits until it is in the binary log. The commits stay blocked.
     async fn in_flight(&self, statements: &[&'static str]) {
         for (count, statement) in statements.iter().enumerate() {
             let mut session = session(&self.server.root(), &[]).await;
@@ -88,7 +88,7 @@ impl Bed {
         }
     }
 
-    /// How many stand in the newest file behind what was there before; more than anybody waits for where one has a tag.
+    /// Counts the new transactions in the newest binary log. Returns `usize::MAX` if one has a tagged GTID.
     fn written(&self) -> usize {
         let bytes = std::fs::read(self.newest()).unwrap();
         match tail::read(&bytes[..], bytes.len() as u64, &self.before, || false) {
@@ -103,7 +103,7 @@ impl Bed {
         datadir::newest_binary_log(&data.join("binlog.index"), &data).unwrap()
     }
 
-    /// What it holds now that it did not hold before is what the primary lacks.
+    /// Examines all transactions since `before` as errant.
     async fn examined(&mut self, topology: &Topology) -> Examined {
         self.asked.extra = executed(&self.server).await.subtract(&self.before);
         let (state_dir, asked, topology) = (self.state_dir.path().to_owned(), self.asked.clone(), topology.clone());
@@ -127,21 +127,21 @@ fn topology() -> Topology {
     .unwrap()
 }
 
-/// How a shell calls a client program of the servers that are tested, without an installation.
+/// Returns the shell command for a client program of the unpacked test servers.
 pub(crate) fn program(name: &str) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/servers/mysql/usr");
     let library = root.join("lib/x86_64-linux-gnu");
     format!("{0}/ld-linux-x86-64.so.2 --library-path {0} {1}/bin/{name}", library.display(), root.display())
 }
 
-/// By another process: what this one has open for writing is open in a child, too, that another test begins at that moment, and until that one has
-/// become its own program nobody can start the file ("Text file busy").
+/// Writes the script from a child process. Otherwise a concurrent fork could inherit our writable descriptor, and
+/// running the script would fail with "Text file busy".
 fn write_program(file: &Path, text: &str) {
     let write = r#"printf %s "$1" > "$0" && chmod 755 "$0""#;
     assert!(Command::new("sh").args(["-c", write]).arg(file).arg(text).status().unwrap().success());
 }
 
-/// What the client tool has read in the copy of one file.
+/// Returns the `mysqlbinlog` output in a saved copy.
 fn read(copy: &Path) -> String {
     let mut texts = std::fs::read_dir(copy).unwrap().map(|entry| entry.unwrap().path());
     std::fs::read_to_string(texts.find(|path| path.extension().is_some_and(|end| end == "txt")).unwrap()).unwrap()
@@ -166,12 +166,12 @@ async fn what_a_killed_primary_held_in_flight_is_kept_and_cannot_have_been_ackno
     let copy = PathBuf::from(found.copy.clone().unwrap());
     let text = read(&copy);
     for (part, count) in [("GTID_NEXT= '", 3), ("@1=70", 1), ("@1=71", 1), ("@1=1\n", 0)] {
-        // The tool ends by `SET @@SESSION.GTID_NEXT= 'AUTOMATIC'`.
+        // The third match is the final `SET @@SESSION.GTID_NEXT= 'AUTOMATIC'`.
         assert_eq!(text.matches(part).count(), count, "{part} in {text}");
     }
     assert_eq!(std::fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o700);
     assert_eq!(bed.examined(&topology()).await, found, "the same set is copied once");
-    // Another life without a write changes nothing; by force, it is not certain.
+    // A restart without writes keeps the verdict. A forced promotion makes it uncertain.
     std::fs::remove_dir_all(bed.state_dir.path().join("diverged")).unwrap();
     bed.server.kill();
     bed.server.restart().await;
@@ -187,7 +187,7 @@ async fn what_a_killed_primary_held_in_flight_is_kept_and_cannot_have_been_ackno
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn what_was_written_otherwise_may_have_been_acknowledged() {
-    // An orderly end answers what waits.
+    // A clean shutdown reports waiting commits as successful.
     let mut bed = Bed::new().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (70)"]).await;
     bed.server.terminate().await;
@@ -195,7 +195,7 @@ async fn what_was_written_otherwise_may_have_been_acknowledged() {
     let found = bed.examined(&topology()).await;
     assert!(found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("shut down cleanly"), "{found:?}");
     assert!(read(Path::new(&found.copy.unwrap())).contains("@1=70"));
-    // By hand, in a later life; what was in flight before is told apart from it. A set that has grown is copied anew.
+    // A manual write after a restart is distinguished from the in-flight commit. The larger set gets a new copy.
     let mut bed = Bed::of(bed.server).await;
     bed.in_flight(&["INSERT INTO app.x VALUES (71)"]).await;
     bed.server.kill();
@@ -205,7 +205,7 @@ async fn what_was_written_otherwise_may_have_been_acknowledged() {
     let second = bed.examined(&topology()).await;
     assert_eq!((second.verdict.unacknowledged, second.extra.count()), (first.extra, 2));
     assert_ne!(first.copy, second.copy);
-    // In this life, which no agent has seen.
+    // No agent has observed this mysqld process.
     bed.before = executed(&bed.server).await;
     bed.server.root_runs(&["INSERT INTO app.x VALUES (73)"]).await;
     bed.server.kill();
@@ -248,7 +248,7 @@ async fn what_cannot_be_copied_is_named() {
     bed.in_flight(&["INSERT INTO app.x VALUES (70)"]).await;
     bed.server.kill();
     bed.server.restart().await;
-    // A full disk, as far as a test can make one: no folder can be made there.
+    // Simulate a full disk with a file in place of the directory.
     std::fs::write(bed.state_dir.path().join("diverged"), "").unwrap();
     let found = bed.examined(&topology()).await;
     assert!(found.copy.is_none() && found.fault.unwrap().contains("free disk space"), "{:?}", found.verdict);
@@ -269,7 +269,7 @@ async fn what_cannot_be_copied_is_named() {
 }
 
 impl Bed {
-    /// All files but the newest are endless for the tool: whoever reads one of them whole waits in vain.
+    /// Makes remote `mysqlbinlog` hang at the end of every file but the newest, so reading one in full never finishes.
     fn with_endless_files(&mut self) {
         let (newest, tool) = (self.newest(), program("mysqlbinlog"));
         let newest = newest.file_name().unwrap().to_str().unwrap();
@@ -277,7 +277,7 @@ impl Bed {
         self.tool = format!("case \"$*\" in *{newest}) ;; {endless} esac\n{}", self.tool);
     }
 
-    /// The tool's user has a login file, which leads all clients to where no server is.
+    /// Gives `mysqlbinlog` a `.mylogin.cnf` that points to an unused port.
     fn with_a_login_file(&mut self) {
         let home = self.state_dir.path();
         let set = format!("{} set --host=127.0.0.1 --port=1", program("mysql_config_editor"));
@@ -288,7 +288,7 @@ impl Bed {
     }
 }
 
-/// mysqld alone has the key, and its client tool reads them through it: of most files no more than how they begin.
+/// Only mysqld has the key, so `mysqlbinlog` reads through the server. For most files it reads only the header.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn an_encrypted_binary_log_is_copied_and_judged_alike() {
@@ -321,12 +321,12 @@ async fn an_encrypted_binary_log_is_copied_and_judged_alike() {
     }
 }
 
-/// As an agent writes it.
+/// The agent's heartbeat statement.
 const HEARTBEAT: &str = "REPLACE INTO mysql_ha.heartbeat (server_uuid, name, epoch, sequence, written_at) \
                          VALUES (@@server_uuid, 'db1', 7, 1, UTC_TIMESTAMP(6))";
 
 impl Bed {
-    /// With the heartbeat's table and a row in it that is everywhere. No commit waits until [`Bed::begin`].
+    /// Creates the heartbeat table with one shared row. Commits do not block until [`Bed::begin`].
     async fn with_heartbeats(server: Server) -> Self {
         let bed = Self::of(server).await;
         bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
@@ -336,13 +336,13 @@ impl Bed {
         bed
     }
 
-    /// All that it holds by now is everywhere, and its commits wait.
+    /// Treats all existing transactions as replicated, and makes new commits block.
     async fn begin(&mut self) {
         self.before = executed(&self.server).await;
         no_acknowledgement(&self.server).await;
     }
 
-    /// The same, and another server that holds all that this one does.
+    /// Returns a fixture with heartbeats and blocking commits, and a second server with the same data.
     async fn with_another() -> (Self, Server) {
         let with_heartbeats = async { Self::with_heartbeats(server().await).await };
         let (mut bed, another) = tokio::join!(with_heartbeats, Server::start());
@@ -353,7 +353,7 @@ impl Bed {
     }
 }
 
-/// The first heartbeat that a server has ever written: its row is nowhere else, and what it writes there next is to find it on every replica.
+/// A server's first heartbeat inserts its row. Every replica needs that row for later updates to apply.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_heartbeat_in_flight_is_given_to_the_primary_and_its_server_follows() {
@@ -372,7 +372,7 @@ async fn a_heartbeat_in_flight_is_given_to_the_primary_and_its_server_follows() 
     }
     assert!(executed(&primary).await.contains(&found.extra));
     assert_eq!(follow(&bed.server, &primary).await.unwrap(), Done::Done);
-    // The roles pass back.
+    // Swap the roles back.
     bed.server.catch_up(&primary).await;
     bed.server.root_runs(&["STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only=OFF", HEARTBEAT]).await;
     primary.replicate_from(&bed.server).await;
@@ -381,7 +381,7 @@ async fn a_heartbeat_in_flight_is_given_to_the_primary_and_its_server_follows() 
     assert_eq!(primary.value(rows).await, bed.server.value(rows).await);
 }
 
-/// Statements in a compressed log are what these settings make of all that clients write.
+/// With these settings, client writes are logged as compressed statements.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_heartbeat_in_flight_is_known_whatever_the_format_of_the_log() {
@@ -398,7 +398,8 @@ async fn a_heartbeat_in_flight_is_known_whatever_the_format_of_the_log() {
     assert!(found.heartbeats && found.extra.count() == 1, "{found:?}");
 }
 
-/// The primary's commits wait for the very server that holds it. It stands in the primary's binary log then, and that server acknowledges it.
+/// The primary needs an ack from the diverged server itself. Once the GTID is in its binary log, that server can
+/// rejoin.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_heartbeat_is_given_to_a_primary_that_waits_for_its_server() {
@@ -416,7 +417,7 @@ async fn a_heartbeat_is_given_to_a_primary_that_waits_for_its_server() {
     assert!(!executed(&primary).await.contains(&set));
     let follow = MysqlAction::Follow { address, server_uuid, acknowledge: true };
     assert_eq!(act(&bed.server, follow).await.unwrap(), Done::Done);
-    // What comes after it is acknowledged, and all before with it.
+    // Acknowledging a later commit also releases the earlier ones.
     primary.root_runs(&["INSERT INTO app.x VALUES (72)"]).await;
     assert!(executed(&primary).await.contains(&set));
 }

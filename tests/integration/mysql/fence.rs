@@ -1,4 +1,4 @@
-//! The ladder against everything that holds `super_read_only` up.
+//! Tests fencing escalation against everything that can block `super_read_only`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use support::mysqld::{LONG, Server};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// Far more than the ladder needs, so that a rung is taken for its reason and not because the machine was busy. Where the first rung has
-/// to do it is [`LONG`]: nobody waits for the others.
+/// Generous, so that a busy machine does not cause escalation. Tests that expect the first step to succeed use
+/// [`LONG`], because they never wait for a step to time out.
 const BUDGET: Duration = Duration::from_secs(5);
 
 pub(crate) async fn server() -> Server {
@@ -30,7 +30,7 @@ pub(crate) async fn fence_of(server: &Server, known: bool) -> Fence {
     fence
 }
 
-/// A session that has executed `statements` and stays.
+/// Returns an open session that has executed `statements`.
 pub(crate) async fn session(target: &Target, statements: &[&str]) -> Connection {
     let mut session = Connection::open_waiting(target, LONG, 1000).await.unwrap();
     for sql in statements {
@@ -39,7 +39,7 @@ pub(crate) async fn session(target: &Target, statements: &[&str]) -> Connection 
     session
 }
 
-/// A statement that hangs, seen hanging in `state`.
+/// Runs `sql` in the background and waits until a session is in `state`.
 pub(crate) async fn hanging(
     server: &Server,
     target: &Target,
@@ -61,7 +61,7 @@ async fn assert_read_only(server: &Server, report: &Report, rung: Rung) {
 #[ignore = "needs servers"]
 async fn an_idle_server_is_closed_at_once_and_a_read_only_one_is_left_alone() {
     let server = server().await;
-    // A fence whose connections were killed meanwhile opens new ones.
+    // The fence reconnects if its connections were killed.
     for killed in [true, false] {
         let mut client = session(&server.app(), &["SELECT 1"]).await;
         let mut fence = fence_of(&server, true).await;
@@ -80,7 +80,8 @@ async fn an_idle_server_is_closed_at_once_and_a_read_only_one_is_left_alone() {
     assert_eq!(server.value("@@global.offline_mode").await, "0");
 }
 
-/// A client goes with all others, an administrator when sessions are killed. His global read lock need not be in the way at all.
+/// `offline_mode` disconnects an ordinary client, while an administrator needs `KILL`. A global read lock might not
+/// block the fence at all.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn who_holds_locks_does_not_keep_it_writable() {
@@ -108,8 +109,8 @@ async fn who_holds_locks_does_not_keep_it_writable() {
     assert!(alter.await.unwrap().is_err());
 }
 
-/// Read-only alone does not stop the commit of a branch that was prepared before, or this test shows nothing: after a fence no client is
-/// left who could send it, whomever the operator spares.
+/// The first round shows that read-only does not stop `XA COMMIT` of a prepared branch. A fence must therefore
+/// disconnect clients, regardless of configured exemptions.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn what_was_prepared_before_a_fence_is_not_committed_after_it() {
@@ -137,7 +138,7 @@ async fn whom_the_operator_spares_stays_connected_until_he_is_in_the_way() {
     let server = server().await;
     server.root_runs(&["CREATE USER spared@localhost"]).await;
     let spared = Target::new(server.root().place().clone(), "spared", "");
-    // Neither has CONNECTION_ADMIN: `offline_mode` would end both, as it does where the fence can be noted nowhere else.
+    // Neither has CONNECTION_ADMIN. `offline_mode`, the fallback marker for an unrecorded fence, disconnects both.
     for kill_connections in [false, true] {
         let mut client = session(&server.app(), &["SELECT 1"]).await;
         let mut spared = session(&spared, &["SELECT 1"]).await;
@@ -149,12 +150,12 @@ async fn whom_the_operator_spares_stays_connected_until_he_is_in_the_way() {
         spared.run("SELECT 1", LONG).await.unwrap();
         assert!(report.unmarked);
         fence.mark().await;
-        // A busy server may be left alone with the statement, which is then done a moment later.
+        // On a busy server the statement may finish after `mark` returns.
         server.until("@@global.offline_mode").await;
         spared.run("SELECT 1", LONG).await.expect_err("nothing tells this read-only from an operator's");
         server.reopen().await;
     }
-    // With CONNECTION_ADMIN: `offline_mode` ends all others.
+    // With CONNECTION_ADMIN the sessions survive `offline_mode`.
     server.root_runs(&["GRANT ALL ON *.* TO spared@localhost"]).await;
     let mut idle = session(&spared, &["SELECT 1"]).await;
     let mut holder = session(&spared, &["LOCK TABLES app.x WRITE"]).await;
@@ -182,8 +183,8 @@ async fn interleaving_10_a_commit_that_waits_for_an_acknowledgement_never_return
     }
 }
 
-/// The usual fence: clients commit all the while and a replica acknowledges. Whatever cuts the replica off while a commit is
-/// under way leaves that commit waiting for ever, and the process to be killed for it.
+/// The usual case: clients keep committing and a replica acknowledges. Disconnecting the replica during a commit would
+/// block that commit forever and force a SIGKILL.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
@@ -196,7 +197,7 @@ async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
         let mut fence = fence_of(&server, true).await;
         let mut clients = Vec::new();
         for client in 0..4 {
-            // All of them have logged in before the fence, which lets nobody in.
+            // Connect first, because the fence blocks new logins.
             let mut connection = session(&server.app(), &[]).await;
             let first = (round * 4 + client) * 100_000;
             clients.push(tokio::spawn(async move {
@@ -219,8 +220,8 @@ async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
     }
 }
 
-/// What another has begun and left hanging is finished, not believed: an agent that froze in the midst of its ladder, or an operator,
-/// in whatever words, whichever of the two variables is the one that waits. The session with the lock goes on writing meanwhile.
+/// An operator or a paused agent can leave a read-only change pending while a lock holder keeps writing. The fence must
+/// detect and complete it, whatever its syntax and whichever of the two variables is waiting.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_read_only_that_still_waits_is_not_taken_for_done() {
@@ -240,18 +241,18 @@ async fn a_read_only_that_still_waits_is_not_taken_for_done() {
         holder.run("REPLACE INTO app.locked VALUES (1)", LONG).await.expect("the holder of the lock writes on");
         let mut fence = fence_of(&server, true).await;
         assert!(!fence.look(LONG).await.unwrap().0, "{words}: not in force, and taken for it");
-        // The rungs ahead of the one that helps are only waited through.
+        // Half the budget suffices, because the earlier steps only time out.
         let report = fence.climb(BUDGET / 2, || true).await;
         assert_eq!((&report.fenced, report.rung), (&Fenced::ReadOnly, Some(Rung::KillSessions)), "{words}: {report:?}");
         holder.run("INSERT INTO app.locked VALUES (2)", LONG).await.expect_err("the holder of the lock was killed");
         assert!(fence.look(LONG).await.unwrap().0, "{words}: {report:?}");
-        // Killed, or done by now: nothing of it comes true in the next case.
+        // Wait for the statement, so that it cannot affect the next case.
         let _ = other.await.unwrap();
         server.reopen().await;
     }
 }
 
-/// The same where nothing but the end of the process helps.
+/// Only SIGKILL can complete this fence.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_read_only_that_waits_for_a_commit_without_acknowledgement_is_not_taken_for_done() {
@@ -265,7 +266,7 @@ async fn a_read_only_that_waits_for_a_commit_without_acknowledgement_is_not_take
     assert_eq!((&report.fenced, report.rung), (&Fenced::Dead, Some(Rung::KillProcess)), "{report:?}");
 }
 
-/// A lease that was renewed in the midst of the fence: nothing is killed, and nothing of the fence closes the server later.
+/// If the lease is renewed during fencing, mysqld survives and no pending statement disables writes later.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_fence_that_is_not_needed_any_more_kills_nothing() {
@@ -289,7 +290,7 @@ async fn a_frozen_server_is_killed_and_one_that_has_exited_is_dead() {
     let (mut fence, mut next) = (fence_of(&server, true).await, fence_of(&server, true).await);
     let mysqld = Mysqld::behind(&server.socket()).unwrap();
     server.signal("STOP");
-    // Long enough for a busy kernel to take back what the process has in memory, which the report waits for.
+    // The report waits for the exit. Give a busy kernel time to free the process's memory.
     let report = fence.climb(Duration::from_secs(5), || true).await;
     assert_eq!((&report.fenced, report.rung), (&Fenced::Dead, Some(Rung::KillProcess)), "{report:?}");
     mysqld.exited().await;
@@ -297,7 +298,7 @@ async fn a_frozen_server_is_killed_and_one_that_has_exited_is_dead() {
     assert_eq!((report.fenced, report.rung), (Fenced::Dead, None));
 }
 
-/// Its next life may stand where the watch on the process does not look, or has not looked yet.
+/// The process watcher may not have found the restarted mysqld, or may be unable to.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_server_that_takes_writes_is_closed_though_the_process_that_is_known_has_exited() {
@@ -310,7 +311,7 @@ async fn a_server_that_takes_writes_is_closed_though_the_process_that_is_known_h
     assert_read_only(&server, &report, Rung::ReadOnly).await;
 }
 
-/// The watch on the process does not move either.
+/// The process watcher also stays with the original server.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_reload_changes_the_account_and_not_the_server() {
@@ -322,7 +323,7 @@ async fn a_reload_changes_the_account_and_not_the_server() {
     assert_eq!(fence.look(LONG).await.unwrap().1, server.uuid().await);
 }
 
-/// `fencing.command` comes first, and what it should have done is done all the same where it fails, hangs, or only says that it did.
+/// `fencing.command` runs first. SIGKILL follows if it fails, hangs or falsely reports success.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
@@ -345,7 +346,7 @@ async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
     }
 }
 
-/// Nobody sees it end, and the word of a command is not enough.
+/// The exit cannot be observed, and a successful `fencing.command` is no proof.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_frozen_server_whose_process_is_not_known_is_not_called_fenced() {

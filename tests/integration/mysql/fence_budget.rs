@@ -1,5 +1,5 @@
-//! From the start of a fence to "cannot acknowledge a write": never longer than `fencing.budget`, whatever holds it up. The
-//! budget is a promise (the lease ends then), so that these are the few tests that measure; each prints what it took.
+//! A fenced server must stop acknowledging writes within `fencing.budget`, whatever blocks the fence. The lease expires
+//! at that point, so these tests assert on elapsed time and print it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,14 +12,14 @@ use support::mysqld::{LONG, Server};
 
 use super::fence::{fence_of, hanging, server, session};
 
-/// The default.
+/// The default `fencing.budget`.
 const BUDGET: Duration = Duration::from_secs(1);
 
-/// A shorter one does not make the ladder late: behind its last rung there are three tenths of the budget.
+/// A shorter stall cannot make the fence late: 30% of the budget remains for the last step.
 const STANDSTILL: Duration = Duration::from_millis(200);
 
-/// What `work` comes to, and for how long the machine stood still meanwhile, which no budget can hold: a thread that sleeps for a moment is
-/// woken so late then.
+/// Returns the result of `work` and how long the machine stalled meanwhile, which no budget can cover. A sleeping
+/// thread detects stalls by waking late.
 async fn without_standstills<T>(work: impl Future<Output = T>) -> (T, Duration) {
     let over = Arc::new(AtomicBool::new(false));
     let ends = over.clone();
@@ -37,7 +37,7 @@ async fn without_standstills<T>(work: impl Future<Output = T>) -> (T, Duration) 
     (done, sleeper.join().unwrap())
 }
 
-/// Fences, and checks that nothing can be acknowledged when the budget is over. When it began, and when that is.
+/// Fences the server and asserts that writes stop within the budget. Returns the start time and the deadline.
 async fn fence_within_the_budget(server: &Server, what: &str) -> (Instant, Instant) {
     let mut fence = fence_of(server, true).await;
     let start = Instant::now();
@@ -85,7 +85,7 @@ async fn an_alter_that_runs() {
                 SELECT n + 1 FROM c WHERE n < 40000) SELECT n FROM c) AS numbers";
     let create = "CREATE TABLE app.big (id INT PRIMARY KEY, t VARCHAR(200))";
     server.root_runs(&["SET SESSION cte_max_recursion_depth = 1000000, sql_log_bin = 0", create, rows]).await;
-    // A value that takes a while for each row: without the fence it would go on for many seconds.
+    // The expensive expression would keep the ALTER running for many seconds.
     let alter = "ALTER TABLE app.big ADD COLUMN c CHAR(64) AS (SHA2(REPEAT(t, 1000), 256)) STORED, ALGORITHM=COPY";
     let altering = hanging(&server, &server.root(), alter, "copy to tmp table").await;
     fence_within_the_budget(&server, "ALTER TABLE").await;
@@ -103,12 +103,11 @@ async fn a_commit_that_waits_for_its_acknowledgement() {
     assert!(commit.await.unwrap().is_err(), "an unacknowledged commit returned success");
 }
 
-/// A client that connects, writes, goes, and comes again as fast as it can; `last`: when it was told "OK" last, in ns from
-/// `since`.
+/// Connects, writes and disconnects in a tight loop. `last` records the latest OK, in nanoseconds after `since`.
 async fn hammer(target: Target, since: Instant, id: Arc<AtomicU64>, last: Arc<AtomicU64>, stop: Arc<AtomicBool>) {
     while !stop.load(Ordering::Relaxed) {
         let Ok(mut connection) = Connection::open(&target, LONG).await else {
-            // A refusal comes at once: two cores are not to be spent on it alone.
+            // Refusals are immediate. Yield so that they do not monopolize both cores.
             tokio::task::yield_now().await;
             continue;
         };
@@ -124,7 +123,7 @@ async fn hammer(target: Target, since: Instant, id: Arc<AtomicU64>, last: Arc<At
 #[ignore = "needs servers"]
 async fn a_hundred_clients_that_reconnect() {
     let server = server().await;
-    // Who has just gone still has his place for a moment, and a hundred that come again would leave the fence none.
+    // Closed connections keep their slots briefly, which could leave none for the fence.
     server.root_runs(&["SET GLOBAL max_connections = 1000"]).await;
     let since = Instant::now();
     let (id, last, stop) = (Arc::new(AtomicU64::new(1)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));

@@ -21,7 +21,7 @@ pub(crate) const ACKNOWLEDGES: &str = "(SELECT VARIABLE_VALUE FROM performance_s
                             WHERE VARIABLE_NAME = 'Rpl_semi_sync_replica_status') = 'ON'";
 const IO_RUNS: &str = "(SELECT SERVICE_STATE FROM performance_schema.replication_connection_status) = 'ON'";
 
-/// A primary whose commits wait for its one replica, which acknowledges.
+/// Returns a semi-sync primary and its one acknowledging replica.
 pub(crate) async fn acknowledging_pair() -> (Server, Server) {
     let (primary, replica) = pair().await;
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
@@ -30,7 +30,7 @@ pub(crate) async fn acknowledging_pair() -> (Server, Server) {
     (primary, replica)
 }
 
-/// A commit that is acknowledged.
+/// Commits a row and expects an OK.
 async fn commits(server: &Server, id: u32) {
     let mut client = Connection::open(&server.app(), LONG).await.unwrap();
     client.run(&format!("INSERT INTO app.x VALUES ({id})"), LONG).await.unwrap();
@@ -48,7 +48,8 @@ async fn interleaving_04_switched_off_alone_it_goes_on_acknowledging() {
     assert!(!commit.is_finished());
 }
 
-/// Why a member leaves S only when its own agent has confirmed, or after all three in this order.
+/// Shows why a member leaves the sync set only after its agent confirms, or after a full eviction: lock the account,
+/// kill the dump thread, verify that it is gone.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_06_a_locked_account_or_an_ended_dump_thread_alone_stops_no_acknowledgement() {
@@ -76,7 +77,7 @@ async fn interleaving_06_a_locked_account_or_an_ended_dump_thread_alone_stops_no
 #[ignore = "needs servers"]
 async fn interleaving_07_relay_log_recovery_throws_away_what_was_acknowledged() {
     let (mut primary, mut replica) = acknowledging_pair().await;
-    // So that it neither applies nor asks for anything after its starts.
+    // Keeps replication stopped after each restart.
     act(&replica, MysqlAction::PersistReadOnly).await.unwrap();
     let _lock = held_back(&primary, &replica, 1).await;
     let acknowledged = executed(&primary).await;
@@ -90,7 +91,7 @@ async fn interleaving_07_relay_log_recovery_throws_away_what_was_acknowledged() 
     }
 }
 
-/// In which life a server counts on keeping what it has received, and whether a crash of its host loses commits.
+/// The facts show which restarts can lose received transactions, and whether a host crash can lose commits.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_07_what_a_restart_may_lose_is_known() {
@@ -116,8 +117,8 @@ fn interleaving_07_the_shipped_settings_keep_relay_logs() {
     assert!(kept, "packaging/mysql-ha.cnf: a killed replica would lose what it has acknowledged");
 }
 
-/// What an orderly shutdown does to a commit that nobody has acknowledged, and what the ladder does to the same commit of an
-/// administrator, whom `offline_mode` does not cut.
+/// Compares a clean shutdown with a fence while a commit is unacknowledged. The client is an administrator, because
+/// `offline_mode` does not disconnect those.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_08_a_shutdown_answers_ok_and_the_ladder_does_not() {
@@ -146,7 +147,7 @@ async fn interleaving_09_semi_sync_gives_up_by_itself_unless_it_is_told_not_to()
     server.root_runs(&["SET GLOBAL rpl_semi_sync_source_timeout=50, GLOBAL rpl_semi_sync_source_enabled=ON"]).await;
     let source = semi_sync().await.source.unwrap();
     assert!(source.on && !source.strict, "such a setting must not count as one that protects: {source:?}");
-    // Nobody has it, and the client gets its OK.
+    // The client gets an OK although no replica has the commit.
     commits(&server, 1).await;
     assert!(!semi_sync().await.source.unwrap().on);
 
@@ -160,7 +161,7 @@ async fn interleaving_09_semi_sync_gives_up_by_itself_unless_it_is_told_not_to()
     assert!(!commit.is_finished());
 }
 
-/// With both threads stopped even a change of a retry setting empties the relay log; with the applier running it is kept.
+/// With both threads stopped, even changing a retry setting purges the relay log. A running applier prevents that.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_15_a_change_with_both_threads_stopped_purges() {
@@ -192,7 +193,7 @@ async fn interleaving_15_a_change_with_both_threads_stopped_purges() {
     }
 }
 
-/// It has received the commit before it was told to acknowledge: that one alone it never acknowledges.
+/// A commit received before semi-sync was enabled on the replica is only acknowledged together with a later one.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_16_a_replica_enabled_late_acknowledges_with_the_next_commit() {
@@ -208,8 +209,8 @@ async fn interleaving_16_a_replica_enabled_late_acknowledges_with_the_next_commi
     tokio::time::timeout(LONG, commit).await.expect("acknowledged with the marker").unwrap().unwrap();
 }
 
-/// An account statement that waits for its acknowledgement holds the lock that every login needs, the replica's too: no
-/// acknowledgement can come any more. What the probes see of it then; the ladder ends it.
+/// Returns the probe outcome while an account statement awaits its acknowledgement, and then fences the server. The
+/// statement holds the ACL cache lock, so no replica can log in to acknowledge it.
 async fn seen_while_an_account_statement_waits(server: &Server) -> Outcome {
     let mut prober = prober(server);
     outcome(&mut prober, LONG).await;
@@ -244,7 +245,7 @@ async fn seen_while_an_account_statement_waits(server: &Server) -> Outcome {
     shown
 }
 
-/// Sessions with an active role have their privileges with them.
+/// Sessions with an active role cache their privileges.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_16_sessions_with_an_active_role_see_the_account_statement_that_waits() {
@@ -252,7 +253,7 @@ async fn interleaving_16_sessions_with_an_active_role_see_the_account_statement_
     assert!(matches!(&shown, Outcome::Blocked { by } if by.contains("prevents all logins")), "{shown:?}");
 }
 
-/// Others hang in most statements too: the probes see a stalled server.
+/// Without an active role most statements block too, so the probes see a stalled server.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_16_an_account_statement_that_waits_lets_nobody_in_until_mysqld_is_killed() {

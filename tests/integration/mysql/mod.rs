@@ -1,5 +1,7 @@
-//! The actions, the fence and the probes against real servers. `MYSQLD` (with `MYSQLD_TEMPLATE`, an initialised data folder) or what `tests/servers` has
-//! put under `target/servers`. Every test starts the servers that it needs, on loopback, and ends them.
+//! Tests actions, fencing and probes on real servers. Each test starts and stops its own servers on loopback.
+//!
+//! Uses `MYSQLD` with `MYSQLD_TEMPLATE` (an initialised data directory), or the installation that `tests/servers` put
+//! in `target/servers`.
 
 mod channels;
 mod control;

@@ -1,4 +1,4 @@
-//! The agent's fencing task on a real server: a panic anywhere in the agent ends in the fence, and hooks are told of what was fenced by hand.
+//! Tests the agent's fencing task: any panic fences the server, and manual fences run the hooks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ fn configuration(server: &Server) -> config::Config {
     config::parse(&text, "test", &|_| None).unwrap()
 }
 
-/// The task before it runs, with `folder` for its notes; `noted`: what an earlier process has fenced for. Its orders go into the sender,
-/// and what hooks are to be told comes out of the receiver.
+/// Returns an unstarted fencing task, a sender for fence requests and a receiver for hook events. `folder` holds its
+/// state files. `noted` is the fence reason that a previous process recorded.
 async fn fencing_task(
     server: &Server,
     folder: &Path,
@@ -58,7 +58,7 @@ async fn fencing_task(
     let fencer = Fencer {
         shared,
         fence: fence_of(server, true).await,
-        // A lease that goes on: the ladder has all of its budget, of which its first question may take a part on a busy machine.
+        // An unexpired lease gives the fence its full budget. On a busy machine the first query can use part of it.
         deadline: Deadline::new(Arc::new(AtomicU64::new(u64::MAX))),
         orders: ordered,
         panic,
@@ -83,7 +83,8 @@ async fn a_panic_in_another_thread_makes_the_server_read_only() {
     assert_eq!(Note::of_fence(folder.path()).read().as_deref(), Some("fenced"));
 }
 
-/// The verb `fence` was faster than its agent, and runs no hook itself. An order that comes again after its fence tells nothing new.
+/// The `fence` subcommand can act before the agent, but runs no hooks. The agent runs them once, even if the request is
+/// repeated.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn hooks_are_told_once_of_what_the_verb_has_closed() {
@@ -95,7 +96,7 @@ async fn hooks_are_told_once_of_what_the_verb_has_closed() {
         let mut seen = fencer.shared.server.changes();
         let running = tokio::spawn(fencer.run());
         orders.send(Reason::FencedByHand).await.unwrap();
-        // The task tells its hooks in the same breath, and shares its thread with this test.
+        // No race: the task shares this thread, and notifies the hooks before it yields.
         seen.wait_for(|server| server.fenced_at.is_some()).await.unwrap();
         let order = told.try_recv().ok();
         assert_eq!(matches!(order, Some(Order::Fenced(Reason::FencedByHand))), tells, "{noted:?}: {order:?}");
@@ -103,7 +104,7 @@ async fn hooks_are_told_once_of_what_the_verb_has_closed() {
     }
 }
 
-/// An account is spared, so that read-only alone would do. The next process would take that for an operator's.
+/// With a spared account the fence would set only read-only. The next agent would mistake that for a manual change.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_fence_that_cannot_be_noted_is_told_by_the_server() {
@@ -114,7 +115,7 @@ async fn a_fence_that_cannot_be_noted_is_told_by_the_server() {
     let running = tokio::spawn(fencer.run());
     orders.send(Reason::MysqlSilent).await.unwrap();
     told.recv().await.unwrap();
-    // A busy server may be left alone with the statement, which is then done a moment later.
+    // On a busy server the statement may finish after the fence returns.
     server.until("@@global.offline_mode").await;
     running.abort();
 }

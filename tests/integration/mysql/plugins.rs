@@ -1,4 +1,4 @@
-//! Semi-sync's plugins on servers that were started without them.
+//! Tests loading the semi-sync plugins on servers that started without them.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ async fn refused(server: &Server, action: MysqlAction) -> String {
     refused
 }
 
-/// No mysqld is restarted for it. The replica is to acknowledge from its first moment, and follows though it cannot yet.
+/// A replica that is told to acknowledge starts replicating even before it has the plugin.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn they_are_loaded_while_the_servers_run() {

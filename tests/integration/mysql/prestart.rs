@@ -1,5 +1,7 @@
-//! `prestart` on the files of real servers: commits in flight, SIGKILL, the cut, the next start. The cluster is made up here, the set of the
-//! new primary is what the server had before; the whole way, with ZooKeeper and a promotion, is a live test.
+//! Tests `prestart` on real data directories: commits in flight, SIGKILL, truncation and restart.
+//!
+//! The cluster is simulated: the new primary has this server's earlier GTID set. The live suite covers the full path
+//! with ZooKeeper and a promotion.
 
 use std::fs;
 use std::os::unix::fs::{chown, symlink};
@@ -22,7 +24,7 @@ use super::diverged::program;
 use super::fence::{hanging, server, session};
 use super::probe::no_acknowledgement;
 
-/// A server whose commits wait without end, with its note and what it had before.
+/// A server whose commits block forever, with its state directory and its GTID set from before they blocked.
 struct Bed {
     server: Server,
     state_dir: tempfile::TempDir,
@@ -30,7 +32,7 @@ struct Bed {
 }
 
 impl Bed {
-    /// `statements` are committed and acknowledged before.
+    /// Runs `statements` before commits start to block.
     async fn with(statements: &[&str]) -> Self {
         Self::of(server().await, statements).await
     }
@@ -43,14 +45,14 @@ impl Bed {
         bed
     }
 
-    /// Its commits wait from now on. What it holds is acknowledged, and its agent has seen it so.
+    /// Treats all executed GTIDs as acknowledged, blocks further commits and writes the state file.
     async fn begin(&mut self) {
         self.before = executed(&self.server).await;
         no_acknowledgement(&self.server).await;
         self.note(Some(true)).await;
     }
 
-    /// As the agent notes it. `lossless`: what `topology` said when it was the primary; none: it was not.
+    /// Writes the agent's state file. `lossless` is the mode in `topology`, or `None` if the server was not primary.
     async fn note(&self, lossless: Option<bool>) {
         let mut connection = Connection::open(&self.server.agent(), LONG).await.unwrap();
         let Reading::Facts(facts) = Reader::new("mysql_ha").read(&mut connection, "life", LONG).await.unwrap() else {
@@ -77,14 +79,14 @@ impl Bed {
         rewind::note_last_seen(self.state_dir.path(), &seen).unwrap();
     }
 
-    /// Commits `statements`, each in a session of its own; all of them wait.
+    /// Runs each statement in its own session and leaves its commit waiting.
     async fn in_flight(&self, statements: &[&'static str]) {
         for statement in statements {
             self.waits(&[], statement).await;
         }
     }
 
-    /// The last one of a session's statements waits.
+    /// Runs `before` and then `statement` in one session, and leaves that commit waiting.
     async fn waits(&self, before: &[&str], statement: &'static str) {
         let waiting = self.written();
         let mut session = session(&self.server.root(), before).await;
@@ -93,8 +95,8 @@ impl Bed {
         assert!(!hangs.is_finished(), "{statement}: {:?}", hangs.await);
     }
 
-    /// Until so many stand in the file behind what was there before. No state of a session tells that, and with an account statement
-    /// among them nobody could ask.
+    /// Waits until the binlog has `count` new transactions. No session state shows this, and a waiting account
+    /// statement would block the query.
     async fn until_written(&self, count: usize) {
         let waiting = async {
             while self.written() < count {
@@ -106,7 +108,7 @@ impl Bed {
             .unwrap_or_else(|_| panic!("never {count} in the file: {:?}", self.scan()));
     }
 
-    /// How many stand there; more than anybody waits for where the file is one that is not understood.
+    /// Reads the transactions that follow `before` in the newest binlog.
     fn scan(&self) -> Result<Tail, Fault> {
         let data = self.server.data();
         let file = datadir::newest_binary_log(&data.join("binlog.index"), &data).unwrap();
@@ -134,7 +136,7 @@ impl Bed {
         std::fs::metadata(self.newest()).unwrap().len()
     }
 
-    /// The new primary has what this server had before. `late`: the time is over from the first.
+    /// Attempts a rewind to `before`. `late` simulates an expired deadline.
     fn decided(&self, scene: &Scene, dry_run: bool, late: bool) -> Result<Done, Leave> {
         let open = scene.examine(self.state_dir.path(), "c")?;
         let keep = Keep { state_dir: self.state_dir.path(), at: "now", dry_run };
@@ -145,7 +147,7 @@ impl Bed {
         Successor { executed: self.before.clone(), ..Successor::default() }
     }
 
-    /// Dead, it is looked at as `prestart` does.
+    /// Examines and rewinds the stopped server as `prestart` does.
     fn prestart(&self, dry_run: bool) -> Result<Done, Leave> {
         let scene = self.scene()?;
         let decided = self.decided(&scene, dry_run, false);
@@ -155,7 +157,7 @@ impl Bed {
         decided
     }
 
-    /// SIGKILL, and nothing is taken back, for the reason of this row.
+    /// Kills mysqld and asserts that rule `row` prevents a rewind, with `part` in its reason.
     fn left(&mut self, row: &str, part: &str) {
         self.server.kill();
         let length = self.length();
@@ -164,7 +166,8 @@ impl Bed {
         assert_eq!(self.length(), length);
     }
 
-    /// Where another may have received what is in flight nothing is taken back, and with nothing in flight nobody waits for that.
+    /// Asserts that rule `row` prevents a rewind when another server may have received the commits in flight. If there
+    /// are none, that doubt must not delay the start.
     fn doubted(&self, row: &str, executed: &GtidSet) {
         let (scene, length) = (self.scene().unwrap(), self.length());
         let open = scene.examine(self.state_dir.path(), "c").unwrap();
@@ -175,7 +178,8 @@ impl Bed {
         assert_eq!((leave.row, self.length()), (row, length), "{leave:?}");
     }
 
-    /// SIGKILL: out of time nothing is taken back, in time so many, and the server comes up with nothing but what it had before.
+    /// Kills mysqld and asserts that `count` transactions are rewound, but only within the deadline. The server must
+    /// restart with exactly `before`.
     async fn taken_back(&mut self, count: usize) -> Done {
         self.server.kill();
         let would = self.prestart(true).unwrap();
@@ -200,7 +204,7 @@ impl Bed {
 const THREE: [&str; 3] =
     ["INSERT INTO app.x VALUES (11)", "INSERT INTO app.x VALUES (12)", "INSERT INTO app.x VALUES (13)"];
 
-/// Killed, and not gone yet: waited for, since whoever starts the next one does not wait either.
+/// `prestart` waits for a killed mysqld to exit, because its caller does not.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_mysqld_that_is_going_is_waited_for() {
@@ -208,7 +212,7 @@ async fn a_mysqld_that_is_going_is_waited_for() {
     bed.in_flight(&THREE).await;
     let folder = bed.state_dir.path().to_owned();
     let looks = tokio::task::spawn_blocking(move || find(&folder).map(|scene| scene.file.clone()));
-    // Long enough for a look that does not wait to have come back.
+    // Long enough for `find` to return if it did not wait.
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!looks.is_finished(), "{:?}", looks.await);
     bed.server.kill();
@@ -266,7 +270,7 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
     assert_eq!([victim, original].map(|path| fs::metadata(path).unwrap().len()), [length, done.cut.at]);
 }
 
-/// Without the verb the same death gives three rows that nobody else has.
+/// Control case: without `prestart` the crash leaves three errant transactions.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_a_start_commits_what_was_in_flight() {
@@ -286,21 +290,21 @@ async fn interleaving_11_three_inserts_in_flight_are_taken_back() {
     let done = bed.taken_back(3).await;
     assert_eq!(bed.rows().await, "1");
     assert_eq!(done.cut.gtids.count(), 3);
-    // The numbers are free again, and mean something else now.
+    // New transactions reuse the rewound GTIDs.
     bed.server.root_runs(&["INSERT INTO app.x VALUES (21)"]).await;
     assert!(done.cut.gtids.contains(&executed(&bed.server).await.subtract(&bed.before)));
-    // The client tool reads the copy as a file of its own.
+    // mysqlbinlog can read the saved copy as a standalone binlog.
     let tool = format!("exec {} --no-defaults --verbose --base64-output=DECODE-ROWS \"$0\"", program("mysqlbinlog"));
     let output = Command::new("sh").args(["-c", &tool]).arg(done.copy.unwrap()).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     let rows = ["@1=11", "@1=12", "@1=13", "@1="].map(|part| text.matches(part).count());
     assert!(output.status.success() && rows == [1, 1, 1, 3], "{output:?}");
-    // A second death finds nothing to take back.
+    // After a second crash there is nothing to rewind.
     bed.begin().await;
     bed.left("T3", "has every transaction");
 }
 
-/// Many at once, so that groups are committed together, and the file ends within another one.
+/// Concurrent sessions cause group commits, and the binlog ends inside a transaction.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_many_waiters_and_a_torn_end() {
@@ -314,7 +318,7 @@ async fn interleaving_11_many_waiters_and_a_torn_end() {
     bed.server.kill();
     let file = bed.newest();
     let whole = std::fs::read(&file).unwrap();
-    // Half of one more transaction: what a host's crash can leave.
+    // A host crash can leave half a transaction.
     let tail = tail::read(&whole[..], whole.len() as u64, &bed.before, || false).unwrap();
     let last = usize::try_from(tail.transactions[24].at).unwrap();
     std::fs::write(&file, &whole[..(last + whole.len()) / 2]).unwrap();
@@ -324,15 +328,15 @@ async fn interleaving_11_many_waiters_and_a_torn_end() {
     assert_eq!((executed(&bed.server).await, bed.rows().await), (bed.before.clone(), "1".to_owned()));
 }
 
-/// Definitions that the engine carries, many in flight at once. Each can be made again afterwards, as replication will.
+/// Rewinds concurrent atomic DDL. Each statement must succeed again afterwards, because replication may repeat it.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_definitions_are_taken_back() {
-    // Of its own for each that changes one, so that none waits for another's lock.
+    // One table per statement avoids lock waits.
     let tables = ["altered", "indexed", "dropped", "emptied", "renamed"];
     let made = tables.map(|table| format!("CREATE TABLE app.{table} (id INT PRIMARY KEY) SELECT id FROM app.x"));
     let mut bed = Bed::with(&made.each_ref().map(String::as_str)).await;
-    // While an account statement waits nobody logs in: it comes last, and there is one at a time.
+    // A waiting account statement blocks logins, so each batch has only one, at the end.
     let all: [&[&'static str]; 2] = [
         &[
             "CREATE TABLE app.made (id INT PRIMARY KEY)",
@@ -359,7 +363,8 @@ async fn interleaving_11_definitions_are_taken_back() {
     bed.server.root_runs(&all.concat()).await;
 }
 
-/// What leaves traces outside of the engine's transaction. All are in flight at once; each in its turn is the first that the new primary lacks.
+/// These statements have effects outside the InnoDB transaction. All are in flight together, and each in turn is the
+/// first that the new primary lacks.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_other_definitions_and_engines_are_left() {
@@ -409,7 +414,7 @@ async fn interleaving_11_xa_prepare_is_taken_back_and_xa_commit_is_left() {
     assert_eq!(bed.rows().await, "1");
     let mut root = session(&bed.server.root(), &[]).await;
     assert!(root.rows("XA RECOVER", LONG).await.unwrap().is_empty(), "the engine keeps one");
-    // Of a branch that was prepared, and acknowledged, before.
+    // Commit a branch whose XA PREPARE was already acknowledged.
     for sql in branch("c", 13).iter().map(String::as_str).chain(["XA PREPARE 'c'"]) {
         root.run(sql, LONG).await.unwrap();
     }
@@ -467,7 +472,7 @@ async fn interleaving_11_gtids_with_a_tag_are_left() {
     let mut bed = Bed::with(&[]).await;
     bed.waits(&["SET gtid_next='AUTOMATIC:tag'"], "INSERT INTO app.x VALUES (11)").await;
     bed.left("T1", "tagged GTID");
-    // Also where they stand in earlier files alone.
+    // Tagged GTIDs in earlier binlogs also prevent a rewind.
     bed.server.restart().await;
     bed.begin().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (12)"]).await;
@@ -482,7 +487,7 @@ async fn interleaving_11_without_checksums_nothing_is_taken_back() {
     bed.left("T1", "checksum");
 }
 
-/// In the new file stands what is in flight; a rotation that waits for it leaves the old one as it was.
+/// The commits in flight are in a fresh binlog. A rotation that waits for them leaves that file unchanged.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_a_file_just_begun_and_one_about_to_be_closed() {
@@ -495,7 +500,7 @@ async fn interleaving_11_a_file_just_begun_and_one_about_to_be_closed() {
     assert_eq!(bed.rows().await, "1");
 }
 
-/// All that differs is what the agent has noted last.
+/// The cases differ only in the agent's state file.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_unsynced_degraded_or_not_waiting_is_left() {
@@ -518,7 +523,7 @@ async fn interleaving_11_unsynced_degraded_or_not_waiting_is_left() {
     }
 }
 
-/// A running server, a frozen one and one that has just been told to end.
+/// Covers a running, a paused and a cleanly stopped server.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_a_mysqld_that_runs_is_left() {
@@ -534,7 +539,7 @@ async fn interleaving_11_a_mysqld_that_runs_is_left() {
     assert!(leave.row == "L6", "{leave:?}");
 }
 
-/// Whoever waited has been told OK, and a start keeps it.
+/// A clean shutdown returns OK to waiting clients, so their commits must be kept.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_what_an_orderly_end_has_answered_is_left() {
@@ -546,7 +551,6 @@ async fn interleaving_11_what_an_orderly_end_has_answered_is_left() {
     assert!(leave.row == "L6", "{leave:?}");
 }
 
-/// While it works, a start of mysqld waits.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_mysqld_waits_for_prestart() {
@@ -564,23 +568,23 @@ async fn interleaving_11_mysqld_waits_for_prestart() {
     bed.server.kill();
 }
 
-/// A start that dies while it recovers may have committed, with or without `prestart` ahead of it. The engine has made its temporary
-/// tablespace anew by then, or this fails.
+/// An interrupted crash recovery may have committed transactions, whether or not `prestart` ran before it. Detection
+/// relies on InnoDB having recreated its temporary tablespace by then.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_after_a_start_that_died_nothing_is_taken_back() {
     for ahead in [false, true] {
         let leave = died_while_it_recovered(ahead).await.prestart(false).unwrap_err();
-        // Where recovery came to its end the flag is cleared.
+        // A completed recovery clears the binlog's in-use flag (L6).
         let expected = if ahead { ["L8", "L6"] } else { ["L9", "L6"] };
         assert!(expected.contains(&leave.row), "{leave:?}");
     }
 }
 
-/// `ahead`: `prestart` has noted the start.
+/// Kills a server during crash recovery. If `ahead` is set, `prestart` records the start first.
 async fn died_while_it_recovered(ahead: bool) -> Bed {
     let mut log = String::new();
-    // Recovery takes milliseconds. On a busy machine the test may see it too late, when the start has begun the next file already.
+    // Recovery takes milliseconds. On a busy machine mysqld may open the next binlog before it is killed.
     for _ in 0..10 {
         let mut bed = Bed::with(&[]).await;
         bed.in_flight(&THREE).await;
@@ -605,17 +609,17 @@ async fn died_while_it_recovered(ahead: bool) -> Bed {
     panic!("it was never killed early enough:\n{log}");
 }
 
-/// What the engine has committed is in its own table of executed GTIDs: a cut that should not have been shows after the start, and
-/// the agent names it.
+/// InnoDB persists the GTIDs that it commits. A wrong truncation therefore shows up after the restart, and the agent
+/// reports it.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_11_a_committed_transaction_without_its_event_is_found_again() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
-    // As an orderly end does: it answers them, and dies before it has closed the file.
+    // Simulate a clean shutdown that releases the commits but crashes before closing the binlog.
     bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
     bed.server.until("(SELECT COUNT(*) FROM app.x) = 4").await;
-    // Else the engine has it in memory alone, and takes it back.
+    // Without a redo log flush, recovery would roll the commits back.
     bed.server.root_runs(&["FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS"]).await;
     bed.taken_back_all_the_same().await;
     let extra = executed(&bed.server).await.subtract(&bed.before);
@@ -623,7 +627,7 @@ async fn interleaving_11_a_committed_transaction_without_its_event_is_found_agai
 }
 
 impl Bed {
-    /// With the agent's note of a moment ago.
+    /// Kills, rewinds and restarts the server using the stale state file.
     async fn taken_back_all_the_same(&mut self) {
         self.server.kill();
         assert_eq!(self.prestart(false).unwrap().cut.count, 3);

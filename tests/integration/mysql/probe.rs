@@ -1,5 +1,5 @@
-//! What a try of the heartbeat shows, on real servers: a missing acknowledgement, a backup's lock or a refusal is no
-//! dead server, and a dead one is not excused.
+//! Tests probe outcomes on real servers. Missing acknowledgements, backup locks and refused logins must not count as
+//! failures, while a dead server must.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use mysql_ha_agent::mysql::probe::{Beat, Prober, Try};
 use support::mysqld::{LONG, Server};
 use tokio::task::JoinHandle;
 
-/// A try's limit where the write is expected to hang.
+/// The probe timeout when the write is expected to block.
 pub(crate) const LIMIT: Duration = Duration::from_millis(500);
 
 fn settings() -> Settings {
@@ -71,7 +71,7 @@ pub(crate) async fn no_acknowledgement(server: &Server) {
     server.root_runs(&[sql]).await;
 }
 
-/// A client's commit, left waiting for its acknowledgement.
+/// Starts a client commit and leaves it waiting for an acknowledgement.
 async fn waiting_commit(server: &Server, id: u32) -> JoinHandle<()> {
     let mut client = Connection::open(&server.app(), LONG).await.unwrap();
     let waiting =
@@ -140,7 +140,7 @@ async fn missing_acknowledgements_are_no_failure_and_end_by_themselves() {
         let shown = outcome(&mut prober, LIMIT).await;
         assert!(blocked_by(&shown, "acknowledges"), "behind a commit: {shown:?}");
     }
-    // The local write, which is to prove the engine alive, waits for this lock.
+    // This lock blocks the local write that tests whether InnoDB is alive.
     let _lock = session(&server.root(), &["LOCK TABLES mysql_ha.local READ"]).await;
     for _ in 0..2 {
         let shown = outcome(&mut prober, LIMIT).await;
@@ -151,7 +151,7 @@ async fn missing_acknowledgements_are_no_failure_and_end_by_themselves() {
     assert!(count <= 5, "{count} sessions: a probe that hangs must not open more and more");
 }
 
-/// Each reading of the server looks at the heartbeat's table, too, and would wait like the write.
+/// Reading the server's facts also queries the heartbeat table, so it could block like the write.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn locks_of_others_are_no_failure() {
@@ -173,7 +173,7 @@ async fn locks_of_others_are_no_failure() {
     let backup = session(&server.root(), &["LOCK INSTANCE FOR BACKUP"]).await;
     assert_eq!(outcome(&mut prober, LONG).await, Outcome::Success);
     drop(backup);
-    // DDL that waits behind a reader lets nobody pass.
+    // DDL that waits for a reader blocks all later access to the table.
     let _reader = session(&server.root(), &["BEGIN", "SELECT COUNT(*) FROM mysql_ha.heartbeat"]).await;
     let mut ddl = session(&server.root(), &[]).await;
     tokio::spawn(async move { drop(ddl.run("ALTER TABLE mysql_ha.heartbeat COMMENT 'altered'", LONG).await) });
@@ -186,7 +186,7 @@ async fn locks_of_others_are_no_failure() {
     }
 }
 
-/// Killed ones are opened again, what is refused is reported.
+/// The prober reopens killed connections and reports refused ones.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn killed_and_refused_connections_are_no_failure() {
@@ -202,7 +202,7 @@ async fn killed_and_refused_connections_are_no_failure() {
     let wrong = Target::new(server.agent().place().clone(), "agent", "wrong");
     let shown = Prober::new(wrong, None, "mysql_ha".into()).probe(None, "life", LONG).await.outcome;
     assert!(matches!(&shown, Outcome::Refused { why } if why.contains("mysql.password")), "{shown:?}");
-    // An account that is missing: MySQL asks for its password all the same, by a plugin that depends on the name.
+    // For an unknown account MySQL still asks for a password. The authentication plugin depends on the name.
     for number in 0..16 {
         let missing = Target::new(server.agent().place().clone(), &format!("missing{number}"), "wrong");
         let shown = Prober::new(missing, None, "mysql_ha".into()).probe(None, "life", LONG).await.outcome;
@@ -214,13 +214,13 @@ async fn killed_and_refused_connections_are_no_failure() {
     assert!(matches!(shown, Outcome::Refused { .. }), "a revoked privilege: {shown:?}");
 
     server.root_runs(&["SET GLOBAL max_connections=10"]).await;
-    // Sessions that are closing still count: wait until only the one that looks is there.
+    // Closing sessions still count towards the limit, so wait for them.
     server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER IN ('root', 'agent')) = 1").await;
     let mut sessions = Vec::new();
     while let Ok(client) = Connection::open(&server.app(), LONG).await {
         sessions.push(client);
     }
-    // And the reserved one, for accounts with CONNECTION_ADMIN.
+    // Also take the connection reserved for CONNECTION_ADMIN.
     while let Ok(root) = Connection::open(&server.root(), LONG).await {
         sessions.push(root);
     }
@@ -242,8 +242,7 @@ async fn a_server_that_hangs_or_is_gone_is_a_failure() {
     server.signal("CONT");
     assert_eq!(outcome(&mut probes, LONG).await, Outcome::Success);
 
-    // The binary log cannot be written: commits hang in it, nothing waits for a replica, and reads go on as ever. A delay within the group
-    // commit stands for the disk that does not come back.
+    // A group commit delay simulates a hung binlog disk: commits block without a semi-sync wait, and reads still work.
     let slow = "SET GLOBAL binlog_group_commit_sync_delay=1000000, GLOBAL binlog_group_commit_sync_no_delay_count=0";
     server.root_runs(&[slow]).await;
     let shown = outcome(&mut probes, Duration::from_millis(200)).await;
@@ -283,10 +282,10 @@ async fn facts_of_a_primary_and_of_its_replica() {
     no_lag_is_hidden_by_a_heartbeat_from_the_future(&primary, &replica).await;
 }
 
-/// The replica's own row: it has been the primary, and its clock ran ahead.
+/// The replica has a heartbeat row from its time as primary, when its clock ran ahead.
 async fn no_lag_is_hidden_by_a_heartbeat_from_the_future(primary: &Server, replica: &Server) {
     let (source, former) = (primary.uuid().await, replica.uuid().await);
-    // `ahead`: when each was written, in seconds from now.
+    // `ahead` holds each row's timestamp in seconds from now.
     let age = async |ahead: &[(&String, i32)]| {
         let row = |(uuid, ahead): &(&String, i32)| {
             let epoch = if *uuid == &source { 7 } else { 6 };
@@ -304,13 +303,13 @@ async fn no_lag_is_hidden_by_a_heartbeat_from_the_future(primary: &Server, repli
     assert_eq!(age(&[(&former, 3600)]).await, Duration::ZERO, "the new primary has not written yet: not unknown");
 }
 
-/// By one reader that knows the plugins' names from before: what changes is seen, also that a plugin is gone.
+/// A reader that has cached the plugin names still sees changes, including an uninstalled plugin.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn semi_sync_is_read_as_it_is_now() {
     let server = primary().await;
     let mut control = Control::new(server.agent(), settings());
-    // Only then are the names kept.
+    // The reader caches the names only once read-only is persisted.
     control.execute(&MysqlAction::PersistReadOnly).await.unwrap();
     let mut reader = facts::Reader::new("mysql_ha");
     let mut connection = Connection::open(&server.agent(), LONG).await.unwrap();
@@ -333,11 +332,11 @@ async fn semi_sync_is_read_as_it_is_now() {
     server.root_runs(&["UNINSTALL PLUGIN rpl_semi_sync_source"]).await;
     let seen = semi_sync().await;
     assert!(seen.source.is_none() && seen.replica.is_some(), "{seen:?}");
-    // Nothing to switch off is as asked; nothing to switch on is not.
+    // Without the plugin, disabling succeeds and enabling fails.
     control.execute(&MysqlAction::AwaitAcknowledgements { count: 0 }).await.unwrap();
     let refused = control.execute(&MysqlAction::AwaitAcknowledgements { count: 1 }).await.unwrap_err().to_string();
     assert!(refused.contains("plugin is not loaded"), "{refused}");
-    // By another connection than the reader's.
+    // Loads the plugin on a connection other than the reader's.
     control.execute(&MysqlAction::LoadSemiSync { lift: false }).await.unwrap();
     assert!(semi_sync().await.source.is_some_and(|source| !source.on), "it is not seen to be there again");
 }
@@ -373,7 +372,7 @@ async fn settings_that_keep_a_server_out_of_a_cluster_are_read() {
         assert!(named, "{options:?}: {why:?}");
     }
     assert_eq!(facts_of(&server).await.log_filters, ["Binlog_Ignore_DB: scratch"]);
-    // A member's server may be restarted so all the same: that nobody is seen is not that nobody waits.
+    // A member can be restarted without performance_schema. An empty session list then proves nothing.
     let sessions = blockers::sessions(&mut Line::new(server.agent()), LONG).await;
     assert!(matches!(sessions, Err(Fault::Blind { .. })), "{sessions:?}");
 }
@@ -385,11 +384,11 @@ async fn facts_of(server: &Server) -> ServerFacts {
     }
 }
 
-/// As `SHOW REPLICA STATUS` has them, however they were set.
+/// The values come from `SHOW REPLICA STATUS`, however they were configured.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_delay_and_filters_of_a_replica_are_read() {
-    // Nothing of it depends on a source that answers.
+    // The source need not be reachable.
     let mut replica = Server::start().await;
     replica.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', SOURCE_PORT=1"]).await;
     let channel = async |server: &Server| facts_of(server).await.channel.unwrap();

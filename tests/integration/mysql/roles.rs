@@ -1,4 +1,4 @@
-//! What moves with the role between real servers, and what must not: scheduled events, transactions with tags, the heartbeat.
+//! Tests scheduled events, tagged GTIDs and heartbeats across role changes.
 
 use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::view::Heartbeat;
@@ -12,7 +12,7 @@ use super::probe::{LIMIT, primary, prober, tried};
 
 const EVENT: &str = "(SELECT STATUS FROM information_schema.EVENTS WHERE EVENT_NAME='e')";
 
-/// `from` gives the role to `to` and follows it.
+/// Promotes `to` and makes `from` replicate from it.
 async fn hand_over(from: &Server, to: &Server) {
     from.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     to.catch_up(from).await;
@@ -20,7 +20,7 @@ async fn hand_over(from: &Server, to: &Server) {
     assert_eq!(follow(from, to).await.unwrap(), Done::Done);
 }
 
-/// Enabled where the role is, disabled everywhere else: also on the way back, where the event was made.
+/// This also holds after switching back to the server that created the event.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn an_event_runs_where_the_role_is_and_nowhere_else() {
@@ -36,8 +36,8 @@ async fn an_event_runs_where_the_role_is_and_nowhere_else() {
         from.until(&disabled).await;
     }
 
-    // A copy of the primary's data has its events enabled, and made by the primary's server_id: nothing was applied that could have disabled
-    // them. After a switch they run on the new primary alone.
+    // A clone has the primary's events enabled, with the primary's server_id, because no applier disabled them. After a
+    // switchover they must run only on the new primary.
     second.catch_up(&first).await;
     let (own, other) = (second.value("@@global.server_id").await, first.value("@@global.server_id").await);
     let as_copied = [
@@ -55,7 +55,7 @@ async fn an_event_runs_where_the_role_is_and_nowhere_else() {
     first.until(&disabled).await;
     second.until(&enabled).await;
 
-    // MySQL does not hand on that an operator has disabled one: a replica disables each as its own doing, and it is enabled with the rest.
+    // MySQL does not replicate a manual DISABLE: on a replica the event looks like any other replicated event.
     second.root_runs(&["ALTER EVENT app.e DISABLE"]).await;
     first.catch_up(&second).await;
     first.until(&disabled).await;
@@ -81,14 +81,14 @@ async fn transactions_with_tags_are_followed_and_compared_like_all_others() {
     write(&replica, 2).await;
     source.catch_up(&replica).await;
     assert_eq!(status(&source, "Last_SQL_Errno").await, "0");
-    // One of its own is found by its tag alone.
+    // An errant transaction is detected even if it exists only under a tag.
     source.root_runs(&["SET GLOBAL super_read_only=OFF"]).await;
     write(&source, 3).await;
     let extra: GtidSet = format!("{}:moved:2", source.uuid().await).parse().unwrap();
     assert_eq!(follow(&source, &replica).await.unwrap(), Done::Diverged { extra });
 }
 
-/// Whatever it waits for: a server that becomes read-only meanwhile gets no transaction by it.
+/// A blocked heartbeat must not commit once the server is read-only.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn the_heartbeat_is_no_transaction_of_a_server_that_has_become_read_only() {

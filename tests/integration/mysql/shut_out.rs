@@ -1,4 +1,4 @@
-//! Shutting a replica out by its account, and letting it in again, on real servers.
+//! Tests evicting a replica by locking its account, and readmitting it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,8 +29,8 @@ async fn let_in(server: &Server, member: &str) {
     act(server, MysqlAction::LetIn { member: member.into() }).await.unwrap();
 }
 
-/// It is done while a commit could not be acknowledged by anybody else, waits for nothing and logs nothing. Let in, the
-/// replica acknowledges what waits with the next commit.
+/// Eviction writes no binlog, so it works when no other replica can acknowledge. After readmission, the replica
+/// acknowledges the waiting commits together with the next one.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_06_a_connected_replica_acknowledges_nothing_more_and_is_let_in_again() {
@@ -47,7 +47,7 @@ async fn interleaving_06_a_connected_replica_acknowledges_nothing_more_and_is_le
     replica.until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0").await;
     let commit = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (1)", WAITS).await;
     assert_eq!(primary.value(CONNECTED).await, "0");
-    // Also while a commit waits: nothing of ours does.
+    // A waiting commit must not block these actions.
     shut_out(&primary, &["repl"]).await.unwrap();
     let_in(&primary, "db2").await;
     assert_eq!(primary.value(LOCKED).await, "1", "it was locked for another member");
@@ -59,12 +59,12 @@ async fn interleaving_06_a_connected_replica_acknowledges_nothing_more_and_is_le
     tokio::time::timeout(LONG, commit).await.expect("acknowledged again").unwrap().unwrap();
 }
 
-/// Waits until something lies unread in a connection to `server`: its dump thread, which a commit does not wait for, has sent it to a replica that
-/// stands still.
+/// Waits until a paused replica's socket has unread data from `server`. A waiting commit does not prove that the dump
+/// thread has sent it.
 async fn is_sent(server: &Server) {
     let port: u16 = server.address().rsplit_once(':').unwrap().1.parse().unwrap();
     let (other_end, nothing) = (format!(":{port:04X}"), ":00000000");
-    // "NUMBER: OWN-END OTHER-END STATE TO-SEND:UNREAD …"
+    // Columns: sl, local_address, rem_address, st, tx_queue:rx_queue.
     let lies_there = |line: &str| {
         let words: Vec<&str> = line.split_whitespace().collect();
         words[2].ends_with(&other_end) && !words[4].ends_with(nothing)
@@ -77,7 +77,7 @@ async fn is_sent(server: &Server) {
     tokio::time::timeout(LONG, sent).await.expect("nothing is ever sent");
 }
 
-/// The replica's host stands still while it is shut out, and goes on afterwards with all that its connection had in store.
+/// The replica is paused during its eviction, and resumes with events buffered in its socket.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_06_a_replica_that_was_frozen_acknowledges_nothing_when_it_thaws() {
@@ -87,7 +87,7 @@ async fn interleaving_06_a_replica_that_was_frozen_acknowledges_nothing_when_it_
     is_sent(&primary).await;
     shut_out(&primary, &["repl"]).await.unwrap();
     replica.signal("CONT");
-    // It has received what was under way, and has been refused since.
+    // The replica receives the buffered events, but cannot reconnect.
     replica.until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0").await;
     replica.until("EXISTS (SELECT 1 FROM app.x)").await;
     let late = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (2)", WAITS).await;
@@ -121,7 +121,7 @@ async fn what_was_locked_by_hand_stays_so() {
 #[ignore = "needs servers"]
 async fn what_cannot_be_made_certain_fails() {
     let server = Server::start().await;
-    // Who has no account cannot come in, unless an anonymous one lets everybody in.
+    // A user without an account cannot log in, unless an anonymous account exists.
     shut_out(&server, &["nobody"]).await.unwrap();
     server.root_runs(&["CREATE USER ''@'%'"]).await;
     let missing = shut_out(&server, &["nobody"]).await.unwrap_err().to_string();
@@ -140,17 +140,17 @@ async fn what_cannot_be_made_certain_fails() {
 #[ignore = "needs servers"]
 async fn what_is_under_way_while_an_account_is_locked_is_waited_for() {
     let server = Server::start().await;
-    // An earlier change, sent by a process of ours that is dead: it is not overtaken.
+    // An account change that a dead agent left pending must not be overtaken.
     let mut other = Connection::open(&server.root(), LONG).await.unwrap();
     other.row("SELECT GET_LOCK('mysql_ha_agent.accounts', 0) AS got", LONG).await.unwrap();
     assert!(shut_out(&server, &["repl"]).await.is_err());
     assert_eq!(server.value(LOCKED).await, "0");
     other.row("SELECT RELEASE_LOCK('mysql_ha_agent.accounts') AS released", LONG).await.unwrap();
     shut_out(&server, &["repl"]).await.unwrap();
-    // The session that holds the lock ends with the action: the next one finds it free.
+    // Each action releases the lock by closing its session.
     let_in(&server, "db3").await;
 
-    // Whoever is logging in has no name yet, and may be let in: he is ended if need be.
+    // An unauthenticated connection may still log in as the replica, so it is killed after a grace period.
     let mut entering = TcpStream::connect(server.address()).await.unwrap();
     let mut greeting = [0; 16];
     entering.read_exact(&mut greeting).await.unwrap();
@@ -169,7 +169,7 @@ async fn what_is_under_way_while_an_account_is_locked_is_waited_for() {
 #[ignore = "needs servers"]
 async fn a_replica_connects_by_an_account_that_lets_it_in() {
     let (primary, replica) = pair().await;
-    // The file names another one than the channel uses: taken where it is let in, and nothing is touched where it is not.
+    // The channel changes to the configured account only if that account can log in.
     let create = ["CREATE USER old IDENTIFIED BY 'repl-secret'", "GRANT REPLICATION SLAVE ON *.* TO old"];
     primary.root_runs(&create).await;
     let change = "CHANGE REPLICATION SOURCE TO SOURCE_USER='old'";
@@ -187,7 +187,7 @@ async fn a_replica_connects_by_an_account_that_lets_it_in() {
     assert_eq!(status(&replica, "Source_User").await, "repl");
     replica.catch_up(&primary).await;
 
-    // A server that was the primary and has shut us out is read-only now and can let nobody in: what it has is fetched by the agents' own.
+    // A read-only former primary cannot unlock accounts, so the fetch uses the agent's account.
     shut_out(&primary, &["repl"]).await.unwrap();
     primary.root_runs(&["INSERT INTO app.x VALUES (1)", "SET GLOBAL super_read_only=ON"]).await;
     let set = executed(&primary).await;

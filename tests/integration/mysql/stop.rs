@@ -1,4 +1,4 @@
-//! `prestop` ahead of the SIGTERM that systemd sends, on the real server and with the program itself.
+//! Runs the `prestop` subcommand on a real server, before the SIGTERM that systemd would send.
 
 use std::process::Output;
 use std::time::{Duration, Instant};
@@ -10,10 +10,10 @@ use super::fence::{hanging, server, session};
 use super::probe::no_acknowledgement;
 
 const WAITS: &str = "Waiting for semi-sync ACK";
-/// It holds no shutdown up for longer; the rest is for a busy machine.
+/// The longest that `prestop` may delay a shutdown, with a margin for a busy machine.
 const BOUND: Duration = Duration::from_secs(10);
 
-/// Runs the verb with a file that names this server's socket and nothing else that exists.
+/// Runs `prestop` with a configuration in which only the server's socket exists.
 async fn prestop(server: &Server, password: &str) -> Output {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("agent.yaml");
@@ -44,8 +44,8 @@ fn said(output: &Output) -> String {
     )
 }
 
-/// A client that `offline_mode` cuts, and an administrator whom it spares, both with a commit that nobody acknowledges. A plain stop
-/// answers OK to at least one of them, or this test shows nothing; after the verb neither gets one.
+/// An ordinary client and an administrator, whom `offline_mode` spares, each have an unacknowledged commit. A plain
+/// shutdown returns OK to at least one. After `prestop` neither gets an OK.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_08_a_stop_answers_ok_and_prestop_ahead_of_it_does_not() {
@@ -56,7 +56,7 @@ async fn interleaving_08_a_stop_answers_ok_and_prestop_ahead_of_it_does_not() {
         let two = "INSERT INTO app.x VALUES (2)";
         let mut admin = session(&server.root(), &[]).await;
         let admin = tokio::spawn(async move { admin.run(two, LONG * 10).await });
-        // One commit after the other: the second waits behind the first, and its state says nothing of acknowledgements.
+        // The second commit queues behind the first, so its state does not mention semi-sync.
         let waiting = format!(
             "(SELECT COUNT(*) FROM performance_schema.processlist \
              WHERE STATE LIKE '{WAITS}%' OR STATE LIKE 'waiting for handler commit%') = 2"
@@ -66,13 +66,13 @@ async fn interleaving_08_a_stop_answers_ok_and_prestop_ahead_of_it_does_not() {
             let output = prestop(&server, "agent-secret").await;
             assert!(said(&output).starts_with("Some(0) mysqld was killed"), "{}", said(&output));
         }
-        server.signal("TERM"); // to the zombie, where it was killed
+        server.signal("TERM");
         let answers = [client.await.unwrap(), admin.await.unwrap()];
         assert_eq!(answers.iter().any(Result::is_ok), !ahead, "prestop: {ahead}, {answers:?}");
     }
 }
 
-/// A primary whose replica acknowledges, busy until the end: every OK is earned, mysqld ends cleanly, and its next start knows of nothing.
+/// `prestop` disconnects the clients, mysqld exits cleanly, and no setting survives the restart.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_08_without_waiting_commits_mysqld_ends_cleanly() {
@@ -89,7 +89,7 @@ async fn interleaving_08_without_waiting_commits_mysqld_ends_cleanly() {
     assert_eq!(server.value("CONCAT(@@global.offline_mode, @@global.super_read_only)").await, "00", "it was persisted");
 }
 
-/// Its clients stay until mysqld itself ends.
+/// A replica's clients stay connected until mysqld exits.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_08_a_replica_is_left_as_it_is() {
@@ -103,7 +103,7 @@ async fn interleaving_08_a_replica_is_left_as_it_is() {
     assert!(replica.terminate().await.success());
 }
 
-/// Nobody can look: a server that is silent may have waiting commits, one that refuses us is left alone and that is said.
+/// An unresponsive server may have waiting commits and is killed. One that refuses the login is only reported.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn interleaving_08_who_cannot_look_kills_only_what_is_silent() {

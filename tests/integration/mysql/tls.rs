@@ -1,4 +1,4 @@
-//! TLS to MySQL: a server that lets nobody in without it, what is said where it fails, and replication with it.
+//! Tests TLS to MySQL: connections, error messages, replication and cloning.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -14,7 +14,7 @@ use support::mysqld::{LONG, Server};
 use super::control::{settings, status};
 use super::copy::{OF_ITS_OWN, copy, is_as_it_was};
 
-/// A server that shows `own`, trusts `authority`, and lets nobody in over TCP without TLS.
+/// Starts a server that presents `own`, trusts `authority` and requires TLS over TCP.
 async fn secure(authority: &Authority, own: &Signed) -> Server {
     Server::start_with(|folder| {
         put(folder, authority, own);
@@ -34,13 +34,13 @@ fn put(folder: &Path, authority: &Authority, own: &Signed) {
     own.write(folder, "server");
 }
 
-/// The running server shows another certificate from now on.
+/// Replaces the running server's certificates.
 async fn change(server: &Server, authority: &Authority, own: &Signed) {
     put(server.folder(), authority, own);
     server.root_runs(&["ALTER INSTANCE RELOAD TLS"]).await;
 }
 
-/// The files of an agent that trusts `authority` and shows `own`.
+/// Writes the TLS files of an agent that trusts `authority` and presents `own`.
 fn files(folder: &Path, authority: &Authority, own: Option<&Signed>) -> Files {
     Files::new("mysql.tls", write(folder, "agents-ca.pem", &authority.pem), own.map(|own| own.write(folder, "agent")))
 }
@@ -54,7 +54,7 @@ async fn cipher(target: &Target) -> Result<String, Fault> {
     Ok(connection.row("SHOW SESSION STATUS LIKE 'Ssl_cipher'", LONG).await?.text_or_empty("Value"))
 }
 
-/// Why it is not let in, which has to contain all of these.
+/// Asserts that connecting fails with a TLS error that contains all of `expected`.
 async fn said(target: Target, expected: &[&str]) {
     match cipher(&target).await {
         Err(fault @ Fault::Tls { .. }) => {
@@ -83,7 +83,7 @@ async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
     let missing = Files::new("mysql.tls", folder.path().join("none"), None);
     said(over_tcp(&server, "agent").with_tls(missing), &["mysql.tls.ca_file", "cannot be read"]).await;
 
-    // It expires while the server runs, which refuses to load one that has.
+    // mysqld refuses to load an expired certificate, so let it expire after loading.
     let end = SystemTime::now() + Duration::from_secs(3);
     change(&server, &known, &known.sign_until(&["127.0.0.1"], end)).await;
     while cipher(&agent()).await.is_ok() {
@@ -93,13 +93,13 @@ async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
     said(agent(), &["has expired", "renew the certificate"]).await;
     change(&server, &known, &known.sign(&["db1.example.org"])).await;
     said(agent(), &["does not match", "db1.example.org", "subject alternative name"]).await;
-    // The server's certificate comes from another authority now, and so does the file: without any restart.
+    // Rotate the CA on both sides without a restart.
     change(&server, &unknown, &unknown.sign(&["127.0.0.1"])).await;
     said(agent(), &["not signed by a trusted CA"]).await;
     files(folder.path(), &unknown, None);
     assert!(!cipher(&agent()).await.unwrap().is_empty());
 
-    // An account that has to show a certificate.
+    // This account requires a client certificate.
     server.root_runs(&["CREATE USER holder IDENTIFIED BY 'agent-secret' REQUIRE X509"]).await;
     let holder = |files| over_tcp(&server, "holder").with_tls(files);
     assert!(matches!(cipher(&holder(good.clone())).await, Err(Fault::RefusedPassword { .. })));
@@ -110,7 +110,7 @@ async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
     said(holder(own), &["rejected the client certificate", "mysql.tls.cert_file"]).await;
 }
 
-/// A server without TLS is told from one that is gone.
+/// The error distinguishes a server without TLS from an unreachable one.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_server_that_has_no_tls_is_named() {
@@ -136,7 +136,7 @@ async fn a_replica_checks_the_certificate_of_its_source() {
     let (primary, replica) = tokio::join!(secure(&known, &one), secure(&known, &two));
     primary.root_runs(&["ALTER USER repl REQUIRE SSL", "CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
 
-    // Without an authority of ours the primary cannot even be asked.
+    // Without a CA file the agent cannot even query the primary.
     let refused = follow(&replica, &primary, None).await.unwrap_err().to_string();
     assert!(refused.contains("set mysql.tls.ca_file"), "{refused}");
 
@@ -150,13 +150,13 @@ async fn a_replica_checks_the_certificate_of_its_source() {
     ] {
         assert_eq!(status(&replica, column).await, value, "{column}");
     }
-    // Nothing is set up anew where nothing differs: the IO thread keeps its connection.
+    // With unchanged settings the IO thread keeps its connection.
     let thread = "(SELECT MAX(THREAD_ID) FROM performance_schema.threads WHERE NAME = 'thread/sql/replica_io')";
     let before = replica.value(thread).await;
     assert_eq!(follow(&replica, &primary, Some(files.clone())).await.unwrap(), Done::Done);
     assert_eq!(replica.value(thread).await, before);
 
-    // Somebody who shows a certificate of another authority gets neither the replica nor its password.
+    // The replica must not log in to a source whose certificate is from another CA.
     change(&primary, &unknown, &unknown.sign(&["127.0.0.1"])).await;
     replica.root_runs(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
     replica.until("(SELECT LAST_ERROR_NUMBER = 2026 FROM performance_schema.replication_connection_status)").await;
@@ -166,7 +166,7 @@ async fn a_replica_checks_the_certificate_of_its_source() {
     replica.catch_up(&primary).await;
 }
 
-/// All data, accounts and all, come from a server whose certificate the recipient's own mysqld has checked.
+/// A clone replaces all data, including accounts, so the recipient's mysqld must verify the donor's certificate.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_copy_comes_over_tls_and_from_nobody_else() {

@@ -1,4 +1,4 @@
-//! Two-phase commits in a planned switch: read-only does not stop them.
+//! Tests XA transactions during a switchover. Read-only does not stop them.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ async fn branch(server: &Server, name: &str, row: u8) -> Connection {
     session(&server.app(), &[&start, &format!("INSERT INTO app.x VALUES ({row})"), &end]).await
 }
 
-/// What is committed late stands in the final set, or is not committed.
+/// A late XA transaction is either in the final GTID set or does not commit.
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn they_end_before_the_final_set_is_read() {
@@ -46,7 +46,7 @@ async fn one_that_nobody_ends_keeps_the_role_where_it_is() {
     let error = act(&server, MysqlAction::Close { limit: Duration::from_millis(300) }).await.unwrap_err();
     assert!(error.to_string().contains("XA transactions") && error.touched(), "{error}");
     server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
-    // Once it has stood there for two seconds nothing is touched any more.
+    // Once the branch has been prepared for two seconds, the precheck fails without changing anything.
     let error = loop {
         match act(&server, MysqlAction::LookBeforeClose).await {
             Ok(_) => tokio::time::sleep(Duration::from_millis(200)).await,

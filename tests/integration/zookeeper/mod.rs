@@ -1,5 +1,4 @@
-//! `src/zookeeper` against a real ZooKeeper 3.8: what is written is seen, what is unknown is found out, and a lease
-//! that has passed on cannot be renewed.
+//! Tests `src/zookeeper` on a real ZooKeeper 3.8: watches, writes with unknown outcomes, and lease ownership.
 
 mod timing;
 mod tls;
@@ -66,7 +65,7 @@ fn assert_done(outcome: &Outcome) {
     assert!(matches!(outcome, Outcome::Done { .. }), "{outcome:?}");
 }
 
-/// A server that takes writes.
+/// The renewal request of a writable primary.
 const OPENED: Wanted<'static> = Wanted { opened: true, pause: None, proof: None };
 
 #[track_caller]
@@ -116,8 +115,7 @@ async fn the_view_contains_an_own_write_once_it_was_refreshed() {
     a.viewer.refresh(outcome.touched(&adopting)).await.unwrap();
     let version = a.now().topology.here().unwrap().version;
     assert_eq!(version, outcome.version(&Path::Topology).unwrap());
-    // Deleted and made anew in one transaction, over and over: an event of the deletion must not be applied after
-    // what was read later.
+    // Repeatedly delete and recreate the node in one transaction. A late deletion event must not override a newer read.
     for epoch in 2..30 {
         let anew =
             write(Purpose::TakeOver, vec![Op::Delete(Path::Master, 0), Op::Create(Path::Master, master("db1", epoch))]);
@@ -147,7 +145,7 @@ async fn of_two_claims_on_the_same_state_one_wins() {
     assert_eq!(holding, 1);
 }
 
-/// db1 holds the lease; then its `master` is deleted (as if its session had expired) and db2 claims.
+/// Gives db1 the lease, deletes its `master` node as a session expiry would, and lets db2 claim.
 async fn dethroned(server: &Server) -> (Agent, Agent) {
     let a = Agent::ready(server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
@@ -174,7 +172,7 @@ async fn interleaving_01_a_dethroned_primary_cannot_renew() {
     assert_eq!(a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await, Renewal::NotHeld);
 }
 
-/// The same without the exact version of the lease: it goes through, which is why the test above can fail.
+/// Control case for the previous test: without the lease version check, the stale write succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn interleaving_01_a_check_of_master_alone_lets_it_through() {
@@ -259,18 +257,18 @@ async fn interleaving_20_what_became_of_a_call_without_an_answer_is_found_out() 
     let held = a.keeper.held().borrow().clone().unwrap();
     assert!(held.opened && held.until > before.until, "{held:?}");
     assert_eq!(a.keeper.until().load(Ordering::Acquire), held.until.0);
-    // Landed or not, the first one has its number to itself.
+    // If the first renewal was committed, its sequence number is not reused.
     let now = a.look().await;
     let lease = now.lease.here().unwrap();
     assert!(
         (lease.record.sequence, lease.version) == (2, 1) || (lease.record.sequence, lease.version) == (3, 2),
         "{lease:?}"
     );
-    // Nothing of the unknown write comes late: what the refresh behind the sync has shown is what there is.
+    // The write with an unknown outcome cannot take effect after the sync and refresh.
     assert_eq!(now.switchover, seen.switchover);
 }
 
-/// db1, whose calls may take so long that the connection outlives a freeze, and a write takes effect after its caller has gone.
+/// Starts db1 with an `op_timeout` long enough to survive a server pause, so that a cancelled write still commits.
 async fn patient() -> (Server, Agent) {
     let server = Server::start().await;
     let mut options = server.options();
@@ -281,14 +279,14 @@ async fn patient() -> (Server, Agent) {
     (server, a)
 }
 
-/// The same with the lease.
+/// Like `patient`, but db1 also holds the lease.
 async fn patient_holder() -> (Server, Agent) {
     let (server, a) = patient().await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
     (server, a)
 }
 
-/// db1 has claimed, and waited for no answer; the claim stands in ZooKeeper. With the moment at which it gave up.
+/// Commits a claim whose call db1 has cancelled. Also returns the time of the cancellation.
 async fn claimed_in_vain() -> (Server, Agent, Moment) {
     let (server, mut a) = patient().await;
     server.freeze();
@@ -350,7 +348,7 @@ async fn interleaving_12_a_paused_lease_is_long_and_shortened_from_sending_on() 
     let long = until(&a);
     assert!(long > usual + hour * 9 / 10 && long < pause.until, "less than the pause by the drift of two clocks");
 
-    // Resumed, and the answer does not come.
+    // The renewal that ends the pause gets no response.
     server.freeze();
     assert!(timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), OPENED)).await.is_err());
     assert!(until(&a) < usual + hour / 2, "the others may have seen the shorter one");
@@ -385,8 +383,8 @@ async fn a_server_killed_and_started_again_costs_neither_session_nor_view() {
     b.until(|view| view.lease.record().is_some_and(|lease| lease.opened)).await;
 }
 
-/// The crate finds the way back by itself, and sets no recursive watch again. Nobody of ours sees the break: our tasks stand still meanwhile, and the
-/// connection and the gate have runtimes of their own.
+/// The client crate reconnects automatically but does not restore recursive watches. The agent's tasks miss the
+/// disconnect here: their runtime is idle, while the connection and the proxy run on others.
 #[test]
 #[ignore = "needs servers"]
 fn a_break_that_nobody_has_seen_leaves_no_view_blind() {
@@ -415,7 +413,8 @@ fn a_break_that_nobody_has_seen_leaves_no_view_blind() {
     own.block_on(a.until(|view| view.switchover.here().is_some()));
 }
 
-/// db1 holds the lease, with every renewal answered, and its session expires; it has a new one now. The gate is to be kept.
+/// Expires db1's session while it holds the lease with no renewal pending, and waits for a new session. The caller must
+/// keep the `Gate` alive.
 async fn expired(server: &Server) -> (Agent, Gate) {
     let gate = Gate::to(server.port).await;
     let mut options = server.options();
@@ -427,7 +426,7 @@ async fn expired(server: &Server) -> (Agent, Gate) {
     assert_done(&a.keeper.commit(&adopt("db1")).await);
     let before = session(&a.now()).unwrap();
 
-    // The server goes on without us and ends the session; it alone says so.
+    // Only the server can declare the session expired.
     gate.shut();
     a.until(|view| !view.complete).await;
     let mut other = Agent::new(server.options(), "db2").await;
@@ -438,7 +437,7 @@ async fn expired(server: &Server) -> (Agent, Gate) {
     (a, gate)
 }
 
-/// Nothing of ours is pending that would be settled, and nothing can be renewed: the lease itself has to be looked at.
+/// With no pending write to resolve and no renewal possible, the agent must read `lease` to detect the loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn a_lease_that_another_took_while_the_session_was_lost_is_known_to_be_lost() {
@@ -446,7 +445,7 @@ async fn a_lease_that_another_took_while_the_session_was_lost_is_known_to_be_los
     let (mut a, _gate) = expired(&server).await;
     let b = Agent::ready(&server, "db2").await;
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
-    // Nobody has taken it yet: it may be made ours anew, and what is observed is published all the same.
+    // The lease can still be reclaimed, and the agent's observation is still published.
     let record = AgentRecord { detail: "seen in the new session".into(), ..a.record() };
     assert_eq!(a.keeper.renew(&record, &GtidSet::new(), OPENED).await, Renewal::OtherSession);
     assert_eq!(a.look().await.agents["db1"].record.detail, record.detail);
@@ -487,7 +486,7 @@ async fn a_name_is_taken_over_from_the_dead_and_refused_to_a_second_agent() {
     first.writer.prepare().await.unwrap();
     first.own.claim(&record("db1", "first"), false, &mut first.viewer.view()).await.unwrap();
 
-    // A second agent of the same name elsewhere, while the first one goes on refreshing.
+    // An agent on another host claims the name while the first keeps publishing.
     let mut elsewhere = record("db1", "elsewhere");
     elsewhere.boot_id = "another host".into();
     let second = Agent::new(options.clone(), "db1").await;
@@ -502,7 +501,7 @@ async fn a_name_is_taken_over_from_the_dead_and_refused_to_a_second_agent() {
     };
     assert!(matches!(refused, Err(NameError::Taken { .. })), "{refused:?}");
 
-    // The first one is stopped and leaves its session behind; its successor need not wait.
+    // A successor on the same host need not wait for the old session to expire.
     let old = session(&first.now()).unwrap();
     drop(first);
     let successor = Agent::new(options.clone(), "db1").await;
@@ -510,12 +509,12 @@ async fn a_name_is_taken_over_from_the_dead_and_refused_to_a_second_agent() {
     successor.own.claim(&record("db1", "second"), true, &mut successor.viewer.view()).await.unwrap();
     assert_eq!(successor.look().await.agents["db1"].record.instance, "second");
 
-    // Elsewhere it has to wait for the end of the session.
+    // An agent on another host must wait.
     drop(successor);
     second.own.claim(&elsewhere, true, &mut second.viewer.view()).await.unwrap();
     assert_eq!(second.look().await.agents["db1"].record.instance, "elsewhere");
 
-    // Unless its caller knows by another proof that the process is dead: here it is not, and could be waited for in vain.
+    // Other proof of the owner's death also skips the wait. The owner is alive here, so waiting would never succeed.
     let third = Agent::new(options, "db1").await;
     let name = Name::new(third.writer.clone(), "db1".into(), clock).after(Some("elsewhere".into()));
     name.claim(&record("db1", "third"), false, &mut third.viewer.view()).await.unwrap();
@@ -569,11 +568,11 @@ async fn with_authentication_others_read_topology_and_no_more() {
     let outcome =
         stranger.writer.commit(&write(Purpose::Members, vec![Op::Set(Path::Topology, topology(9), version)])).await;
     assert_eq!(outcome, Outcome::Rejected { op: 0, path: Path::Topology, why: Refusal::NoAuth });
-    // The directories stand, below a node that is closed: that is enough. Its own node is refused, and says so.
+    // `prepare` only needs the directories to exist, even under a protected node. Creating the agent's node is refused.
     assert_eq!(stranger.writer.prepare().await, Ok(()));
     let refused = stranger.own.claim(&stranger.record(), false, &mut stranger.viewer.view()).await;
     assert!(matches!(refused, Err(NameError::Refused { why: Refusal::NoAuth, .. })), "{refused:?}");
-    // And which clusters there are, for whoever has misspelt one.
+    // Cluster names are readable too, for the hint about a misspelt name.
     assert_eq!(stranger.writer.misnamed().await, None);
     let link = Link::open(server.options(), clock);
     link.connected(PATIENCE).await.unwrap();
@@ -596,14 +595,15 @@ async fn without_a_server_the_link_says_what_to_look_at() {
     let explained = |state: &State| matches!(state, State::Down { why, .. } if why.contains("no-such-host.invalid"));
     timeout(PATIENCE, states.wait_for(explained)).await.unwrap().unwrap();
     assert!(link.live().is_err());
-    // A name that does not resolve is passed over while another host answers.
+    // An unresolvable name is skipped if another host responds.
     options.session_timeout = Duration::from_secs(20);
     options.op_timeout = Duration::from_secs(1);
     options.hosts = vec!["no-such-host.invalid:2181".into(), format!("127.0.0.1:{}", server.port)];
     assert!(Link::open(options, clock).connected(PATIENCE).await.is_ok());
 }
 
-/// The failsafe: from sending a smaller P on nobody relies on more; until a holder has opened its record keeps the larger one.
+/// The holder relies on a smaller failsafe window as soon as it sends it. The lease keeps the larger window until the
+/// holder has recorded `opened`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
 async fn p_shrinks_from_sending_on_and_only_once_its_holder_has_opened() {
@@ -611,7 +611,7 @@ async fn p_shrinks_from_sending_on_and_only_once_its_holder_has_opened() {
     let mut claim = adopt("db1");
     for op in &mut claim.ops {
         if let Op::Create(Path::Lease, Record::Lease(lease)) = op {
-            // Taken from a primary that may write on acknowledgements for so long.
+            // Inherited from the previous primary, which may stay writable that long.
             (lease.opened, lease.proof_ms) = (false, 5000);
         }
     }

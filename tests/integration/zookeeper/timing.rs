@@ -1,4 +1,4 @@
-//! The timing has to fit into what the ensemble *grants*, whatever the file asks for: the program itself, on a real ZooKeeper.
+//! The agent must validate its timing against the session timeout that ZooKeeper *grants*, not the configured one.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use support::zookeeper::{PATIENCE, Server};
 use tokio::time::{sleep, timeout};
 
-/// An agent whose file asks for 10 s, which all is made for; no mysqld is there. Its log is `log` beside its file.
+/// Starts an agent without a mysqld that requests the default 10 s session. It logs to `log` in `folder`.
 fn agent(folder: &Path, port: u16) -> Child {
     let path = folder.display();
     let text = format!(
@@ -16,7 +16,7 @@ fn agent(folder: &Path, port: u16) -> Child {
     );
     std::fs::write(folder.join("agent.yaml"), text).unwrap();
     let log = std::fs::File::create(folder.join("log")).unwrap();
-    // Dies with the test, however that dies.
+    // The agent must exit even if the test is killed.
     Command::new("setpriv")
         .args(["--pdeathsig", "KILL", env!("CARGO_BIN_EXE_mysql-ha-agent"), "run", "--config"])
         .arg(folder.join("agent.yaml"))

@@ -1,4 +1,4 @@
-//! TLS to ZooKeeper, against a real member with both kinds of port: what works, and what is said where it does not.
+//! Tests TLS connections and error messages against a ZooKeeper server with a plain and a secure port.
 
 use std::path::Path as FilePath;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use zookeeper_client::{Client, Error};
 
 use super::{OPENED, assert_done, assert_renewed};
 
-/// A member with a secure port that asks for certificates.
+/// A server whose secure port requires client certificates.
 struct Secure {
     server: Server,
     port: u16,
 }
 
 impl Secure {
-    /// It shows `own` and trusts `authority`.
+    /// Starts a server that presents `own` and trusts `authority`.
     async fn start(authority: &Authority, own: &Signed) -> Self {
         let port = ports::free();
         let server = Server::start_with(|folder| {
@@ -39,7 +39,6 @@ impl Secure {
         Self { server, port }
     }
 
-    /// The same member with other certificates.
     fn restart_with(&mut self, authority: &Authority, own: &Signed) {
         self.server.kill();
         put(self.server.folder(), authority, own);
@@ -65,7 +64,7 @@ fn put(folder: &FilePath, authority: &Authority, own: &Signed) {
     write(folder, "trusted.pem", &authority.pem);
 }
 
-/// The files of an agent that trusts `authority` and shows `own`.
+/// Writes the TLS files of an agent that trusts `authority` and presents `own`.
 fn files(folder: &FilePath, authority: &Authority, own: Option<&Signed>) -> Files {
     Files::new("zookeeper.tls", write(folder, "ca.pem", &authority.pem), own.map(|own| own.write(folder, "agent")))
 }
@@ -83,7 +82,7 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
     assert_done(&agent.keeper.commit(&adopt("db1")).await);
     assert_renewed(&agent.keeper.renew(&agent.record(), &GtidSet::new(), OPENED).await);
 
-    // Who shows neither certificate nor password reads what is published and nothing else.
+    // An unauthenticated client can read only the public nodes.
     let stranger = Client::connector().connect(&secure.plain_port()[0]).await.unwrap();
     stranger.get_data("/mysql-ha/orders/topology").await.unwrap();
     for closed in ["lease", "master", "agents/db1"] {
@@ -92,7 +91,7 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
     }
     drop(stranger);
 
-    // The member comes back with certificates of another authority; the agent's files were renewed meanwhile.
+    // Rotate the CA in the agent's files, then on the server.
     let before = super::session(&agent.now()).unwrap();
     write(folder.path(), "ca.pem", &second.pem);
     second.sign(&["db1"]).write(folder.path(), "agent");
@@ -107,12 +106,12 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
         }
     };
     timeout(PATIENCE, again).await.expect("renewed over a new connection");
-    // The view may hear of the connection after the lease has been renewed over it.
+    // The renewal can complete before the view shows the new connection.
     let seen = agent.until(|view| super::session(view).is_some()).await;
     assert_eq!(super::session(&seen), Some(before), "the same session, resumed over TLS");
 }
 
-/// What is said of a connection that does not come about.
+/// Asserts that connecting fails with a message that contains all of `expected`.
 async fn said(options: Options, expected: &[&str]) {
     let link = Link::open(options, clock);
     let mut changes = link.changes();

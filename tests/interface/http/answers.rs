@@ -1,4 +1,4 @@
-//! Status codes, role by role; and that no answer outlives what it rests on.
+//! Tests the status codes in each role, and that stale state never passes a health check.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::Asked;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The paths that answer by 200 or 503, in the order of the table's digits.
+/// The health check paths, in the order of the digits in `situations`.
 const PATHS: [&str; 8] =
     ["/", "/primary", "/read-write", "/replica", "/read-only", "/health", "/liveness", "/readiness"];
 
@@ -74,12 +74,12 @@ fn diverged(world: &mut World) {
     world.view.server.errant = gtids(1);
 }
 
-/// A planned switch is becoming read-only: its statement is on its way, and the last reading shows a writable server.
+/// A switchover has sent its read-only statement, but the latest observation still shows a writable server.
 fn closing() -> World {
     asked().with(|world| world.memory.switch = Some(switch(Some(NOW - SECOND / 10))))
 }
 
-/// The lease is over; an acknowledged heartbeat lets it write on.
+/// The lease has expired, but an acknowledged heartbeat keeps the primary writable.
 fn failsafe() -> World {
     primary().with(|world| {
         world.view.own.failsafe = true;
@@ -90,7 +90,7 @@ fn failsafe() -> World {
     })
 }
 
-/// Its lease lasts as long as the pause, whatever became of its node `master`.
+/// The lease lasts as long as the pause, even without the `master` node.
 fn paused() -> World {
     primary().with(|world| {
         world.lease().paused = Some("pause".into());
@@ -132,7 +132,7 @@ fn nobody_offers_writes_that_the_decisions_do_not_allow() {
     }
 }
 
-/// A process that stood still wakes with an old sight in its hands. Nothing of it was renewed meanwhile.
+/// A suspended process resumes with a stale snapshot.
 #[test]
 fn an_agent_that_thaws_offers_nothing() {
     let mut agent = Asked::of(primary());
@@ -157,7 +157,7 @@ fn an_agent_that_thaws_offers_nothing() {
     }
 }
 
-/// The server may still be read (its own watcher lives) while the lease is not renewed, or the loop hangs.
+/// Server observations can stay fresh while renewals fail or the control loop hangs.
 #[test]
 fn the_lease_ends_an_offer_before_the_fence_begins() {
     let mut agent = Asked::of(primary());
@@ -169,7 +169,7 @@ fn the_lease_ends_an_offer_before_the_fence_begins() {
     }
 }
 
-/// What the watcher and the fencing task have seen since the last turn counts.
+/// Responses reflect what the watcher and the fencing task have seen since the last control loop cycle.
 #[test]
 fn news_of_the_server_count_before_the_loop_has_turned() {
     for (what, change) in [
@@ -214,7 +214,7 @@ fn lag_and_tags_of_a_replica() {
     agent.server.facts.as_mut().unwrap().0.heartbeat_age = None;
     assert_eq!(agent.code("/replica"), 200);
     assert_eq!(agent.code("/replica?lag=24h"), 503, "a lag that is not known is not small");
-    // A primary does not lag, and has tags all the same.
+    // A primary has no lag, but tag filters still apply.
     let primary = Asked::of(primary());
     assert_eq!(primary.code("/read-only?lag=0"), 200);
     assert_eq!(primary.code("/read-only?tag_rack=a"), 503);
@@ -258,7 +258,7 @@ fn the_json_of_the_cluster() {
     assert_eq!((code, &topology["epoch"], &topology["members"]["db2"]["state"]), (200, &7.into(), &"READ".into()));
     assert_eq!(json(&agent, "/history"), (200, serde_json::json!([])));
 
-    // An outage: people see what was seen last and that it is old; clients get no topology to go by.
+    // During an outage `/status` shows the last known state with a warning. `/topology` fails.
     agent.sight.as_mut().unwrap().view.ensemble.complete = false;
     let (code, status) = json(&agent, "/status");
     assert_eq!((code, &status["healthy"]), (503, &false.into()));
@@ -282,7 +282,7 @@ fn before_the_first_turn_nothing_is_promised() {
     assert_eq!(agent.server.errant, GtidSet::new());
 }
 
-/// `/status` is what `packaging/status.schema.json` says, whatever there is to say; and what is not would be found.
+/// `/status` matches `packaging/status.schema.json`, and the validator rejects mismatches.
 #[test]
 fn the_status_is_as_its_schema_says() {
     let of = |agent: &Asked| serde_json::from_str::<serde_json::Value>(&agent.ask("GET", "/status").body).unwrap();

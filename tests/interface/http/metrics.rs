@@ -1,4 +1,4 @@
-//! The metrics: names, values, and what `promtool` thinks of them.
+//! Tests metric names and values, and validates them with `promtool`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -78,7 +78,7 @@ fn failover(at: &str) -> HistoryRecord {
     }
 }
 
-/// A primary and a replica that know everything.
+/// Returns the pages of a primary and a replica, which together contain every metric.
 pub(crate) fn full() -> [String; 2] {
     [primary(), replica()].map(|world| {
         let mut agent = Asked::of(world);
@@ -169,7 +169,7 @@ fn what_is_not_known_is_absent() {
     assert!(!nothing.contains_key("epoch") && !nothing.contains_key("degraded"));
 }
 
-/// A lease that has ended is not negative, and one that lives for ever can be written down.
+/// An expired lease reports zero, not a negative value.
 #[test]
 fn the_end_of_the_lease() {
     let mut agent = Asked::of(primary());
@@ -262,7 +262,7 @@ fn would_a_failover_succeed() {
     assert_eq!(samples(&agent).get("failover_ready{reason=\"ready\"}"), Some(&1.0));
 }
 
-/// Each role change counts once, at the agent where it ended; what had been before the agent started does not.
+/// Only the agent that completes a role change counts it. Changes from before its start are ignored.
 #[test]
 fn role_changes_count_once() {
     let asked = |progress| {
@@ -287,9 +287,9 @@ fn role_changes_count_once() {
         primary().with(began(8, Reason::MysqlDown)),
         primary().with(began(8, Reason::MysqlDown)),
         primary().with(began(9, Reason::Switchover)),
-        // Another's promotion is another's to count.
+        // db2 counts its own promotion.
         primary().with(began(10, Reason::AgentLost)).with(|world| world.topology().primary = Some("db2".into())),
-        // The old primary has its role back: the switch is counted above.
+        // An undone switchover was counted above, and is not a failover.
         primary().with(began(11, Reason::SwitchoverUndone)),
     ] {
         let mut view = world.view;

@@ -19,7 +19,7 @@ use mysql_ha_agent::http::answer::{Answer, Known, answer};
 use mysql_ha_agent::http::tally::Tally;
 use support::world;
 
-/// An agent that is asked: its last turn, and what came since.
+/// The state behind an agent's HTTP responses: the last control loop snapshot and later observations.
 struct Asked {
     sight: Option<Sight>,
     server: Server,
@@ -30,7 +30,7 @@ struct Asked {
 }
 
 impl Asked {
-    /// Right after a turn of its loop.
+    /// Returns the state right after one control loop cycle.
     fn of(mut world: world::World) -> Self {
         let decision = world.step();
         let server = world.view.server.clone();
@@ -39,7 +39,7 @@ impl Asked {
     }
 
     fn ask(&self, method: &str, target: &str) -> Answer {
-        // The world's records have no time of day.
+        // The fixture's records have no wall-clock times.
         let ages = Ages { now: Wall::default(), between: |_, _| None, lives_within: Duration::ZERO };
         let known = Known {
             sight: self.sight.as_ref(),
@@ -58,7 +58,7 @@ impl Asked {
     }
 }
 
-/// A program that `tests/servers` provides; fetched where it is missing.
+/// Returns the path of a tool, running `tests/servers` first if it is missing.
 fn tool(name: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let path = root.join("target/servers/bin").join(name);

@@ -1,4 +1,4 @@
-//! What is packaged for load balancers and monitoring: valid by their own tools, and true to what the agent says.
+//! Validates the packaged load balancer and monitoring files with their own tools, and against the agent's metrics.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,7 +17,7 @@ fn packaged(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging").join(name).display().to_string()
 }
 
-/// Runs it, and expects it to find nothing wrong.
+/// Asserts that `program` succeeds without warnings.
 fn approves(program: &str, words: &[&str]) {
     let output = Command::new(tool(program)).args(words).output().unwrap();
     let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
@@ -47,7 +47,7 @@ fn promtool_accepts_what_the_readme_has_for_prometheus() {
     approves("promtool", &["check", "config", &file.path().display().to_string()]);
 }
 
-/// Every alert is in the tests: one that is not could never fire.
+/// An untested alert might be unable to fire.
 #[test]
 fn every_alert_is_tested() {
     let [rules, tests] = ["prometheus-rules.yml", "prometheus-rules.test.yml"]
@@ -59,7 +59,7 @@ fn every_alert_is_tested() {
     }
 }
 
-/// The metrics that a text speaks of, without the suffixes of a histogram.
+/// Returns the metric names in `text`, without the `_bucket` suffix.
 fn spoken_of(text: &str) -> BTreeSet<String> {
     let end = |rest: &str| rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
     let names = text.split("mysql_ha_").skip(1).map(|rest| rest[..end(rest)].to_owned());
@@ -71,7 +71,7 @@ fn rules_and_dashboard_speak_of_metrics_that_there_are() {
     let there: BTreeSet<String> = full().iter().flat_map(|page| families(page)).collect();
     for file in ["prometheus-rules.yml", "prometheus-rules.test.yml", "grafana-dashboard.json"] {
         let mut spoken = spoken_of(&std::fs::read_to_string(packaged(file)).unwrap());
-        // What a router says, a running one is asked (tests/live/datasource/router.rs).
+        // tests/live/datasource/router.rs checks these against a running router.
         spoken.retain(|metric| !metric.starts_with("router_"));
         assert!(spoken.is_subset(&there), "{file}: {:?}", spoken.difference(&there).collect::<Vec<_>>());
         if file.ends_with("json") {
@@ -80,7 +80,7 @@ fn rules_and_dashboard_speak_of_metrics_that_there_are() {
     }
 }
 
-/// `failover_ready{reason…}`: an alert for one that nobody gives would never fire, and one that leaves it out leaves out nothing.
+/// A `failover_ready` selector with an unknown reason would silently match or exclude nothing.
 #[test]
 fn the_reasons_that_alerts_speak_of_exist() {
     let rules = std::fs::read_to_string(packaged("prometheus-rules.yml")).unwrap();
@@ -103,7 +103,7 @@ fn the_dashboard_is_whole() {
         assert_eq!(targets == 0, panel["type"] == "row", "{panel}");
     }
     // The dashboard's phase names must match the reason codes.
-    let phases = panels.iter().find(|panel| panel["title"] == "Reason code of each agent").unwrap();
+    let phases = panels.iter().find(|panel| panel["title"] == "What each agent says").unwrap();
     let names = &phases["fieldConfig"]["defaults"]["mappings"][0]["options"];
     for reason in Reason::ALL {
         assert_eq!(names[phase_code(*reason).to_string()]["text"], reason.code());

@@ -1,4 +1,4 @@
-//! The sockets under good and bad input: right status, bounded memory, nobody's answer depends on somebody else.
+//! Tests the HTTP server with valid and invalid input: status codes, memory limits and isolation between clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A server that says what it was asked.
+/// A test server that echoes requests for `/`.
 struct Served {
     address: String,
     listen: watch::Sender<Option<String>>,
@@ -52,10 +52,10 @@ fn usual() -> Limits {
     limits(64, Duration::from_secs(5))
 }
 
-/// Sends, and reads to the end. The status, and everything.
+/// Sends `bytes` and returns the status code and the full response.
 async fn exchange(address: &str, bytes: &[u8]) -> (u16, String) {
     let mut stream = TcpStream::connect(address).await.unwrap();
-    // Who is answered in mid-sentence may find the connection closed.
+    // The server may respond and close before the request is fully sent.
     let _ = stream.write_all(bytes).await;
     read(&mut stream).await
 }
@@ -77,7 +77,7 @@ async fn an_answer_and_the_end_of_the_connection() {
     {
         assert!(text.contains(part), "{part:?} in {text}");
     }
-    // HEAD alone is told a length of which nothing comes.
+    // Only HEAD gets a Content-Length without a body.
     for (method, body, allow) in [("HEAD", "", false), ("OPTIONS", "no\n", true)] {
         let (code, text) = exchange(&server.address, format!("{method} /no HTTP/1.0\r\n\r\n").as_bytes()).await;
         assert_eq!((code, text.contains("Allow: ")), (503, allow), "{text}");
@@ -127,7 +127,7 @@ async fn in_pieces_and_too_slow() {
     let (code, text) = read(&mut stream).await;
     assert_eq!(code, 408, "a head that does not end: {text}");
 
-    // Reads nothing of a large answer: it is given up, and the connection with it.
+    // A client that does not read a large response is disconnected.
     let mut deaf = TcpStream::connect(&server.address).await.unwrap();
     deaf.write_all(b"GET /large HTTP/1.1\r\n\r\n").await.unwrap();
     tokio::time::sleep(Duration::from_secs(2)).await;
@@ -135,7 +135,7 @@ async fn in_pieces_and_too_slow() {
     assert!(text.len() < 4_000_000, "it was sent whole: {}", text.len());
 }
 
-/// Slow ones beyond all bounds: whoever asks in earnest is answered at once, while they all still stand there.
+/// Slow clients that exceed the connection limit must not delay a normal request.
 #[tokio::test]
 async fn the_oldest_goes_when_there_are_too_many() {
     let server = served(limits(16, PATIENCE)).await;
@@ -147,7 +147,7 @@ async fn the_oldest_goes_when_there_are_too_many() {
         let (code, _) = exchange(&server.address, b"GET / HTTP/1.1\r\n\r\n").await;
         assert_eq!(code, 200, "beside {} slow ones", slow.len());
     }
-    // The first was dropped, the last is still heard.
+    // The oldest connection was dropped, and the newest still works.
     let mut rest = Vec::new();
     let _ = slow[0].read_to_end(&mut rest).await;
     assert!(rest.is_empty());
@@ -156,7 +156,7 @@ async fn the_oldest_goes_when_there_are_too_many() {
     assert_eq!(read(last).await.0, 200);
 }
 
-/// Within the bound all are answered, however long they have stood there.
+/// Idle connections are not evicted below the connection limit.
 #[tokio::test]
 async fn a_thousand_open_connections_are_all_answered() {
     let server = served(limits(1100, PATIENCE)).await;
@@ -171,7 +171,7 @@ async fn a_thousand_open_connections_are_all_answered() {
     }
 }
 
-/// A port that is taken stops nothing, and is taken over once it is free; a reload moves to another, or ends it.
+/// The server retries a busy port until it is free. A reload can move or disable the listener.
 #[tokio::test]
 async fn the_address_changes_and_a_taken_port_is_waited_for() {
     let server = served(usual()).await;

@@ -1,4 +1,4 @@
-//! Applications on a cluster under its agents, whatever happens to it.
+//! Tests applications through failovers and switchovers with real agents.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use support::{Cluster, ClusterOptions, Kind, Stage, wait_for};
 use super::packaged::Example;
 use super::reads;
 
-/// mysqld of the primary is killed, the next one gives its role away, the host of the third is lost.
+/// Runs a mysqld crash, a switchover and a host failure in turn.
 pub(crate) async fn no_error_reaches_who_waits(stage: Stage) {
     stage.require_namespaces();
     let scene = Scene::start(&stage, ClusterOptions { hosts: 4, ..lossless() }).await;
@@ -22,7 +22,7 @@ pub(crate) async fn no_error_reaches_who_waits(stage: Stage) {
     let applications = Applications::start(cluster, Duration::ZERO).await;
     applications.go_on().await;
     cluster.host("db1").kill(Kind::Mysqld);
-    // Who is lost stays away: it may hold what the applications have written once more since.
+    // Failed servers stay down: they may hold writes that the applications have since retried.
     let second = scene.failed_over_from("db1").await;
     applications.go_on().await;
     example.goes_on(cluster.host(&second)).await;
@@ -44,11 +44,11 @@ pub(crate) async fn no_error_reaches_who_waits(stage: Stage) {
     }
 }
 
-/// After a planned switch the old primary has no write that the new one lacks: none was made there after the new one had its last.
+/// Asserts that the new primary has every transaction of the old one after a switchover.
 async fn nothing_stays_behind(cluster: &Cluster, old: &str, new: &str) {
     let executed: String = cluster.host(old).value("SELECT @@global.gtid_executed").await;
     let extra = format!("SELECT GTID_SUBTRACT('{executed}', @@global.gtid_executed)");
-    // The old one follows already: it may have what the new one is just committing.
+    // The old primary already replicates, so it may have a transaction that the new one is still committing.
     wait_for(&format!("{new} has all that {old} has"), LIMIT, async || {
         match cluster.host(new).try_query::<(String,)>(&extra).await?.first() {
             Some((extra,)) if extra.is_empty() => Ok(()),

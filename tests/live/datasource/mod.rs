@@ -12,7 +12,7 @@ mod states;
 use support::manual_topology::Hand;
 use support::run;
 
-/// All that needs no agent, one after the other on the same two servers.
+/// Runs the cases that need no agent, in sequence on the same two servers.
 #[test]
 #[ignore = "needs servers"]
 fn data_sources_follow_the_topology() {
@@ -46,14 +46,14 @@ fn data_sources_follow_the_topology() {
         router::it_tells_servers_who_connects(&hand).await;
         router::another_language_follows(&hand).await;
         states::without_zookeeper_the_last_topology_stays(&hand).await;
-        // After the router's tests: who comes through a socket is let in only as long as db2 has not been restarted since its last login.
+        // Must follow the router tests: this restarts db2, and a socket login only works with cached credentials.
         states::a_replica_that_nobody_reaches_is_no_reason_to_wait(&hand).await;
-        // Last: it makes db2 the primary for good.
+        // Must be last, because it leaves db2 as the primary.
         routes::a_transaction_outlasts_a_switch_if_it_may_be_repeated(&hand).await;
     });
 }
 
-/// Applications that write all the while, through the library and through the router.
+/// Applications write continuously through the library and the router.
 #[test]
 #[ignore = "needs root"]
 fn applications_outlast_role_changes() {

@@ -1,4 +1,4 @@
-//! The packaged example of an application in Rust, started as its reader would start it.
+//! Runs the example Rust application as a user would.
 
 use std::path::{Path, PathBuf};
 
@@ -6,24 +6,24 @@ use serde_json::json;
 use support::manual_topology::{LIMIT, ensemble};
 use support::{Cluster, Host, Program, Router, wait_for};
 
-/// It writes by the library, and by the router beside it.
+/// The example application and its router.
 pub(crate) struct Example {
     program: Program,
     _router: Router,
 }
 
 impl Example {
-    /// Starts both, with what the example asks for; db1 is the primary.
+    /// Creates the example's table and starts both processes. db1 must be the primary.
     pub(crate) async fn start(cluster: &Cluster) -> Self {
         cluster.host("db1").execute(&["CREATE TABLE app.visits (id BIGINT UNSIGNED PRIMARY KEY)"]).await;
-        // The address that it knows.
+        // The example hardcodes this address.
         let router = cluster.start_router(json!({"writes": "127.0.0.1:6446"}));
         let (example, hosts) = (built().display().to_string(), ensemble(cluster));
         let words = ["APP_PASSWORD=app-secret", &example, &hosts, &cluster.options.name];
         Self { program: cluster.start_program("application", Path::new("env"), &words), _router: router }
     }
 
-    /// Waits until it has written more in both ways: even numbers by the library, odd ones by the router.
+    /// Waits for more writes through both the library (even ids) and the router (odd ids).
     pub(crate) async fn goes_on(&self, primary: &Host) {
         const ROWS: &str = "SELECT COUNT(IF(id % 2 = 0, 1, NULL)), COUNT(IF(id % 2 = 1, 1, NULL)) FROM app.visits";
         let before = primary.query::<(u64, u64)>(ROWS).await[0];
@@ -38,7 +38,7 @@ impl Example {
     }
 }
 
-/// Where cargo puts it beside the tests: it is built with all of them, but not with one alone.
+/// Returns the path of the example binary. Cargo does not build it when a single test target is selected.
 fn built() -> PathBuf {
     let test = std::env::current_exe().expect("this program has a path");
     let folder = test.ancestors().nth(2).expect("tests lie in a folder below");

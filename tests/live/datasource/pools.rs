@@ -8,7 +8,7 @@ use mysql_ha_agent::datasource::{ConnectionPool, DataSource, PoolOptions, ZkStat
 use support::manual_topology::{Hand, LIMIT, app};
 use support::wait_for;
 
-/// Waits until the applications have so many connections to db1 and db2.
+/// Waits until db1 and db2 have the expected numbers of application connections.
 async fn open(hand: &Hand, what: &str, expected: [u64; 2]) {
     const COUNT: &str = "SELECT COUNT(*) FROM performance_schema.processlist WHERE user = 'app'";
     wait_for(&format!("{what}: {expected:?} connections"), LIMIT, async || {
@@ -21,8 +21,8 @@ async fn open(hand: &Hand, what: &str, expected: [u64; 2]) {
     .await;
 }
 
-/// "Active lost": idle connections are closed at once, those in use when they are returned. "Master switched": the pool is filled.
-/// For a group, and for db1 alone.
+/// On "active lost" the pool closes idle connections at once, and busy ones on return. On "master switched" it refills.
+/// Covers a group and a single server.
 pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(hand: &Hand) {
     let options = PoolOptions::default().max(5).min(3);
     for (grouped, after_switch) in [(true, 3), (false, 0)] {
@@ -49,8 +49,8 @@ pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(hand: 
     }
 }
 
-/// Told to, a pool ends what is in use as well: a statement fails in the moment in which its server is lost. That and the caller's limit hold for a
-/// connection with another account, too.
+/// With `ending_when_lost`, a running statement fails as soon as its server is lost. This option and the caller's
+/// timeout also apply to connections with another account.
 pub(crate) async fn what_is_in_use_ends_with_its_server_where_that_is_wanted(hand: &Hand) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().ending_when_lost());
     let mut used = pool.get_connection().await.expect("db1 is there");
@@ -70,7 +70,7 @@ pub(crate) async fn what_is_in_use_ends_with_its_server_where_that_is_wanted(han
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// Whoever takes a connection finds nothing of who had it before: no transaction, no variable, no answer.
+/// A pooled connection keeps no transaction, variable or pending result of its previous user.
 pub(crate) async fn a_connection_comes_back_as_new(hand: &Hand) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().max(1));
     let mut first = pool.get_connection().await.expect("db1 is there");

@@ -1,4 +1,4 @@
-//! Reads on a cluster under its agents: db1 is the primary, db2, db3 and db4 replicate.
+//! Tests reads with real agents. db1 is the primary, and db2 to db4 are replicas.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use support::{Cluster, Router, free, wait_for};
 
 use super::router::{name, shows};
 
-/// A selector of an application's own: the replica that is furthest behind, where one can look at what was just changed.
+/// A custom selector that picks the replica with the most lag.
 struct Furthest;
 
 impl DsSelector for Furthest {
@@ -24,7 +24,8 @@ impl DsSelector for Furthest {
     }
 }
 
-/// Router and library spread readers over the replicas, and leave one out that lags although `topology` says that it can be read from.
+/// The router and the library balance reads over the replicas. They skip a lagging one even if `topology` lists it as
+/// readable.
 pub(crate) async fn readers_are_spread_over_who_does_not_lag(cluster: &Cluster) {
     let port = free();
     let router = cluster.start_router(json!({"max_lag": "5s", "reads": format!("127.0.0.1:{port}")}));
@@ -36,7 +37,7 @@ pub(crate) async fn readers_are_spread_over_who_does_not_lag(cluster: &Cluster) 
     assert_eq!(three_from(&near).await, all);
     the_fewest_connections_are_next(&router, port).await;
 
-    // Its applier waits for the table that the scene's client writes to.
+    // Block db4's applier on the table that the scene's client writes to.
     let lock = cluster.host("db4").hold("LOCK TABLES app.t READ").await;
     reads_go_to(&router, &near, &all[..2]).await;
     let chosen = three_from(&near).await;
@@ -47,7 +48,7 @@ pub(crate) async fn readers_are_spread_over_who_does_not_lag(cluster: &Cluster) 
     who_waits_is_led_to_who_has_caught_up(cluster, &near, &all).await;
 }
 
-/// All replicas lag too much. `topology` does not change when one has caught up, and who waits is led there all the same.
+/// A waiting reader is woken when a replica catches up, although `topology` does not change.
 async fn who_waits_is_led_to_who_has_caught_up(cluster: &Cluster, near: &GroupDataSource, replicas: &[&str]) {
     let mut locks = Vec::new();
     for replica in replicas {
@@ -60,13 +61,13 @@ async fn who_waits_is_led_to_who_has_caught_up(cluster: &Cluster, near: &GroupDa
     .await;
     let patient = near.waiting_up_to(LIMIT);
     let mut waiting = patient.get_connection();
-    // Polled once, so that it does wait.
+    // Poll once to start the wait.
     assert!((&mut waiting).now_or_never().is_none());
     drop(locks);
     waiting.await.expect("the replicas have caught up");
 }
 
-/// Waits until these are whom router and library would lead a reader to.
+/// Waits until the router and the library route reads to exactly `expected`.
 async fn reads_go_to(router: &Router, near: &GroupDataSource, expected: &[&str]) {
     let servers = json!({"db1": "READ_WRITE", "db2": "READ", "db3": "READ", "db4": "READ"});
     let status = json!({"servers": servers, "ports": {"reads": {"leads_to": expected}}});
@@ -90,7 +91,7 @@ async fn three_from(source: &GroupDataSource) -> Vec<String> {
     servers
 }
 
-/// Six readers that stay are two for each replica; who takes the places of those that go, goes there as well.
+/// Six readers spread evenly. New readers then go to the replica whose readers disconnected.
 async fn the_fewest_connections_are_next(router: &Router, port: u16) {
     let mut readers = Vec::new();
     for _ in 0..6 {
@@ -107,14 +108,14 @@ async fn the_fewest_connections_are_next(router: &Router, port: u16) {
     }
 }
 
-/// An application that reads through the router, and its server.
+/// Connects through the router and returns the server's name with the connection.
 async fn reader(port: u16) -> (String, Conn) {
     let router = app().ip_or_hostname("127.0.0.1").tcp_port(port).prefer_socket(false);
     let mut conn = Conn::new(router).await.expect("there are replicas");
     (name(&mut conn).await.expect("it answers"), conn)
 }
 
-/// Members by their names, whatever their role, and replicas by their numbers.
+/// Routing keys select a member by name, whatever its role, or a replica by number.
 pub(crate) async fn each_key_leads_to_its_server(cluster: &Cluster) {
     let shop = RoutingDataSource::of_cluster(&ZkWatcher::start(options(cluster)), app(), PoolOptions::default());
     for (key, server) in [("master", "db1"), ("db1", "db1"), ("db4", "db4"), ("slave1", "db2"), ("slave2", "db3")] {

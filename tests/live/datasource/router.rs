@@ -1,4 +1,4 @@
-//! The router, as applications meet it: one address, and a client that knows nothing of the cluster.
+//! Tests the router with clients that know only its address.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 
 use super::states::{Requests, freeze, sessions};
 
-/// Waits until writes are led to this server, which takes the router some moments after its start or a change.
+/// Waits until the router sends writes to `server`, and returns that connection.
 pub(crate) async fn leads_to(router: &Router, server: &str) -> Conn {
     wait_for(&format!("the router leads to {server}"), LIMIT, async || {
         let mut conn = router.writes().await.map_err(|error| error.to_string())?;
@@ -33,7 +33,7 @@ pub(crate) async fn name(conn: &mut Conn) -> mysql_async::Result<String> {
     Ok(format!("db{}", id.unwrap_or_default()))
 }
 
-/// Waits until `/status` shows all of this.
+/// Waits until `/status` contains `expected`.
 pub(crate) async fn shows(router: &Router, what: &str, expected: &Value) {
     wait_for(what, LIMIT, async || match router.ask("/status").await?.json() {
         status if includes(&status, expected) => Ok(()),
@@ -42,7 +42,7 @@ pub(crate) async fn shows(router: &Router, what: &str, expected: &Value) {
     .await;
 }
 
-/// Waits until a statement of this session is in this state.
+/// Waits until `session` is in `state`.
 async fn is_under_way(host: &Host, session: u32, state: &str) {
     let find = format!("SELECT ID FROM performance_schema.processlist WHERE ID = {session} AND STATE = '{state}'");
     wait_for(&format!("the statement is under way: {state}"), LIMIT, async || {
@@ -54,7 +54,8 @@ async fn is_under_way(host: &Host, session: u32, state: &str) {
     .await;
 }
 
-/// Bytes in large pieces too, both ways; reads go to the replica, and to the primary as the last resort: where the replica has no room, or is lost.
+/// Large packets pass in both directions. Reads go to the replica, and fall back to the primary if the replica is full
+/// or lost.
 pub(crate) async fn it_leads_to_the_right_server(hand: &Hand) {
     let router = hand.cluster.start_router(json!({}));
     let mut writing = leads_to(&router, "db1").await;
@@ -63,14 +64,15 @@ pub(crate) async fn it_leads_to_the_right_server(hand: &Hand) {
     assert_eq!(length, Some(3_000_000));
     let back: Option<String> = writing.query_first("SELECT REPEAT('x', 3000000)").await.expect("it is passed on");
     assert!(back.as_ref() == Some(&text), "another text came back");
-    // Meant for an agent on the same host.
+    // The router must survive a SIGHUP meant for an agent on the same host.
     let hung_up = Command::new("kill").args(["-HUP", &router.pid().to_string()]).status().expect("kill runs");
     assert!(hung_up.success());
     writing.ping().await.expect("the router goes on");
 
     let mut reading = router.reads().await.expect("db2 is there");
     assert_eq!(name(&mut reading).await.expect("db2 answers"), "db2");
-    // The reader has the only place and root the one that is kept for administrators: whoever comes now is told so instead of greeted.
+    // The reader has the only slot and root has the reserved one, so new connections get an error instead of a
+    // greeting.
     let mut root = hand.cluster.host("db2").hold("SET GLOBAL max_connections = 1").await;
     let mut other = router.reads().await.expect("db1 is there");
     assert_eq!(name(&mut other).await.expect("db1 answers"), "db1");
@@ -82,7 +84,7 @@ pub(crate) async fn it_leads_to_the_right_server(hand: &Hand) {
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// While there is no other to read from they stay, and so does who was led there as the last resort. Who writes stays in any case.
+/// Readers stay on a new primary only until a replica is available. Writers stay connected.
 pub(crate) async fn readers_leave_a_server_that_has_become_the_primary(hand: &Hand) {
     let router = hand.cluster.start_router(json!({}));
     drop(leads_to(&router, "db1").await);
@@ -93,7 +95,7 @@ pub(crate) async fn readers_leave_a_server_that_has_become_the_primary(hand: &Ha
     reading.ping().await.expect("there is no other");
     let mut last_resort = router.reads().await.expect("db2 is there");
     assert_eq!(name(&mut last_resort).await.expect("db2 answers"), "db2");
-    // In another epoch db2 would be lost and promoted anew, and all its connections with it.
+    // A new epoch would count as another promotion and close all connections to db2.
     hand.publish_under(epoch, ["READ", "READ_WRITE"]).await;
     assert!(ends(&mut reading).await && ends(&mut last_resort).await);
     let mut reading = router.reads().await.expect("db1 is there");
@@ -102,7 +104,7 @@ pub(crate) async fn readers_leave_a_server_that_has_become_the_primary(hand: &Ha
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// Whether an idle connection is ended; panics where it stays.
+/// Waits until an idle connection is closed. Panics if it stays open.
 async fn ends(conn: &mut Conn) -> bool {
     wait_for("the connection is ended", LIMIT, async || match conn.ping().await {
         Ok(()) => Err("it answers".to_owned()),
@@ -111,10 +113,10 @@ async fn ends(conn: &mut Conn) -> bool {
     .await
 }
 
-/// db1 is frozen: it accepts connections and says nothing. Whoever waits for its greeting is led to the next primary. Whoever has given up meanwhile is
-/// led nowhere: a server shuts out a host with many connections that never log in.
+/// A paused db1 accepts connections but sends no greeting. A waiting client is routed to the next primary. One that has
+/// disconnected is not, because MySQL blocks a host after many aborted handshakes.
 pub(crate) async fn it_leads_on_who_is_greeted_and_still_there(hand: &Hand) {
-    // Nobody is refused in the course of this test.
+    // Long enough that no client times out.
     let router = hand.cluster.start_router(json!({"wait": "5m"}));
     drop(leads_to(&router, "db1").await);
     let db1 = hand.cluster.host("db1");
@@ -132,8 +134,8 @@ pub(crate) async fn it_leads_on_who_is_greeted_and_still_there(hand: &Hand) {
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// A planned switch: idle connections end, the answer to a statement under way arrives, and then that one ends, too. A loss: all end at
-/// once. Who comes while there is no primary is held until there is one.
+/// A switchover closes idle connections at once, and busy ones after their response. A failure closes all at once. New
+/// clients are held until there is a primary.
 pub(crate) async fn it_closes_what_is_lost_and_holds_who_comes(hand: &Hand) {
     let router = hand.cluster.start_router(json!({"drain": "1m"}));
     let mut idle = leads_to(&router, "db1").await;
@@ -155,7 +157,7 @@ pub(crate) async fn it_closes_what_is_lost_and_holds_who_comes(hand: &Hand) {
     assert!((&mut sleeping).now_or_never().is_none());
     hand.publish(["READ", "NA"]).await;
     sleeping.await.expect_err("db2 is lost");
-    // The router knows now that nobody takes writes.
+    // The router now knows that there is no primary.
     let mut held = router.writes().boxed();
     let moment = tokio::time::timeout(Duration::from_millis(200), &mut held).await;
     assert!(moment.is_err(), "it was not held: {moment:?}");
@@ -164,8 +166,8 @@ pub(crate) async fn it_closes_what_is_lost_and_holds_who_comes(hand: &Hand) {
     assert_eq!(name(&mut held).await.expect("db1 answers"), "db1");
 }
 
-/// The answer does not come within `route.drain`: the connection ends all the same. Who waits for a table does not notice by itself that
-/// nobody listens any more, as who sleeps does.
+/// A connection is closed if its response takes longer than `route.drain`. The test uses a lock wait because, unlike
+/// SLEEP, it does not detect the disconnect.
 pub(crate) async fn it_waits_for_answers_only_as_long_as_it_may(hand: &Hand) {
     let router = hand.cluster.start_router(json!({"drain": "100ms"}));
     let mut busy = leads_to(&router, "db1").await;
@@ -182,11 +184,11 @@ pub(crate) async fn it_waits_for_answers_only_as_long_as_it_may(hand: &Hand) {
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// TLS is a matter between application and server.
+/// TLS runs end to end between the application and the server.
 pub(crate) async fn it_lets_tls_pass(hand: &Hand) {
     let router = hand.cluster.start_router(json!({}));
     drop(leads_to(&router, "db1").await);
-    // As a careless application: mysqld has made its certificate itself.
+    // Skip verification, because mysqld's certificate is self-signed.
     let careless = SslOpts::default().with_danger_accept_invalid_certs(true);
     let options = app().ip_or_hostname("127.0.0.1").tcp_port(router.port).prefer_socket(false).ssl_opts(careless);
     let mut conn = Conn::new(options).await.expect("db1 speaks TLS");
@@ -195,11 +197,11 @@ pub(crate) async fn it_lets_tls_pass(hand: &Hand) {
     assert!(!cipher.is_empty(), "it is not encrypted");
 }
 
-/// 5,000 idle connections may take 150 MB: a hundred of them a fiftieth of that.
+/// The budget is 150 MB for 5,000 idle connections, or 3 MB for 100.
 pub(crate) async fn it_holds_idle_connections_in_little_memory(hand: &Hand) {
     const MORE_KB: u64 = 3_000;
     let router = hand.cluster.start_router(json!({}));
-    // With the first one comes what the router needs once.
+    // The first connection triggers one-time allocations.
     let mut idle = vec![leads_to(&router, "db1").await];
     let before = resident_kb(router.pid());
     for _ in 0..100 {
@@ -209,7 +211,7 @@ pub(crate) async fn it_holds_idle_connections_in_little_memory(hand: &Hand) {
     assert!(now <= before + MORE_KB, "{now} kB resident with {} connections, {before} kB with one", idle.len());
 }
 
-/// In place of a greeting the client gets an error that it shows.
+/// A refused client gets a MySQL error instead of the greeting.
 pub(crate) async fn it_says_why_nobody_can_be_led_on(hand: &Hand) {
     let router = hand.cluster.start_router(json!({"wait": "100ms", "max_connections": 1}));
     let said = |refused: mysql_async::Result<Conn>| match refused {
@@ -230,7 +232,7 @@ pub(crate) async fn it_says_why_nobody_can_be_led_on(hand: &Hand) {
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// `/status` for people, `/metrics` for Prometheus: what leads where, who is held, who was refused.
+/// `/status` and `/metrics` report routes, held clients and refusals.
 pub(crate) async fn it_tells_what_it_does(hand: &Hand) {
     let router = hand.cluster.start_router(json!({"max_connections": 2}));
     let mut writing = leads_to(&router, "db1").await;
@@ -267,7 +269,7 @@ pub(crate) async fn it_tells_what_it_does(hand: &Hand) {
     held.await.expect("db1 takes writes");
 }
 
-/// A real HAProxy between router and server takes each connection's first bytes for what they are, and logs the application's own address.
+/// A real HAProxy behind the router parses the PROXY protocol header and logs the application's address.
 pub(crate) async fn it_tells_servers_who_connects(hand: &Hand) {
     let db1 = hand.cluster.host("db1").address;
     let at = format!("127.0.0.1:{}", free());
@@ -297,7 +299,7 @@ pub(crate) async fn it_tells_servers_who_connects(hand: &Hand) {
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// Whether everything in `part` stands in `whole`.
+/// Returns whether `whole` contains every field of `part`, recursively.
 fn includes(whole: &Value, part: &Value) -> bool {
     match part {
         Value::Object(part) => part.iter().all(|(key, value)| includes(&whole[key], value)),
@@ -318,7 +320,7 @@ fn approved_by_promtool(page: &str) {
     assert!(output.status.success() && said.trim().is_empty(), "{said}\n{page}");
 }
 
-/// A packaged alert that asks the router for another metric would never fire.
+/// An alert on a metric that the router does not export would never fire.
 fn alerts_ask_for_what_is_there(page: &str) {
     let rules = std::fs::read_to_string(repository().join("packaging/prometheus-rules.yml")).expect("it can be read");
     for asked in rules.split("mysql_ha_router_").skip(1) {
@@ -327,15 +329,15 @@ fn alerts_ask_for_what_is_there(page: &str) {
     }
 }
 
-/// What the sessions that have come since `before` have asked for last.
+/// Returns the last request id of each ZooKeeper session that is not in `before`.
 async fn asked(hand: &Hand, before: &BTreeMap<String, Requests>) -> Result<Vec<String>, String> {
     let mut now = sessions(hand).await?;
     now.retain(|id, _| !before.contains_key(id));
     Ok(now.into_values().map(|requests| requests.number).collect())
 }
 
-/// The one session that has come since `before` reads of a primary at another address, to which nobody is to go: in a `topology` of before, as a
-/// ZooKeeper member that lags behind has it, and in one by which that primary is about to be switched.
+/// Makes the new session read two topologies whose primary it must not use. One has an old epoch, as from a lagging
+/// ZooKeeper member. The other announces a switchover.
 async fn two_that_lead_nowhere_are_read(hand: &Hand, before: &BTreeMap<String, Requests>) {
     let topology = hand.cluster.tree.get("topology").await.expect("it can be read").expect("it is there");
     for (key, value) in [("epoch", json!(1)), ("closing", json!(true))] {
@@ -352,8 +354,7 @@ async fn two_that_lead_nowhere_are_read(hand: &Hand, before: &BTreeMap<String, R
     }
 }
 
-/// The packaged example of an application in Python, which follows `topology` by a watch. An old one is no news to it, and it does not go to a
-/// primary that is about to be switched.
+/// The Python example watches `topology`. It ignores an old epoch and a primary that is about to switch over.
 pub(crate) async fn another_language_follows(hand: &Hand) {
     let before = wait_for("the ensemble tells of its sessions", LIMIT, async || sessions(hand).await).await;
     let example = repository().join("examples/follow.py").display().to_string();
@@ -371,7 +372,7 @@ pub(crate) async fn another_language_follows(hand: &Hand) {
             log => Err(log),
         })
         .await;
-        // Where it were believed, a line of its own would stand ahead of the next.
+        // Acting on either would print an extra line and fail the next round.
         if name == "db2" {
             two_that_lead_nowhere_are_read(hand, &before).await;
         }

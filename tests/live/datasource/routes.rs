@@ -1,4 +1,4 @@
-//! Scopes, and transactions that outlast a role change.
+//! Tests routing scopes, and transactions across role changes.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use mysql_ha_agent::datasource::{
 use support::manual_topology::{Hand, LIMIT, app};
 use support::wait_for;
 
-/// The classic fault: a job fails inside a reading scope, and the next write on its worker meets a read-only server.
+/// Guards against a classic bug: a job fails in a read scope, and its worker sends the next write to a replica.
 pub(crate) async fn a_write_after_a_scope_that_failed_reaches_the_primary(hand: &Hand) {
     let shop = RoutingDataSource::of_cluster(&hand.watcher().await, app(), PoolOptions::default());
     let work = async {
         let connection = shop.get_connection().await.expect("db2 is there");
         assert_eq!(connection.server(), Some("db1"), "on purpose");
     };
-    // In the very task, and so on the very thread, that writes afterwards.
+    // Panic in the same task that writes afterwards.
     let failure = AssertUnwindSafe(shop.scope("slave1", work)).catch_unwind().await.expect_err("it panics");
     let said = failure.downcast_ref::<String>().expect("a text");
     assert!(said.contains("\"db2\""), "it was to stand in its scope: {said}");
@@ -26,7 +26,7 @@ pub(crate) async fn a_write_after_a_scope_that_failed_reaches_the_primary(hand: 
     connection.query_drop("INSERT INTO t (id) VALUES (200)").await.expect("this is the primary");
 }
 
-/// What shows that it writes is not sent; the rest is refused by the server, also by the primary as the last resort.
+/// The library rejects obvious writes. The server rejects the rest, even when reads fall back to the primary.
 pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &Hand) {
     let watcher = hand.watcher().await;
     let shop = RoutingDataSource::of_cluster(&watcher, app(), PoolOptions::default());
@@ -62,7 +62,7 @@ pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &Hand) {
     bound.await.expect("the transaction goes on");
 }
 
-/// What a pool opens for somebody who reads is given to somebody who writes later.
+/// A connection opened in a read scope may later be handed to a writer.
 pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(hand: &Hand) {
     let shop = RoutingDataSource::of_cluster(&hand.watcher().await, app(), PoolOptions::default());
     let pool = ConnectionPool::new(shop.clone(), PoolOptions::default().max(1));
@@ -72,7 +72,7 @@ pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(hand: &Hand) {
     connection.query_drop("INSERT INTO t (id) VALUES (205)").await.expect("this is the primary");
 }
 
-/// Its key was in use: who names it now is told so, and does not wait for a server that will not come.
+/// A removed member's key fails immediately, even if it was used before.
 pub(crate) async fn a_member_that_was_removed_is_refused(hand: &Hand) {
     let watcher = hand.watcher().await;
     let shop = RoutingDataSource::of_cluster(&watcher, app(), PoolOptions::default());
@@ -89,7 +89,7 @@ pub(crate) async fn a_member_that_was_removed_is_refused(hand: &Hand) {
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// A fence ends sessions before `topology` tells of it, and the statement's error is only that it was interrupted.
+/// A fence kills sessions before `topology` changes, and the error only says that the statement was interrupted.
 pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &Hand) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
     let (tell, mut heard) = tokio::sync::mpsc::unbounded_channel();
@@ -121,7 +121,7 @@ pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &Hand) {
     working.await.expect("it does not panic").expect("it is done the second time");
 }
 
-/// db1 is about to be switched and takes writes still: what has begun there is finished, also what is never begun again.
+/// Running work, even if not retryable, can finish between the announcement of a switchover and read-only.
 pub(crate) async fn work_under_way_is_finished_before_a_switch(hand: &Hand) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
     let working = run(&pool, Work::once(), |mut transaction| async move {
@@ -137,7 +137,7 @@ pub(crate) async fn work_under_way_is_finished_before_a_switch(hand: &Hand) {
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// db1 is lost in the midst of it, and no other server takes writes: one is waited for only within the work's own limit, however patient the pool is.
+/// After db1 is lost, the work's own timeout limits the wait for a new primary, even if the pool's is longer.
 pub(crate) async fn work_is_not_begun_again_after_its_limit(hand: &Hand) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().waiting_up_to(10 * LIMIT));
     let working = run(&pool, Work::idempotent().within(Duration::from_secs(5)), |mut transaction| async move {
@@ -150,7 +150,8 @@ pub(crate) async fn work_is_not_begun_again_after_its_limit(hand: &Hand) {
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// db1 refuses writes while `topology` still names it: idempotent work is begun again until it is done on db2, other work is begun once.
+/// db1 rejects writes while `topology` still names it. Idempotent work is retried until it succeeds on db2. Other work
+/// runs once.
 pub(crate) async fn a_transaction_outlasts_a_switch_if_it_may_be_repeated(hand: &Hand) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
     let [db1, db2] = &hand.cluster.hosts[..] else { panic!("there are two") };
@@ -166,7 +167,7 @@ pub(crate) async fn a_transaction_outlasts_a_switch_if_it_may_be_repeated(hand: 
     assert_eq!(attempts, 1);
 
     let (tell, mut begun) = tokio::sync::mpsc::unbounded_channel();
-    // In a task of its own, as applications have it.
+    // Run in a spawned task, as an application would.
     let working = tokio::spawn(async move {
         let work = |mut transaction: Transaction| {
             let told = tell.send(transaction.server().map(str::to_owned));

@@ -16,9 +16,8 @@ use support::{Host, Kind, Router, wait_for};
 
 use super::router::{leads_to, name, shows};
 
-/// The sequences "active lost" and "master switched": the watcher sees the new `topology`, the group finds the server by name, its
-/// state changes, its listeners hear of it. The same for a server without a group, and beside a listener that blocks and one
-/// that panics.
+/// Listeners receive the state changes for "active lost" and "master switched", with or without a group. A listener
+/// that blocks or panics does not affect the others.
 pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &Hand) {
     let watcher = hand.watcher().await;
     let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
@@ -40,7 +39,7 @@ pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &Hand) {
         }));
     }
     let lost = hand.publish(["NA", "READ"]).await;
-    // Else both may be read as one.
+    // Otherwise the two updates may be coalesced.
     hand.followed(&watcher).await;
     let switched = hand.publish(["READ", "READ_WRITE"]).await;
     let mut expected = vec![
@@ -63,7 +62,7 @@ pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &Hand) {
     drop(release);
 }
 
-/// A caller that waits is given the next primary in the moment in which it is named, not at the end of a pause.
+/// A waiting caller gets the new primary as soon as it is published, without a polling delay.
 pub(crate) async fn a_waiter_is_woken_by_the_change(hand: &Hand) {
     let group = hand.primary().await;
     hand.publish(["NA", "READ"]).await;
@@ -78,7 +77,7 @@ pub(crate) async fn a_waiter_is_woken_by_the_change(hand: &Hand) {
         assert!(said.contains(part), "no '{part}': {said}");
     }
 
-    // Without the change this one waits for its 30 s; it is polled once before the change, so that it does wait.
+    // Poll once to start the wait, which would last 30 s without a wakeup.
     let mut waiting = group.get_connection();
     assert!((&mut waiting).now_or_never().is_none());
     let begun = Instant::now();
@@ -91,7 +90,7 @@ pub(crate) async fn a_waiter_is_woken_by_the_change(hand: &Hand) {
     assert!(matches!(&refused, Error::Mysql { at, .. } if at == "db1"), "not to be tried again: {refused}");
 }
 
-/// Freezes mysqld, and waits until it stands still.
+/// Pauses mysqld and waits until the process has stopped.
 pub(crate) async fn freeze(host: &Host) {
     host.pause(Kind::Mysqld);
     let status = format!("/proc/{}/stat", host.pid(Kind::Mysqld).expect("it runs"));
@@ -102,7 +101,7 @@ pub(crate) async fn freeze(host: &Host) {
     .await;
 }
 
-/// db1 is frozen: a connection to it is being made, and a statement on another one waits. Both end when `topology` names db2.
+/// A connection attempt and a statement both hang on a paused db1. Both are cancelled when `topology` names db2.
 pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(hand: &Hand) {
     let group = hand.primary().await;
     let mut ending = group.get_connection().await.expect("db1 takes writes").ending_when_lost();
@@ -119,9 +118,8 @@ pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile
     hand.publish(["READ_WRITE", "READ"]).await;
 }
 
-/// `topology` still says `READ` of a server that cannot be connected to: the primary is the last resort all the same, also for what a pool keeps,
-/// until the replica is back. One that has refused a password can be connected to. And whoever asks for one server right after the start is not told
-/// that there is none.
+/// Reads, including pooled ones, fall back to the primary while a replica marked `READ` is unreachable. A rejected
+/// password does not make it unreachable. A request right after startup waits for the first `topology`.
 pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Hand) {
     let watcher = ZkWatcher::start(options(&hand.cluster));
     let early = ZkStateDataSource::new(&watcher, "db2", app()).get_connection().await;
@@ -138,7 +136,7 @@ pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Ha
         assert_eq!(connection.expect("db1 is there").server(), Some("db1"));
     }
     assert!(readers.still_gives("db1"), "a pool would keep no connection, and each read log in anew");
-    // A pool's caller hears of it long before the search behind the pool gives up.
+    // The pool reports the cause long before the underlying data source times out.
     let replicas = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default());
     let pool = ConnectionPool::new(replicas, PoolOptions::default().waiting_up_to(Duration::from_millis(200)));
     wait_for("the pool says why there is no connection", LIMIT, async || match pool.get_connection().await {
@@ -148,7 +146,7 @@ pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Ha
     .await;
     hand.cluster.start_mysqld("db2").await;
     hand.publish(["READ_WRITE", "NA"]).await;
-    // Else both may be read as one.
+    // Otherwise the two updates may be coalesced.
     hand.followed(&watcher).await;
     hand.publish(["READ_WRITE", "READ"]).await;
     wait_for("readers leave db1, since db2 is back", LIMIT, async || match readers.still_gives("db1") {
@@ -158,7 +156,8 @@ pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Ha
     .await;
 }
 
-/// db2 accepts and says nothing, as behind a firewall that drops packets. Each of these callers gives up before its attempt does.
+/// db2 accepts connections but never responds, like a host behind a firewall that drops packets. Each caller times out
+/// before its connection attempt does.
 async fn who_gives_up_early_does_not_send_the_next_one_there(hand: &Hand, watcher: &ZkWatcher) {
     let db2 = hand.cluster.host("db2");
     freeze(db2).await;
@@ -172,7 +171,7 @@ async fn who_gives_up_early_does_not_send_the_next_one_there(hand: &Hand, watche
     db2.resume(Kind::Mysqld);
 }
 
-/// An epoch of before, as from a member that lags behind: the one in use stays, until the old one proves to be all there is.
+/// An older epoch may come from a lagging ZooKeeper member, so it is accepted only if it persists.
 pub(crate) async fn an_old_topology_is_not_believed(hand: &Hand) {
     let watcher = hand.watcher().await;
     let db1 = ZkStateDataSource::new(&watcher, "db1", app());
@@ -192,8 +191,8 @@ pub(crate) async fn an_old_topology_is_not_believed(hand: &Hand) {
     assert!(hand.publish(["READ_WRITE", "READ"]).await > epoch);
 }
 
-/// One of a format that this program does not know: the last one stays in use, its age tells so, and so does the error of whoever waits. Who starts
-/// then begins with what was kept.
+/// With an unknown format, the last topology stays in use. Its age and the callers' errors show the problem. A new
+/// watcher can start from the saved copy.
 pub(crate) async fn a_topology_that_cannot_be_read_is_no_news(hand: &Hand) {
     let watcher = hand.watcher().await;
     hand.publish(["NA", "READ"]).await;
@@ -214,16 +213,16 @@ pub(crate) async fn a_topology_that_cannot_be_read_is_no_news(hand: &Hand) {
     hand.followed(&late).await;
 }
 
-/// What a member of the ensemble tells of a session.
+/// A ZooKeeper session's statistics, from the `cons` command.
 #[derive(Debug)]
 pub(crate) struct Requests {
-    /// The kind of the last one.
+    /// The type of the last request.
     last: String,
-    /// The number of the last one that was no ping.
+    /// The id of the last request other than a ping.
     pub(crate) number: String,
-    /// How many have come over its connection, pings too.
+    /// Packets received on the current connection, including pings.
     received: u64,
-    /// When that was made.
+    /// When the connection was established.
     connected: String,
 }
 
@@ -243,7 +242,7 @@ pub(crate) async fn sessions(hand: &Hand) -> Result<BTreeMap<String, Requests>, 
     Ok(all)
 }
 
-/// The one session that has come since `before`, where only pings have followed its last request.
+/// Returns the only session that is not in `before`, provided that its last request was a ping.
 async fn idle_session(hand: &Hand, before: &BTreeMap<String, Requests>) -> Result<Requests, String> {
     let mut new = sessions(hand).await?;
     new.retain(|id, _| !before.contains_key(id));
@@ -253,7 +252,7 @@ async fn idle_session(hand: &Hand, before: &BTreeMap<String, Requests>) -> Resul
     }
 }
 
-/// Changes are told by a watch: while there are none, the one session that has come since `before` sends pings and nothing else.
+/// Asserts that the new session does not poll: it sends only pings while nothing changes.
 async fn nothing_is_asked(hand: &Hand, before: &BTreeMap<String, Requests>) {
     loop {
         let first = wait_for("the session is idle", LIMIT, async || idle_session(hand, before).await).await;
@@ -262,7 +261,7 @@ async fn nothing_is_asked(hand: &Hand, before: &BTreeMap<String, Requests>) {
             now => Err(format!("{now:?} after {first:?}")),
         })
         .await;
-        // A member that stands still for a second is left for another, and over each new connection everything is read.
+        // A one-second ZooKeeper stall causes a reconnect, which rereads everything.
         if later.connected == first.connected {
             assert_eq!(later.number, first.number, "ZooKeeper is asked although nothing has changed");
             return;
@@ -270,8 +269,8 @@ async fn nothing_is_asked(hand: &Hand, before: &BTreeMap<String, Requests>) {
     }
 }
 
-/// db1 refuses a write, in a statement and in a login, while `topology` names it: ZooKeeper is asked again, and what it says counts. Without such a
-/// reason it is not asked.
+/// A read-only error in a statement or at login makes the library reread `topology`, which remains authoritative.
+/// Otherwise it does not poll ZooKeeper.
 pub(crate) async fn a_refused_write_is_a_reason_to_look_again(hand: &Hand) {
     const WRITE: &str = "DELETE FROM t WHERE id = 0";
     let before = wait_for("the ensemble tells of its sessions", LIMIT, async || sessions(hand).await).await;
@@ -300,7 +299,7 @@ pub(crate) async fn a_refused_write_is_a_reason_to_look_again(hand: &Hand) {
     db1.execute(&["SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF"]).await;
 }
 
-/// db1 is about to be switched. It is no replica yet: who came to read there now would be sent off in a moment.
+/// A primary that is about to switch over gets no readers, because they would soon be disconnected.
 async fn readers_stay_with_the_replica(watcher: &ZkWatcher, router: &Router) {
     let status = json!({"ports": {"writes": {"leads_to": []}, "reads": {"leads_to": ["db2"]}}});
     shows(router, "the router leads nobody to db1", &status).await;
@@ -311,8 +310,8 @@ async fn readers_stay_with_the_replica(watcher: &ZkWatcher, router: &Router) {
     }
 }
 
-/// The whole ensemble is gone, just before a planned switch that does not come then: connections are given by the last `topology`, whose age can be
-/// read, and a router that starts then leads by what the one before it has kept.
+/// ZooKeeper fails after a switchover is announced but before it happens. Clients use the last `topology` and can read
+/// its age. A restarted router uses its saved copy.
 pub(crate) async fn without_zookeeper_the_last_topology_stays(hand: &Hand) {
     let watcher = hand.watcher().await;
     let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
@@ -353,7 +352,7 @@ pub(crate) async fn without_zookeeper_the_last_topology_stays(hand: &Hand) {
     .await;
     assert_eq!(group.name(), "live");
 
-    // What was kept names db1, and ZooKeeper answers: nobody is led there, not even at first.
+    // With ZooKeeper available, the router must not use its stale copy, even for the first client.
     drop(router);
     hand.publish(["READ", "READ_WRITE"]).await;
     let router = hand.cluster.start_router(same_folder);
