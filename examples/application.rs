@@ -32,7 +32,7 @@ async fn by_router(router: OptsBuilder) {
     let pool = Pool::new(router);
     for id in (1_u64..).step_by(2) {
         while let Err(why) = VISIT.with((id,)).ignore(&pool).await {
-            eprintln!("by the router: {why}; visit {id} once more");
+            eprintln!("router: {why}; retrying visit {id}");
             sleep(PAUSE).await;
         }
         sleep(PAUSE).await;

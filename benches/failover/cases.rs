@@ -65,8 +65,8 @@ impl fmt::Display for Case {
         out.write_str(match self {
             Self::Mysqld => "mysqld killed",
             Self::Host => "host killed",
-            Self::Leader => "host killed that led the ensemble",
-            Self::Switch => "planned switch",
+            Self::Leader => "ZooKeeper leader's host killed",
+            Self::Switch => "switchover",
             Self::Frozen => "mysqld frozen",
             Self::Agent => "agent killed and kept down",
             Self::Unwatched => "agent and guard killed and kept down",

@@ -19,22 +19,22 @@ pub(crate) fn print_case(case: Case, runs: &[Run]) {
     for (at, name) in ["the client library", "the router"].into_iter().enumerate() {
         row(&format!("the same through {name}"), runs.iter().map(|run| run.applications[at]).collect(), "");
         let longer = runs.iter().map(|run| run.applications[at] - run.gap).collect();
-        row(&format!("so much longer through {name}"), longer, "≤ 50");
+        row(&format!("added by {name}"), longer, "≤ 50");
     }
     for (at, (name, _)) in first.phases.iter().enumerate() {
         row(&name.replace('_', " "), runs.iter().map(|run| run.phases[at].1).collect(), "");
     }
     let refused: u64 = runs.iter().map(|run| run.refused).sum();
-    println!("\nErrors with which a server answered the application with the router: {refused}.");
+    println!("\nServer errors seen through the router: {refused}.");
     let lost: usize = runs.iter().map(|run| run.lost).sum();
     let overlaps = runs.iter().filter(|run| run.overlap).count();
-    println!("Acknowledged writes lost: {lost}. Runs in which two servers took writes at once: {overlaps}.");
+    println!("Acknowledged writes lost: {lost}. Runs with two writable servers: {overlaps}.");
 }
 
 /// Prints the idle resource usage.
 pub(crate) fn print_rest(rest: &Rest) {
     println!(
-        "\n| agent at rest, {:.0} s | resident MB | % of a core | renewals | its guard, resident MB |\n\
+        "\n| idle agent, {:.0} s | resident MB | % of a core | renewals | its guard, resident MB |\n\
          | --- | ---: | ---: | ---: | ---: |",
         rest.length.as_secs_f64()
     );
@@ -46,7 +46,7 @@ pub(crate) fn print_rest(rest: &Rest) {
     }
     let renewals: u64 = rest.agents.iter().map(|agent| agent.renewals).sum();
     println!(
-        "\nTransactions of the ensemble meanwhile: {} for {renewals} renewals. Wanted: ≤ 20 MB, < 1 %, ≤ 1 transaction each; the guard ≤ 5 MB.",
+        "\nZooKeeper transactions: {} for {renewals} renewals. Wanted: ≤ 20 MB, < 1 %, ≤ 1 transaction each; the guard ≤ 5 MB.",
         rest.transactions
     );
 }

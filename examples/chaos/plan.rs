@@ -73,7 +73,7 @@ impl What {
             Self::Stop(kind) => format!("stop {kind:?}").to_lowercase(),
             Self::FreezeWatchers => "freeze agent and guard".into(),
             Self::KillHost => "kill host".into(),
-            Self::KillRoom => "kill room".into(),
+            Self::KillRoom => "kill zone".into(),
             Self::FreezeHost => "freeze host".into(),
             Self::CutHost => "cut host".into(),
             Self::CutZookeeper => "cut zookeeper".into(),

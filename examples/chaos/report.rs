@@ -62,9 +62,13 @@ impl fmt::Display for Figures {
         let ms = |length: Duration| length.as_millis();
         write!(
             out,
-            "{} rounds, {} faults ({}); {} failovers ({} to another server, {} unprovoked: in rounds without a fault that may change a role), {} planned switches ({} more refused or undone), {} pauses; {} sysbench transactions; {} acknowledged writes, \
-             {} lost; {} ms with two writers ({} ms of thawed hosts within their second, {} ms of servers whose agent \
-             and guard were gone at once); {} servers rebuilt for transactions of their own; {} times ZooKeeper stood still and its leader was restarted; {} times one of its members held other data than the others and was emptied; longest healing {:.1} s; {} unhealed",
+            "{} rounds, {} faults ({})\n\
+             {} failovers ({} to another server, {} without a matching fault)\n\
+             {} switchovers ({} more refused or rolled back), {} pauses\n\
+             {} sysbench transactions; {} acknowledged writes, {} lost\n\
+             {} ms with two writers (allowed: {} ms after a host resumed, {} ms without agent and guard)\n\
+             manual repairs: {} clones, {} ZooKeeper leader restarts, {} ZooKeeper servers wiped\n\
+             longest recovery {:.1} s; {} rounds did not recover",
             self.rounds,
             self.faults.values().sum::<u32>(),
             kinds.join(", "),

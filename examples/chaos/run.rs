@@ -245,7 +245,7 @@ impl Run<'_> {
                         self.figures.longest_healing = self.figures.longest_healing.max(took);
                         let seconds = took.as_secs_f64();
                         self.tell(format!(
-                            "  healed {seconds:.1} s after the last fault: {} in epoch {}",
+                            "  recovered {seconds:.1} s after the last fault: {} in epoch {}",
                             now.primary, now.epoch
                         ));
                         return now.primary;
@@ -267,7 +267,7 @@ impl Run<'_> {
             if over.elapsed() > limit {
                 self.figures.unhealed += 1;
                 self.tell(self.figures.to_string());
-                panic!("not healed {limit:?} after the last fault: {seen}");
+                panic!("not recovered {limit:?} after the last fault: {seen}");
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -276,15 +276,12 @@ impl Run<'_> {
     /// Repairs a stalled or inconsistent ensemble. Returns whether a repair was needed.
     async fn mend_ensemble(&mut self, seen: &str) -> bool {
         if let Some(leader) = ensemble::stands_still(self.cluster).await {
-            self.tell(format!("  ZooKeeper stands still: its leader, on {}, is restarted ({seen})", leader.name));
+            self.tell(format!("  ZooKeeper is stalled; restarting its leader on {} ({seen})", leader.name));
             self.figures.stood_still += 1;
             leader.kill(Kind::Zookeeper);
             leader.start(Kind::Zookeeper);
         } else if let Some(member) = ensemble::holds_other_data(self.cluster).await {
-            self.tell(format!(
-                "  ZooKeeper on {} holds other data than the others: it is emptied ({seen})",
-                member.name
-            ));
+            self.tell(format!("  ZooKeeper on {} has diverged; wiping it ({seen})", member.name));
             self.figures.other_data += 1;
             member.empty_zookeeper();
         } else {
@@ -432,7 +429,7 @@ impl Run<'_> {
             // An epoch that never enabled writes has no history.
             if history["cause"].as_str().is_some_and(|cause| !BY_HAND.contains(&cause)) {
                 self.tell(self.figures.to_string());
-                panic!("epoch {epoch} began by itself during a pause: {history}");
+                panic!("epoch {epoch} began automatically during a pause: {history}");
             }
         }
     }
@@ -465,7 +462,7 @@ impl Run<'_> {
 
 async fn executed(host: &Host) -> Result<String, String> {
     let rows = host.try_query::<(String,)>("SELECT @@global.gtid_executed").await?;
-    rows.into_iter().next().map(|row| row.0).ok_or_else(|| format!("{} says nothing of its transactions", host.name))
+    rows.into_iter().next().map(|row| row.0).ok_or_else(|| format!("{} returned no gtid_executed", host.name))
 }
 
 /// Waits up to a second for the server to execute `gtids`.
