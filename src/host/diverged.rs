@@ -172,7 +172,10 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
         Some(mut out) => pour(&mut out, &mut file),
         None => Ok(Some(format!("cannot open the output of {TOOL}"))),
     };
-    let _ = running.kill();
+    // After EOF the tool may still be exiting, and killing it would look like a failure.
+    if !matches!(result, Ok(None)) {
+        let _ = running.kill();
+    }
     let ended = running.wait();
     let said = result?;
     file.sync_all()?;
