@@ -303,13 +303,13 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
                 fault.to_string(),
                 "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password",
             );
-            // A server that returns an error is reachable.
+            // A server that returns an error is reachable, and a missing privilege may be the cause.
             if matches!(fault, Fault::Server { .. }) {
-                None
+                privileges::privileges(config, &mut line, report).await;
             } else {
                 report.unreachable = Some(Exit::MysqlUnreachable);
-                None
             }
+            None
         }
     }
 }

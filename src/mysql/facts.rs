@@ -148,7 +148,7 @@ impl Reader {
             }
             Ok(status) => status,
             // Servers before 8.0.22 lack this statement. They are identified below.
-            Err(Fault::Server { .. }) => Vec::new(),
+            Err(Fault::Server { code: code::PARSE_ERROR, .. }) => Vec::new(),
             Err(fault) => return Err(fault),
         };
         let globals = match connection.row(GLOBALS, limit).await {

@@ -97,6 +97,7 @@ pub enum Fault {
 /// MySQL error numbers (mysqld_error.h).
 pub(crate) mod code {
     pub(crate) const NO_SUCH_DATABASE: u16 = 1049;
+    pub(crate) const PARSE_ERROR: u16 = 1064;
     pub(crate) const NO_SUCH_THREAD: u16 = 1094;
     pub(crate) const NO_SUCH_TABLE: u16 = 1146;
     pub(crate) const UNKNOWN_VARIABLE: u16 = 1193;

@@ -10,12 +10,14 @@ use mysql_ha_agent::core::records::DurabilityMode;
 use mysql_ha_agent::core::view::ServerFacts;
 use mysql_ha_agent::host::process::Mysqld;
 use mysql_ha_agent::mysql::blockers;
-use mysql_ha_agent::mysql::connect::{Connection, Line, Target};
+use mysql_ha_agent::mysql::connect::{Connection, Line, Place, Target};
 use mysql_ha_agent::mysql::control::{Control, Settings};
 use mysql_ha_agent::mysql::facts::{self, Reading};
 use mysql_ha_agent::mysql::fault::Fault;
 use mysql_ha_agent::mysql::probe::{Beat, Prober, Try};
 use support::mysqld::{LONG, Server};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 
 /// The probe timeout when the write is expected to block.
@@ -403,4 +405,32 @@ async fn a_delay_and_filters_of_a_replica_are_read() {
     replica.restart_with(&["--replicate-do-db=app"]).await;
     let set = channel(&replica).await;
     assert_eq!((set.delay, set.filters), (Duration::from_secs(3600), vec!["Replicate_Do_DB: app".to_owned()]));
+}
+
+/// Facts without the channel would produce a vote that omits the transactions in the relay log.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn a_failed_show_replica_status_does_not_hide_the_channel() {
+    // A proxy replaces the statement with a failing one of the same length.
+    const STATUS: &[u8; 19] = b"SHOW REPLICA STATUS";
+    const FAILING: &[u8; 19] = b"KILL QUERY 99999999";
+    let server = primary().await;
+    let path = server.socket().with_extension("proxy");
+    let listener = UnixListener::bind(&path).unwrap();
+    let (mut from_server, mut to_server) = UnixStream::connect(server.socket()).await.unwrap().into_split();
+    tokio::spawn(async move {
+        let (mut from_client, mut to_client) = listener.accept().await.unwrap().0.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok(length @ 1..) = from_client.read(&mut buffer).await {
+            if let Some(at) = buffer[..length].windows(STATUS.len()).position(|bytes| bytes == STATUS) {
+                buffer[at..at + STATUS.len()].copy_from_slice(FAILING);
+            }
+            to_server.write_all(&buffer[..length]).await.unwrap();
+        }
+    });
+
+    let mut connection = session(&Target::new(Place::Socket(path), "agent", "agent-secret"), &[]).await;
+    let reading = facts::Reader::new("mysql_ha").read(&mut connection, "life", LONG).await;
+    assert!(matches!(reading, Err(Fault::Server { code: 1094, .. })), "{reading:?}");
 }
