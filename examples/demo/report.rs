@@ -52,11 +52,11 @@ impl RoleChange<'_> {
         );
         let _ = writeln!(
             text,
-            "  {:<11} {:>9} {:>10}   (ms; \"at\" is counted from {})",
+            "  {:<17} {:>9} {:>10}   (ms; \"at\" is counted from {})",
             "phase", "took", "at", self.from_what
         );
         for row in self.rows() {
-            let _ = writeln!(text, "  {:<11} {:>9.1} {:>10.1}   {}", row.phase, row.took, row.at, row.what);
+            let _ = writeln!(text, "  {:<17} {:>9.1} {:>10.1}   {}", row.phase, row.took, row.at, row.what);
         }
         let _ = writeln!(text, "\n  client's write gap          {:.0} ms", millis(self.gap.length()));
         let _ = writeln!(text, "  acknowledged writes lost    {} of {}", self.lost, self.acknowledged);
@@ -68,22 +68,17 @@ impl RoleChange<'_> {
         let (from, to) = (record["from"].as_str().unwrap_or("?"), record["to"].as_str().unwrap_or("?"));
         let planned = record["cause"] == "switchover";
         let phase = |name: &str| record["phases"][name].as_f64().unwrap_or(0.0);
-        let total: f64 = PHASES.iter().map(|name| phase(name)).sum();
+        let total: f64 = PHASES.iter().map(|(name, _)| phase(name)).sum();
         // `at` is the end of the last phase; the first one begins when the winner's agent notices.
         let noticed = self.at_of_record() - total;
         let (first, what) = match planned {
-            true => ("released", format!("{from} is read-only and released its lease to {to}")),
-            false => ("noticed", format!("{to} detected the failure of {from}")),
+            true => ("lease release", format!("{from} is read-only and released its lease to {to}")),
+            false => ("detection", format!("{to} detected the failure of {from}")),
         };
         let mut rows = vec![Row { phase: first, took: noticed, at: noticed, what }];
-        for name in PHASES {
+        for (name, label) in PHASES {
             let (took, at) = (phase(name), rows[rows.len() - 1].at + phase(name));
-            rows.push(Row {
-                phase: if name == "caught_up" { "caught up" } else { name },
-                took,
-                at,
-                what: explain(name, planned, to),
-            });
+            rows.push(Row { phase: label, took, at, what: explain(name, planned, to) });
         }
         // Use the end of the client's longest gap, not the new primary's first commit.
         let gap_over = millis(self.gap.to.saturating_duration_since(self.begin.instant));
@@ -113,8 +108,15 @@ struct Row {
     what: String,
 }
 
-/// The phases of a record, in their order in time.
-const PHASES: [&str; 6] = ["raced", "caught_up", "claimed", "waited", "promoted", "published"];
+/// The JSON key and the label of each phase, in chronological order.
+const PHASES: [(&str, &str); 6] = [
+    ("raced", "election"),
+    ("caught_up", "catch-up"),
+    ("claimed", "lease acquisition"),
+    ("waited", "lease wait"),
+    ("promoted", "promotion"),
+    ("published", "publication"),
+];
 
 fn explain(phase: &str, planned: bool, to: &str) -> String {
     match phase {

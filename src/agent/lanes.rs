@@ -21,7 +21,7 @@ use crate::host::presence::StopNote;
 use crate::mysql::control::{ControlError, Done};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::viewer::Viewer;
-use crate::zookeeper::writer::{Outcome, Writer};
+use crate::zookeeper::writer::{Outcome, Refusal, Writer};
 
 /// Maximum attempts to write an incident or history record.
 const NOTE_TRIES: u32 = 5;
@@ -92,10 +92,11 @@ impl ZookeeperLane {
             }
             Outcome::Rejected { path, why, .. } => {
                 // Another writer was first. The next step sees its change.
-                info!(
-                    event = "rejected", ?purpose, ?path, %why,
-                    "ZooKeeper rejected a write; refreshing the cluster state"
-                );
+                let text = "ZooKeeper rejected a write; refreshing the cluster state";
+                match why {
+                    Refusal::BadVersion => debug!(event = "rejected", ?purpose, ?path, %why, "{text}"),
+                    _ => info!(event = "rejected", ?purpose, ?path, %why, "{text}"),
+                }
                 let _ = self.viewer.refresh_all().await;
                 let refused = self.refused.fetch_add(1, Ordering::Relaxed).saturating_add(1);
                 if refused.is_multiple_of(DOUBTED_AFTER) {

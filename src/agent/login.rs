@@ -29,7 +29,7 @@ pub async fn watch_login(server: ServerCell, target: Target, replication: Option
         if server.look(|server| server.login_refused != refused) {
             match &refused {
                 Some(why) => {
-                    warn!(event = "login_refused", %why, "MySQL rejects new logins; existing connections still work")
+                    warn!(event = "login_refused", %why, "MySQL rejects new logins")
                 }
                 None => info!(event = "login_accepted", "MySQL accepts logins again"),
             }

@@ -78,7 +78,17 @@ impl Rejoins {
             Err(why) => return tracing::debug!(%why, "cannot read the rejoin request"),
         };
         if self.shared.server.look(|server| server.rejoin != wish) {
-            info!(event = "rejoin", ?wish, "the rejoin request changed");
+            match &wish {
+                Some(wish) => info!(
+                    event = "rejoin",
+                    operation = wish.operation.as_str(),
+                    clone = wish.clone,
+                    data_complete = wish.data_complete,
+                    from = wish.from.as_deref(),
+                    "a rejoin request is pending"
+                ),
+                None => info!(event = "rejoin", "the rejoin request has ended"),
+            }
             self.shared.server.change(|server| {
                 // Do not wait for the request to end. That needs a primary, whose election may need this vote.
                 if wish.as_ref().is_some_and(|wish| wish.data_complete)

@@ -384,7 +384,11 @@ impl Start {
         };
         let listen = http::start(&config, &shared, sight, renewals.guard.clone(), &viewer, &writer);
         if let Err(error) = crate::host::memory::lock() {
-            warn!(event = "memory", %error, "cannot protect the agent from swapping; hint: set LimitMEMLOCK=infinity");
+            warn!(
+                event = "memory", %error,
+                "cannot protect the agent from swapping; \
+                 hint: set LimitMEMLOCK=infinity; in a container, also raise its memlock limit"
+            );
         }
         tokio::spawn(renewals.run());
         if config.failover.mode != Mode::Observe {
@@ -619,9 +623,13 @@ async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force
     let mut reloads = reloads(path);
     while let Some(next) = reloads.recv().await {
         let changes = config.reload_differences(&next);
-        info!(event = "reloaded", applied = ?changes.applied, "configuration reloaded");
+        info!(event = "reloaded", applied = changes.applied.join(","), "configuration reloaded");
         if !changes.needs_restart.is_empty() {
-            warn!(event = "needs_restart", keys = ?changes.needs_restart, "some changed keys require a restart");
+            warn!(
+                event = "needs_restart",
+                keys = changes.needs_restart.join(","),
+                "some changed keys require a restart"
+            );
         }
         config = config.reloaded(&next);
         // Hooks first: a promotion that requests `pre_promote` must find its command.

@@ -143,11 +143,12 @@ impl ServerCell {
             }
             // Persist immediately, so that a restarted agent does not mistake this incarnation for the previous one.
             if server.holdings.losses() != before.holdings.losses() {
-                warn!(
-                    event = "data_replaced",
-                    "the server has lost transactions (clone, restore or reset?); its vote does not count until it \
-                     catches up with the primary"
-                );
+                let effect = "its vote does not count until it catches up with the primary";
+                if server.copy.is_some() {
+                    tracing::info!(event = "data_replaced", "a clone is replacing the server's data; {effect}");
+                } else {
+                    warn!(event = "data_replaced", "the server has lost transactions (restore or reset?); {effect}");
+                }
                 if let Some(notes) = &self.notes {
                     notes.holdings.set(server.holdings.text().as_deref());
                 }

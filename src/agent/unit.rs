@@ -89,7 +89,11 @@ impl Units {
             |end: &OwnEnd| last.as_ref().is_none_or(|last| *last == end.life) && stopped.as_ref() != Some(&end.life);
         let end = known.clone().or(guards).filter(holds);
         if end != known {
-            info!(event = "own_end", ?end, "updated the record of which mysqld process a fence or clone stopped");
+            tracing::debug!(
+                event = "own_end",
+                ?end,
+                "updated the record of which mysqld process a fence or clone stopped"
+            );
             self.shared.server.change(|server| {
                 if server.own_end == known {
                     server.own_end.clone_from(&end);

@@ -372,6 +372,9 @@ impl Watcher {
                     event = "unreachable", %why,
                     "the server rejects the agent's connections"
                 ),
+                Health::Failed { why, .. } if self.shared.server.look(|server| server.copy.is_some()) => {
+                    info!(event = "failed", %why, "the server is down during a clone");
+                }
                 Health::Failed { why, .. } => warn!(event = "failed", %why, "the server has failed"),
             }
         }

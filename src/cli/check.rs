@@ -129,7 +129,8 @@ impl Report {
                 let mut parts = finding.found.split("; hint: ");
                 let problem = parts.next().unwrap_or_default();
                 text.push_str(&format!("{label}  {:<22}  {problem}\n", finding.rule));
-                for hint in parts.chain([finding.mend.as_str()]).filter(|hint| !hint.is_empty()) {
+                let first = parts.next().unwrap_or(&finding.mend);
+                for hint in std::iter::once(first).chain(parts).filter(|hint| !hint.is_empty()) {
                     text.push_str(&format!("      hint: {hint}\n"));
                 }
             }
@@ -437,9 +438,12 @@ fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
             length.as_secs_f64()
         ),
         None => format!(
-            "failsafe is unavailable: heartbeat.interval + 2 × heartbeat.timeout + fencing.budget does not fit in \
-             {:.2} s",
-            granted.as_secs_f64()
+            "failsafe is unavailable: heartbeat.interval + 2 × heartbeat.timeout + fencing.budget is {:.2} s, \
+             but must be below {:.2} s (98 % of the session timeout)",
+            config.heartbeat.interval.as_secs_f64()
+                + 2.0 * config.heartbeat.timeout.as_secs_f64()
+                + config.fencing.budget.as_secs_f64(),
+            granted.as_secs_f64() * 0.98
         ),
     };
     let mend = "lower heartbeat.interval or heartbeat.timeout to stay writable in a ZooKeeper outage";
@@ -459,7 +463,6 @@ mod tests {
         insta::assert_snapshot!(report.text(false), @r"
         FAIL  mysql-tls-files         cannot read ca.pem
               hint: check mysql.tls.ca_file
-              hint: fix the file
         WARN  guard                   the guard is not running
               hint: systemctl enable --now mysql-ha-guard
         1 failed, 1 warning, 1 passed

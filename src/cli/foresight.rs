@@ -58,9 +58,11 @@ impl Gap {
 
     fn in_words(&self) -> String {
         let kind = if self.planned { "switchover" } else { "failover" };
-        let plural = if self.changes == 1 { "" } else { "s" };
+        if self.changes == 1 {
+            return format!("{:.0} ms (based on the last {kind})", self.median_ms);
+        }
         format!(
-            "{:.0} ms (median of the last {} {kind}{plural}, maximum {:.0} ms)",
+            "{:.0} ms (median of the last {} {kind}s, maximum {:.0} ms)",
             self.median_ms, self.changes, self.longest_ms
         )
     }
@@ -99,7 +101,10 @@ impl Foresight {
         }
         lines.push(format!("expected downtime: {}", self.gap_in_words(from)));
         let verdict = if self.failover.ready { "ready" } else { "NOT READY" };
-        lines.push(format!("failover if {from} fails now: {verdict}: {}", self.failover.text));
+        // Sessions are queried only on a healthy primary.
+        let has_primary = self.held_up_by.is_some() || self.not_asked.is_some();
+        let label = if has_primary { format!("failover if {from} fails now") } else { "automatic failover".to_owned() };
+        lines.push(format!("{label}: {verdict}: {}", self.failover.text));
         lines.join("\n") + "\n"
     }
 
@@ -153,7 +158,7 @@ mod tests {
         let planned = Gap::of(&history, true).unwrap();
         assert_eq!(planned.in_words(), "52 ms (median of the last 3 switchovers, maximum 93 ms)");
         let failover = Gap::of(&history, false).unwrap();
-        assert_eq!(failover.in_words(), "148 ms (median of the last 1 failover, maximum 148 ms)");
+        assert_eq!(failover.in_words(), "148 ms (based on the last failover)");
         assert_eq!(Gap::of(&[], true), None);
     }
 
@@ -177,6 +182,8 @@ mod tests {
         foresight.held_up_by = None;
         foresight.not_asked = Some("no route".into());
         assert!(foresight.text(Some("db1")).contains("blocking sessions on db1: no route"));
+        foresight.not_asked = None;
+        assert!(foresight.text(Some("db1")).contains("\nautomatic failover: ready"));
     }
 
     #[test]
@@ -188,7 +195,7 @@ mod tests {
             let said = Foresight { held_up_by: None, not_asked: None, lease_left_ms, expected_gap, failover };
             said.text(Some("db1")).lines().next().unwrap().to_owned()
         };
-        let then = "148 ms (median of the last 1 failover, maximum 148 ms)";
+        let then = "148 ms (based on the last failover)";
         assert_eq!(
             gap(Some(7_400)),
             format!("expected downtime: up to 8 s until the lease of db1 expires (agent unresponsive), plus {then}")

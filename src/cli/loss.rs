@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::promote::{Candidate, Plan};
+use super::side_effects::Warning;
 use crate::core::case::Case;
 use crate::core::changes;
 use crate::core::consent;
@@ -79,8 +80,18 @@ pub(super) fn plan(mut plan: Plan, case: &Case<'_>, topology: &Topology, wanted:
     }
     if plan.forced {
         plan.second_writer = second_writer(case, old.as_deref());
+        plan.warnings.extend(no_replica_left(topology.durability.mode, &voters(case, topology), plan.to.as_deref()));
     }
     plan
+}
+
+/// Warns if no other server is available to acknowledge the commits of `target`.
+fn no_replica_left(mode: DurabilityMode, voters: &[&AgentRecord], target: Option<&str>) -> Option<Warning> {
+    let target = target.filter(|_| mode == DurabilityMode::Lossless)?;
+    voters.iter().all(|agent| agent.name == target).then(|| Warning {
+        problem: format!("no replica is left: writes on {target} hang until one connects or durability degrades"),
+        hint: "restore a replica; degrading takes degrade.check_period × degrade.allow_times, if enabled",
+    })
 }
 
 /// Returns the agents that can vote. Ineligible members count, because they may have acknowledged writes.
@@ -144,8 +155,8 @@ fn would_be_lost(case: &Case<'_>, topology: &Topology, voters: &[&AgentRecord]) 
         .filter_map(|agent| agent.server.as_ref())
         .fold(GtidSet::new(), |all, server| all.union(&server.received()));
     let lost = changes::acknowledged(topology, case).subtract(&here);
-    let known = if lost.is_empty() { "no known transactions".to_owned() } else { lost.to_string() };
-    format!("{known}, plus any commits since the last lease renewal that only unavailable servers have")
+    let known = if lost.is_empty() { String::new() } else { format!("{lost} and ") };
+    format!("{known}any commits since the last lease renewal that only unavailable servers have")
 }
 
 fn best(fit: &[&AgentRecord]) -> Option<String> {
@@ -198,6 +209,16 @@ mod tests {
     fn left(ensemble: &Ensemble, second: u32) -> Option<u64> {
         let ages = Ages { now: at(second), between: clock::between, lives_within: Duration::from_secs(4) };
         silent_lease(ensemble, &ages).map(|left| left.as_secs())
+    }
+
+    #[test]
+    fn warns_when_no_replica_is_left_in_lossless_mode() {
+        let ensemble = silent_since_10();
+        let warns = |mode, target| no_replica_left(mode, &[&ensemble.agents["db1"].record], target).is_some();
+        assert!(warns(DurabilityMode::Lossless, Some("db1")));
+        assert!(!warns(DurabilityMode::Lossless, Some("db2")));
+        assert!(!warns(DurabilityMode::Lossless, None));
+        assert!(!warns(DurabilityMode::Async, Some("db1")));
     }
 
     #[test]

@@ -303,7 +303,7 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
     // A handover runs unattended while the host shuts down, and must not wait for other members.
     if !handover {
         let target = plan.to.as_deref().or(args.name.as_deref());
-        plan.warnings = side_effects::inspect(config, &tree.now(), target).await;
+        plan.warnings.extend(side_effects::inspect(config, &tree.now(), target).await);
     }
     if args.dry_run {
         plan.foresight = Some(promote::foresee(config, &own, &tree, &plan).await);

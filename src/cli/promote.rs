@@ -153,9 +153,13 @@ impl Plan {
     pub fn text(&self) -> String {
         let mut text = match (&self.refused, &self.from, &self.to) {
             (Some(why), _, _) => format!("refused: {why}\n"),
+            // Only a dry run has `foresight`.
+            (None, Some(from), Some(to)) if self.forced && self.foresight.is_none() => {
+                format!("forcing a failover from {from} to {to}, which loses {}\n", self.would_be_lost)
+            }
             (None, Some(from), Some(to)) => {
                 let verb = if self.after_loss { "fail over" } else { "switch over" };
-                format!("would {verb} from {from} to {to}; would lose: {}\n", self.would_be_lost)
+                format!("would {verb} from {from} to {to}; would lose {}\n", self.would_be_lost)
             }
             _ => String::new(),
         };
@@ -167,11 +171,14 @@ impl Plan {
         }
         for candidate in &self.candidates {
             let verdict = match (candidate.fit, candidate.soon) {
+                // The election itself may be what is refused.
+                (true, _) if self.after_loss && self.refused.is_some() => "is a candidate",
                 (true, _) => "can be promoted",
                 (false, true) => "can be promoted soon",
                 (false, false) => "cannot be promoted",
             };
-            text.push_str(&format!("  {:<16} {verdict}: {}\n", candidate.name, candidate.why));
+            let why = candidate.why.strip_prefix(&format!("{} {verdict}: ", candidate.name)).unwrap_or(&candidate.why);
+            text.push_str(&format!("  {:<16} {verdict}: {why}\n", candidate.name));
         }
         text.extend(self.warnings.iter().map(Warning::to_string));
         if let Some(foresight) = &self.foresight {
@@ -540,6 +547,27 @@ mod tests {
         assert_eq!((left(&ensemble, 2), left(&ensemble, 9)), (Some(5), Some(0)));
         ensemble.switchover = request("undone");
         assert_eq!(left(&ensemble, 2), None);
+    }
+
+    #[test]
+    fn text_distinguishes_a_forced_failover_from_a_refused_one() {
+        let mut plan = Plan {
+            from: Some("db1".into()),
+            to: Some("db3".into()),
+            refused: None,
+            held_up: None,
+            candidates: vec![Candidate { name: "db3".into(), fit: true, soon: false, why: String::new() }],
+            would_be_lost: "nothing".into(),
+            after_loss: true,
+            forced: true,
+            allow_newer: false,
+            foresight: None,
+            second_writer: None,
+            warnings: Vec::new(),
+        };
+        assert!(plan.text().starts_with("forcing a failover") && plan.text().contains("can be promoted"));
+        plan.refused = Some("too few votes".into());
+        assert!(plan.text().starts_with("refused") && plan.text().contains("is a candidate"));
     }
 
     #[test]

@@ -102,8 +102,8 @@ fn may_go<'a>(
         Ok(users) if !counts => return Ok(Some(users)),
         Ok(_) => format!(
             "{name} is still in the sync set; \
-             hint: wait for its eviction, which needs its ZooKeeper session to expire and enough other \
-             semi-sync replicas"
+             hint: eviction needs enough other replicas that acknowledge writes, so add one if none is left; \
+             then try again once the ZooKeeper session of {name} has expired"
         ),
         Err(why) => format!(
             "{name} is in the sync set and cannot be evicted: {why}; \

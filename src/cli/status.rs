@@ -7,7 +7,7 @@ use comfy_table::{Table, presets};
 use super::exit::Exit;
 use super::wrap::{INDENT, WIDTH, wrap};
 use crate::core::reason::Reason;
-use crate::core::records::{HistoryRecord, MemberState};
+use crate::core::records::{HistoryRecord, MemberState, Phases};
 use crate::core::status::{MemberStatus, Status};
 use crate::host::hint;
 
@@ -202,13 +202,15 @@ pub fn history_text(records: &[HistoryRecord]) -> String {
 }
 
 fn history_entry(record: &HistoryRecord) -> String {
-    let from = record.from.as_deref().unwrap_or("none");
-    let phases = record.phases.in_order().map(|(name, ms)| format!("{name} {ms:.1}")).join(", ");
+    let from = record.from.as_ref().filter(|from| **from != record.to);
+    let from = from.map(|from| format!("{from} -> ")).unwrap_or_default();
+    let Phases { raced, caught_up, claimed, waited, promoted, published } = &record.phases;
     let downtime = record.writes_stopped_ms.map(|ms| format!("   write downtime: ≤ {ms:.0} ms")).unwrap_or_default();
-    let lost = if record.lost.is_empty() { "none".to_owned() } else { record.lost.to_string() };
+    let lost = if record.lost.is_empty() { "none known".to_owned() } else { record.lost.to_string() };
     let mut lines = vec![
-        format!("epoch {}   {}   {}   {from} -> {}", record.epoch, record.at.0, record.cause, record.to),
-        format!("phases (ms): {phases}"),
+        format!("epoch {}   {}   {}   {from}{}", record.epoch, record.at.0, record.cause, record.to),
+        format!("phases (ms): election {raced:.1}, catch-up {caught_up:.1}, lease acquisition {claimed:.1},"),
+        format!("lease wait {waited:.1}, promotion {promoted:.1}, publication {published:.1}"),
         format!("total: {:.1} ms{downtime}   lost transactions: {lost}", record.phases.total()),
     ];
     lines.extend(record.asked_by.as_ref().map(|user| format!("requested by: {user}")));
@@ -291,14 +293,17 @@ mod tests {
         let whole = history_text(std::slice::from_ref(&record));
         insta::assert_snapshot!(whole, @r"
         epoch 2   2026-11-30T10:00:10.000Z   switchover   db1 -> db2
-           phases (ms): raced 8.0, caught_up 1.0, claimed 2.0, waited 0.0, promoted 3.0, published 2.5
-           total: 16.5 ms   write downtime: ≤ 412 ms   lost transactions: none
+           phases (ms): election 8.0, catch-up 1.0, lease acquisition 2.0,
+           lease wait 0.0, promotion 3.0, publication 2.5
+           total: 16.5 ms   write downtime: ≤ 412 ms   lost transactions: none known
            requested by: ann on db3
         ");
         // Older agents do not write these fields.
         (record.writes_stopped_ms, record.asked_by) = (None, None);
         let expected = whole.replace("   requested by: ann on db3\n", "").replace("   write downtime: ≤ 412 ms", "");
-        assert_eq!(history_text(&[record]), expected);
+        assert_eq!(history_text(std::slice::from_ref(&record)), expected);
+        record.from = Some(record.to.clone());
+        assert_eq!(history_text(&[record]), expected.replace("db1 -> ", ""));
     }
 
     /// db2 is the primary, and db1 replicates from it.

@@ -9,6 +9,8 @@ pub(super) const INDENT: &str = "   ";
 /// Words that start an unquoted command, which extends to the next comma or semicolon.
 const COMMANDS: [&str; 9] =
     ["mysql-ha-agent", "systemctl", "journalctl", "ALTER", "CHANGE", "GRANT", "SET", "START", "STOP"];
+/// Units that stay on the same line as their number.
+const UNITS: [&str; 7] = ["ms", "s", "min", "h", "MB", "GB", "%"];
 
 /// Returns the lines of a message. Hints start a new line, and every line after the first is indented.
 pub(super) fn wrap(message: &str) -> Vec<String> {
@@ -22,7 +24,8 @@ pub(super) fn wrap(message: &str) -> Vec<String> {
         while !rest.is_empty() {
             // Outside a hint, a very long quotation is data, such as a failed query.
             let command = command_length(rest).filter(|length| is_hint || INDENT.len() + length < WIDTH).unwrap_or(0);
-            let end = rest[command..].find([' ', ',']).map_or(rest.len(), |at| command + at + 1);
+            let whole = quantity_length(rest).unwrap_or(command);
+            let end = rest[whole..].find([' ', ',']).map_or(rest.len(), |at| whole + at + 1);
             let (piece, tail) = rest.split_at(end);
             let needed = piece.trim_end().chars().count();
             if needed > 0 && line.chars().count() + needed > WIDTH && !line.trim().is_empty() {
@@ -35,6 +38,14 @@ pub(super) fn wrap(message: &str) -> Vec<String> {
         lines.push(line.trim_end().to_owned());
     }
     lines
+}
+
+/// Returns the length in bytes of the number and unit that `text` starts with.
+fn quantity_length(text: &str) -> Option<usize> {
+    let (number, after) = text.split_once(' ')?;
+    let unit = after.split([' ', ',', ';', ':', ')']).next()?;
+    let is_number = number.trim_start_matches('(').parse::<f64>().is_ok();
+    (is_number && UNITS.contains(&unit)).then_some(number.len() + 1 + unit.len())
 }
 
 /// Returns the length in bytes of the command or quotation that `text` starts with.
@@ -51,6 +62,14 @@ fn command_length(text: &str) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_number_stays_with_its_unit() {
+        for offset in 0..WIDTH {
+            let text = wrap(&format!("{} every 1 s (2.5 ms)", "x".repeat(offset))).join("\n");
+            assert!(text.contains("1 s") && text.contains("(2.5 ms)"), "{text}");
+        }
+    }
 
     #[test]
     fn gtids_and_commands_stay_whole_at_any_offset() {

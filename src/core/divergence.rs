@@ -82,7 +82,7 @@ pub fn judge(
     assert!(extra.contains(&unacknowledged), "the unacknowledged set includes non-errant transactions");
     let why = match unacknowledged == *extra {
         true => String::new(),
-        false => why.unwrap_or("they are not at the end of the last binlog before a mysqld restart").to_owned(),
+        false => why.unwrap_or("no sign of a crash during commit").to_owned(),
     };
     Verdict { unacknowledged, why }
 }
@@ -180,7 +180,8 @@ impl Examined {
             Some(path) => format!("a copy is saved in {path}"),
             None => "no copy was saved".to_owned(),
         };
-        let fault = self.fault.as_ref().map(|fault| format!(": {fault}")).unwrap_or_default();
+        let separator = if self.copy.is_some() { " but" } else { ":" };
+        let fault = self.fault.as_ref().map(|fault| format!("{separator} {fault}")).unwrap_or_default();
         format!("{class}; {copy}{fault}")
     }
 }
@@ -236,7 +237,7 @@ mod tests {
         assert_eq!(verdict, Verdict { unacknowledged: set("me:8-9"), why: String::new() });
         let more = judge(&set("me:7-9,other:4"), ME, Some(&topology()), &[former()], &[trace()]);
         assert_eq!(more.unacknowledged, set("me:8-9"));
-        assert!(more.why.contains("not at the end"), "{}", more.why);
+        assert!(more.why.contains("no sign of a crash"), "{}", more.why);
     }
 
     #[test]
@@ -253,7 +254,7 @@ mod tests {
             (|topology, _, _| topology.kept_since = None, "a later promotion"),
             (|topology, _, _| topology.kept_since = Some(8), "a later promotion"),
             (|topology, _, _| topology.forced = Some(8), "a later promotion"),
-            (|_, _, trace| trace.suffix = set("me:8-9,other:4"), "not at the end"),
+            (|_, _, trace| trace.suffix = set("me:8-9,other:4"), "no sign of a crash"),
         ];
         for (change, part) in cases {
             let (mut topology, mut former, mut trace) = (topology(), former(), trace());

@@ -60,6 +60,17 @@ pub enum Answer {
     Silent(String),
 }
 
+impl std::fmt::Display for Answer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::ReadOnly { uuid } => write!(f, "read-only ({uuid})"),
+            Self::Writable { uuid } => write!(f, "writable ({uuid})"),
+            Self::Down => f.write_str("down"),
+            Self::Silent(why) => f.write_str(why),
+        }
+    }
+}
+
 /// The inputs of one step.
 #[derive(Debug, Clone)]
 pub struct Sight {
@@ -214,7 +225,11 @@ pub fn step(memory: &mut Memory, sight: &Sight, now: Moment) -> Verdict {
         // Another server is using the socket. Keep querying, because the managed one may return.
         (Marker::Of(ours), Some(uuid)) if ours != uuid => {
             let action = if sight.answer.is_some() { Action::Rest(None) } else { Action::Ask };
-            return verdict("G5", "server_uuid does not match the managed server: fencing is disabled", action);
+            return verdict(
+                "G5",
+                "server_uuid has changed (normal after a clone): fencing is disabled until the server rejoins",
+                action,
+            );
         }
         _ => {}
     }

@@ -332,9 +332,11 @@ fn only_copy(case: &Case<'_>) -> Option<String> {
         return Some("the binlog scan for the errant transactions has not finished".to_owned());
     };
     (!examined.can_be_spared()).then(|| {
-        "the errant transactions may have been acknowledged and no complete copy was saved; \
-         hint: run 'rejoin --clone' on this host to discard them"
-            .to_owned()
+        format!(
+            "the errant transactions may have been acknowledged and no complete copy was saved; \
+             hint: run 'rejoin --clone' on {} to discard them",
+            case.me()
+        )
     })
 }
 

@@ -13,6 +13,7 @@ use super::reason::Reason;
 use super::records::{AgentRecord, DurabilityMode, HistoryRecord, Lease, MemberState, Mode, Progress, Role, Topology};
 use super::rows::shut_out;
 use super::rows::switchover::unfit_to_lead;
+use super::rows::with_hint;
 use super::time::Wall;
 use super::unmanaged;
 use super::view::{Ensemble, Node};
@@ -220,7 +221,8 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
         }
         Node::Here(topology) if topology.record.durability.degraded => problems.push(
             "durability is degraded: commits do not wait for replicas, and automatic failover is disabled; hint: \
-             restore the replicas; semi-sync resumes after degrade.check_period × degrade.allow_times"
+             semi-sync resumes once enough replicas have been healthy for degrade.check_period × \
+             degrade.allow_times (20 s by default)"
                 .to_owned(),
         ),
         Node::Here(_) => {}
@@ -234,7 +236,8 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
         match (&member.agent, member.state) {
             (None, _) => {
                 let more = kept_out.get(&member.name).map(|text| format!("; {text}")).unwrap_or_default();
-                problems.push(format!("{}: the agent is not running{more}", member.name));
+                let hint = format!("run 'systemctl start mysql-ha-agent' on {}", member.name);
+                problems.push(with_hint(&format!("{}: the agent is not running{more}", member.name), &hint));
             }
             (Some(agent), _)
                 if matches!(

@@ -221,7 +221,7 @@ impl Guard {
             warn!(
                 event = "memory", %error,
                 "cannot lock the guard's memory; fencing may be slow under memory pressure; \
-                 hint: set LimitMEMLOCK=infinity"
+                 hint: set LimitMEMLOCK=infinity; in a container, also raise its memlock limit"
             );
         }
     }
@@ -260,8 +260,8 @@ impl Guard {
             let open = self.fence.keep_open(limit).await.is_ok();
             if open && rehearses && self.fence.rehearse(limit).await.is_ok() {
                 // Also preload the rest of the fencing path: a background read and a log line.
-                let marker = self.files.marker().await;
-                info!(event = "rehearsed", ?marker, "preloaded the fencing code");
+                let _ = self.files.marker().await;
+                info!(event = "rehearsed", "preloaded the fencing code");
                 self.footprint = Footprint::Rehearsed;
             }
         }
@@ -346,7 +346,7 @@ impl Guard {
                 rung,
                 ms,
                 ?fenced,
-                ?answer,
+                answer = answer.map(tracing::field::display),
                 trouble,
                 "the guard fenced the server: {}",
                 verdict.says
@@ -378,9 +378,10 @@ impl Guard {
             return;
         }
         self.notifier.status(verdict.says);
+        let answer = answer.map(tracing::field::display);
         match verdict.row {
-            "G5" | "G8" | "G9" => warn!(event = "guard", row = verdict.row, ?answer, "{}", verdict.says),
-            _ => info!(event = "guard", row = verdict.row, ?answer, "{}", verdict.says),
+            "G5" | "G8" | "G9" => warn!(event = "guard", row = verdict.row, answer, "{}", verdict.says),
+            _ => info!(event = "guard", row = verdict.row, answer, "{}", verdict.says),
         }
     }
 

@@ -188,7 +188,7 @@ async fn start_clone(
             Err(fault) if fault.code() == Some(TO_BE_STARTED) => {
                 tracing::warn!(
                     event = "copied",
-                    "clone complete, but mysqld cannot restart itself; hint: start mysqld after it exits"
+                    "clone complete, but mysqld cannot restart itself; hint: start mysqld if it stays down"
                 );
                 copied.send_modify(|count| *count += 1);
             }

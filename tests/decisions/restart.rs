@@ -140,6 +140,15 @@ fn a_primary_that_keeps_its_role_is_started() {
     assert!(!manual(None).0, "stopped by hand, or failed by itself");
 }
 
+#[test]
+fn clone_hint_says_whether_the_agent_may_start_mysqld() {
+    let exited = || down(replica().with(copying), Hand::Copy).with(|w| w.view.server.own_end = None);
+    let detail = exited().step().outcome.detail;
+    assert!(detail.ends_with("start mysqld on db2 only if it stays down"), "{detail}");
+    let detail = exited().with(|w| w.view.own.service_unit = None).step().outcome.detail;
+    assert!(detail.ends_with("the agent will not start it"), "{detail}");
+}
+
 /// If the agent will not start mysqld, `status` must say who should.
 #[test]
 fn who_starts_it_is_said_in_each_role() {

@@ -1321,3 +1321,22 @@ fn followers(case: Add<'_>) {
         }),
     );
 }
+
+#[test]
+fn refused_login_is_reported_before_adoption() {
+    let mut world = unadopted("db2");
+    world.view.server.facts = None;
+    world.view.server.health = Health::Unreachable { why: "access denied".into() };
+    let decision = world.step();
+    assert!(decision.row == "A1" && decision.outcome.detail.contains("access denied"), "{}", decision.outcome.detail);
+}
+
+#[test]
+fn errant_replica_reports_its_stopped_applier() {
+    let mut world = replica();
+    world.view.server.errant = gtids(2);
+    let channel = world.view.server.facts.as_mut().unwrap().0.channel.as_mut().unwrap();
+    (channel.sql_running, channel.sql_errno) = (false, 1062);
+    let decision = world.step();
+    assert!(decision.row == "F4" && decision.outcome.detail.contains("error 1062"), "{}", decision.outcome.detail);
+}

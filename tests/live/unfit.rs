@@ -16,7 +16,8 @@ async fn nobody_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
                 return Err(format!("{name}: {}\n{}", status["not_promoted"], plan.stdout));
             }
         }
-        let nobody = plan.code == 5 && !plan.stdout.contains(" can be promoted: ");
+        let nobody =
+            plan.code == 5 && !plan.stdout.contains(" can be promoted: ") && !plan.stdout.contains(" is a candidate: ");
         if nobody { Ok(()) } else { Err(format!("{plan:?}")) }
     })
     .await;

@@ -170,18 +170,30 @@ pub(super) fn replicates(report: &mut Report, facts: &ServerFacts) {
     // A writable server's channel is a leftover that the agent removes. Do not advise starting it.
     let Some(channel) = facts.channel.as_ref().filter(|_| !facts.writable()) else { return };
     let running = channel.sql_running && channel.io == IoThread::Yes;
-    let found = format!(
-        "the source is {}{}",
-        channel.source,
-        if running { "" } else { ", but the IO thread or applier is not running" }
-    );
-    report.must("replication", running, found, "fix any error in SHOW REPLICA STATUS, then run START REPLICA");
+    let io_state = if channel.io == IoThread::Connecting { "is connecting" } else { "is not running" };
+    let io = thread_problem(channel.io == IoThread::Yes, &format!("the IO thread {io_state}"), &channel.io_error);
+    let applier = thread_problem(channel.sql_running, "the applier is not running", &channel.sql_error);
+    let found = format!("the source is {}{io}{applier}", channel.source);
+    let mend = match channel.sql_running {
+        true => "run 'mysql-ha-agent status' for the cause; the agent stops the IO thread during an election",
+        false => "fix any error in SHOW REPLICA STATUS, then run START REPLICA SQL_THREAD",
+    };
+    report.must("replication", running, found, mend);
     report.must(
         "auto-position",
         channel.auto_position,
         format!("SOURCE_AUTO_POSITION={}", u8::from(channel.auto_position)),
         "STOP REPLICA; CHANGE REPLICATION SOURCE TO SOURCE_AUTO_POSITION=1; START REPLICA",
     );
+}
+
+/// Returns `problem` and the thread's last error as a clause to append, or nothing if the thread runs.
+fn thread_problem(running: bool, problem: &str, error: &str) -> String {
+    match (running, error) {
+        (true, _) => String::new(),
+        (false, "") => format!("; {problem}"),
+        (false, _) => format!("; {problem}: {error}"),
+    }
 }
 
 /// Warns about a read-only server without a replication channel while another server is the primary. This is typically
@@ -218,8 +230,13 @@ pub(super) async fn own_transactions(
     let theirs = match executed::read(&target, LIMIT).await {
         Ok(theirs) => theirs,
         Err(fault) => {
-            let found = format!("cannot read gtid_executed from {source}: {fault}");
-            let mend = "mysql.user needs the same password and privileges on every server (packaging/grants.sql)";
+            let found = format!("cannot read gtid_executed from {fault}");
+            let mend = match fault {
+                Fault::Timeout { .. } | Fault::Refused { .. } | Fault::Lost { .. } => {
+                    "check that the source is running and reachable"
+                }
+                _ => "mysql.user needs the same password and privileges on every server (packaging/grants.sql)",
+            };
             return report.should(RULE, false, found, mend);
         }
     };
@@ -479,5 +496,12 @@ mod tests {
         };
         let follows = ServerFacts { channel: Some(channel), ..facts };
         assert_eq!(not_followed(&adopted(Some("db1")), &follows), None, "its threads are looked at instead");
+    }
+
+    #[test]
+    fn only_a_stopped_thread_is_reported_with_its_error() {
+        assert_eq!(thread_problem(true, "stopped", "old error"), "");
+        assert_eq!(thread_problem(false, "stopped", ""), "; stopped");
+        assert_eq!(thread_problem(false, "stopped", "duplicate entry"), "; stopped: duplicate entry");
     }
 }

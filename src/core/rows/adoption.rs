@@ -9,7 +9,7 @@ use crate::core::memory::Memory;
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{AgentRecord, Lease, Master, Role};
-use crate::core::view::{Node, Own};
+use crate::core::view::{Health, Node, Own};
 
 fn not_adopted(case: &Case<'_>) -> bool {
     case.view.ensemble.topology == Node::Absent
@@ -24,7 +24,14 @@ pub fn not_seen_yet(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     if !not_adopted(case) || (case.healthy() && case.view.ensemble.agents.contains_key(case.me())) {
         return None;
     }
-    Some(Outcome::wait(Role::Unknown, Reason::Starting, "waiting for the first response from the local MySQL server"))
+    let text = match &case.view.server.health {
+        Health::Failed { why, .. } | Health::Unreachable { why } => super::with_hint(
+            &format!("cannot use MySQL: {why}"),
+            &format!("run 'mysql-ha-agent check' on {}", case.me()),
+        ),
+        _ => "waiting for the first response from the local MySQL server".to_owned(),
+    };
+    Some(Outcome::wait(Role::Unknown, Reason::Starting, text))
 }
 
 /// Refuses adoption if several servers are writable, since the right primary cannot be determined.

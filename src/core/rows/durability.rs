@@ -426,7 +426,7 @@ pub fn count_anew(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 pub fn acknowledge(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let on = to_switch(case)?;
     if on && !said_so(case) {
-        let text = "this replica is in the sync set; announcing semi-sync before enabling it";
+        let text = "this replica is in the sync set; preparing to enable semi-sync";
         return Some(Outcome::wait(Role::Replica, Reason::Following, text).urgent());
     }
     let text = match on {

@@ -40,14 +40,11 @@ pub fn quorum(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let mode = topology.record.durability.mode;
     let forced = consent::told(case).is_some_and(|request| request.record.force);
     if let Some(missing) = votes_missing(case, &counted).filter(|_| !forced) {
-        return Some(
-            Outcome::wait(
-                Role::Replica,
-                Reason::NoQuorum,
-                format!("leading the election, waiting for votes: {missing}"),
-            )
-            .urgent(),
+        let text = format!(
+            "leading the election, waiting for votes: {missing}; hint: if this persists, restore a missing member, \
+             or see 'mysql-ha-agent promote --dry-run --allow-data-loss'"
         );
+        return Some(Outcome::wait(Role::Replica, Reason::NoQuorum, text).urgent());
     }
     let voted = |name: &str| counted.iter().any(|(_, lock)| lock.record.name == name);
     let silent = case.others().find(|agent| !voted(&agent.name) && is_candidate(&topology.record, agent));

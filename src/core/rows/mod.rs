@@ -37,7 +37,7 @@ fn incident(case: &Case<'_>, kind: Reason, subject: &str, detail: String) -> Op 
 const HINT: &str = "; hint: ";
 
 /// Adds a hint to a message, after any hint that it already has.
-fn with_hint(message: &str, hint: &str) -> String {
+pub(super) fn with_hint(message: &str, hint: &str) -> String {
     match message.split_once(HINT) {
         Some((_, existing)) if existing == hint => message.to_owned(),
         Some(_) => format!("{message}; {hint}"),

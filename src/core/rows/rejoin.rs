@@ -105,10 +105,15 @@ pub fn copying(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     Some(match now {
         Phase::Beginning => rebuilding(format!("starting to clone from {from}")),
-        Phase::Unknown if case.exited() => rebuilding(format!(
-            "cloning from {from}: mysqld has exited, which is normal at the end of a clone; \
-             hint: start mysqld unless its service manager does"
-        )),
+        Phase::Unknown if case.exited() => {
+            let agent_may_start = case.view.own.service_unit.is_some() && case.member().is_some();
+            let when = if agent_may_start { " only if it stays down" } else { "; the agent will not start it" };
+            rebuilding(format!(
+                "cloning from {from}: mysqld has exited, which is normal at the end of a clone; \
+                 hint: start mysqld on {}{when}",
+                case.me()
+            ))
+        }
         Phase::Unknown => rebuilding(format!("cloning from {from}: waiting for the local MySQL server to respond")),
         Phase::Running(seen) => running(case, copy, seen),
         Phase::Complete => {
@@ -186,8 +191,11 @@ fn broken(case: &Case<'_>, memory: &mut Memory, copy: &Copy, why: &str) -> Outco
             let tries = if unknown { "" } else { ", retrying every 10 minutes" };
             let text = with_hint(
                 &format!("gave up, and this server's data is gone{tries}; {what}"),
-                "fix the cause and run 'rejoin --clone' on this host, or restore a backup and run 'rejoin \
-                 --data-complete'",
+                &format!(
+                    "fix the cause and run 'rejoin --clone' on {}, or restore a backup and run 'rejoin \
+                     --data-complete'",
+                    case.me()
+                ),
             );
             return left_to_operator(case, since, text);
         }
@@ -224,7 +232,10 @@ fn restored(case: &Case<'_>, copy: &Copy, since: Moment, what: &str) -> Option<O
     holds_other_data(server, copy).then(|| {
         let text = with_hint(
             &format!("this server has data that did not come from the clone; {what}"),
-            "run 'rejoin --data-complete' on this host to keep a complete backup, or 'rejoin --clone' to discard it",
+            &format!(
+                "run 'rejoin --data-complete' on {} to keep a complete backup, or 'rejoin --clone' to discard it",
+                case.me()
+            ),
         );
         left_to_operator(case, since, text)
     })
@@ -271,7 +282,7 @@ pub fn rebuild(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return Some(rebuilding(text).mysql(MysqlAction::StopIo).urgent());
     }
     if !said_stopped(case) {
-        return Some(rebuilding("preparing to clone: announcing that semi-sync is off").urgent());
+        return Some(rebuilding("preparing to clone: recording in ZooKeeper that semi-sync is off").urgent());
     }
     if counted_on(case, topology) {
         return Some(rebuilding(

@@ -99,9 +99,11 @@ pub fn stranger(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
         format!("{who}; waiting for its source {} to add it", primary.name)
     } else {
         format!(
-            "{who}; hint: run 'mysql-ha-agent rejoin' on this host to replicate from {} ({}), or 'rejoin --clone' \
+            "{who}; hint: run 'mysql-ha-agent rejoin' on {} to replicate from {} ({}), or 'rejoin --clone' \
              if data is missing",
-            primary.name, primary.address
+            case.me(),
+            primary.name,
+            primary.address
         )
     };
     Some(Outcome::wait(Role::Replica, Reason::NotMember, text))
@@ -215,10 +217,12 @@ pub fn diverged(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let waits =
         rejoin::wanted(case).filter(|wanted| !wanted.by_hand).and_then(|wanted| rejoin::hindered(case, &wanted));
     let waits = waits.map(|why| format!("; rejoin.policy cannot rebuild it now: {why}")).unwrap_or_default();
+    let channel = case.facts().and_then(|facts| facts.channel.as_ref());
+    let stopped = channel.filter(|channel| !channel.sql_running && channel.sql_errno != 0);
+    let applier = stopped.map(|channel| format!("the applier stopped with error {}; ", channel.sql_errno));
     let text = with_hint(
-        &join(&holds, &format!("this server stays read-only and cannot be promoted{waits}")),
-        "run 'mysql-ha-agent rejoin --clone'; only if no rows were changed (ANALYZE TABLE), commit an empty \
-         transaction for each GTID on the primary instead",
+        &join(&holds, &format!("{}this server cannot be promoted{waits}", applier.unwrap_or_default())),
+        &format!("run 'mysql-ha-agent rejoin --clone' on {0}, which deletes all data on {0}", case.me()),
     );
     let manual = case.view.own.rejoin == Policy::Manual;
     let due = !manual && last_attempt_age(case, memory, primary).is_none_or(|age| age > COMPARE_AGAIN);
@@ -310,7 +314,7 @@ pub fn repoint(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
     if gives && says_so_soon(case) {
-        let text = format!("switchover: announcing semi-sync before replicating from {}", primary.name);
+        let text = format!("switchover: preparing to replicate with semi-sync from {}", primary.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
     let failed = case.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
@@ -465,11 +469,7 @@ fn named_by_a_switch(case: &Case<'_>) -> bool {
 /// Fallback rule: waits while `master` and `topology` have different epochs, or a vacancy is not yet confirmed.
 pub fn between(_: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     Some(
-        Outcome::wait(
-            Role::Replica,
-            Reason::WaitingForPrimary,
-            "role change in progress; waiting for the new topology",
-        )
-        .urgent(),
+        Outcome::wait(Role::Replica, Reason::WaitingForPrimary, "waiting to confirm which server is the primary")
+            .urgent(),
     )
 }

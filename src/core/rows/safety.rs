@@ -44,7 +44,7 @@ pub fn duplicate_uuid(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     let copy = "stop mysqld, remove auto.cnf from the copied data directory, then start mysqld and the agent";
     let mend = match case.agent(&twin) {
         Some(agent) if agent.boot_id == case.view.own.boot_id => {
-            "two agents on this host manage the same server; stop one of them".to_owned()
+            "two agents on one host manage the same server; stop one of them".to_owned()
         }
         Some(_) => copy.to_owned(),
         None => format!("if this server was renamed, set name: {twin} in agent.yaml; otherwise {copy}"),
@@ -135,7 +135,7 @@ pub fn no_zookeeper(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             match &memory.pause {
                 Some(_) => "paused: ZooKeeper is unavailable, but the primary stays writable".to_owned(),
                 None => format!(
-                    "ZooKeeper is unavailable; the lease allows writes for another {:.1} s, then {}",
+                    "waiting for ZooKeeper; the lease allows writes for another {:.1} s; if it expires, {}",
                     (held.until - case.view.own.fencing_budget).until(case.now).as_secs_f64(),
                     match failsafe::until(case) {
                         Some(_) => "writes continue while replicas acknowledge them (failover.failsafe)",

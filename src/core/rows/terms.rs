@@ -175,18 +175,20 @@ pub fn note(case: &Case<'_>) -> Option<String> {
             let keepers: Vec<&str> = keepers(case).collect();
             (!keepers.is_empty()).then(|| {
                 format!(
-                    "failover.durability is async on this host, but lossless stays in effect while configured on {}",
+                    "failover.durability is async on {}, but lossless stays in effect while configured on {}",
+                    case.me(),
                     keepers.join(", ")
                 )
             })
         }
         (DurabilityMode::Async, DurabilityMode::Lossless) => {
             let why = not_yet(case)?;
-            Some(format!("failover.durability is lossless on this host, but async is in effect: {why}"))
+            Some(format!("failover.durability is lossless on {}, but async is in effect: {why}", case.me()))
         }
         _ => Some(format!(
-            "failover.sync_replicas is {} on this host, but {} is in effect (acknowledging replicas: {})",
+            "failover.sync_replicas is {} on {}, but {} is in effect (acknowledging replicas: {})",
             own.sync_replicas,
+            case.me(),
             durability.k(),
             able(case, durability).count()
         )),

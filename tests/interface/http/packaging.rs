@@ -103,7 +103,7 @@ fn the_dashboard_is_whole() {
         assert_eq!(targets == 0, panel["type"] == "row", "{panel}");
     }
     // The dashboard's phase names must match the reason codes.
-    let phases = panels.iter().find(|panel| panel["title"] == "What each agent says").unwrap();
+    let phases = panels.iter().find(|panel| panel["title"] == "Reason code of each agent").unwrap();
     let names = &phases["fieldConfig"]["defaults"]["mappings"][0]["options"];
     for reason in Reason::ALL {
         assert_eq!(names[phase_code(*reason).to_string()]["text"], reason.code());
