@@ -75,7 +75,7 @@ fn interleaving_06_a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_i
         cluster.wait_for_topology("db3 is asked to leave", LIMIT, asked).await;
         wait_for("status says that it stays", LIMIT, async || {
             let status = cluster.verb("db1", &["status", "--json"]).await;
-            let said = status.stdout.contains("its replication account 'repl' is also that of db1, db2");
+            let said = status.stdout.contains("'repl' is shared with db1, db2");
             if said { Ok(()) } else { Err(status.stdout) }
         })
         .await;

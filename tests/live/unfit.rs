@@ -9,9 +9,10 @@ async fn nobody_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
     wait_for(&format!("all reasons are told: {against:?}"), LIMIT, async || {
         let status = cluster.verb("db3", &["--json", "status"]).await.json();
         let plan = cluster.verb("db3", &["promote", "--dry-run"]).await;
+        let entries = plan.stdout.replace("\n  hint: ", " ");
         for (name, why) in against {
             let in_status = status["not_promoted"][name].as_str().is_some_and(|text| text.contains(why));
-            let in_plan = plan.stdout.lines().any(|line| line.trim().starts_with(name) && line.contains(why));
+            let in_plan = entries.lines().any(|line| line.trim().starts_with(name) && line.contains(why));
             if !in_status || !in_plan {
                 return Err(format!("{name}: {}\n{}", status["not_promoted"], plan.stdout));
             }
