@@ -284,8 +284,11 @@ const RECEIVES_AGAIN: u64 = 5_000;
 fn receives_nothing(agent: &AgentRecord) -> Option<String> {
     let server = agent.server.as_ref()?;
     let source = server.source.as_ref().filter(|source| !source.io_running)?;
+    // Lag measures how long the IO thread has been stopped only once the applier has drained the relay log.
+    let catching_up = source.sql_running && server.unfit.is_empty() && !server.executed.contains(&server.retrieved);
     match &source.error {
         Some(error) => Some(format!("not replicating from {}: {error}", source.address)),
+        None if catching_up => None,
         None if server.lag_ms.is_none_or(|lag| lag > RECEIVES_AGAIN) => {
             Some(format!("not replicating from {}: the IO thread is not running", source.address))
         }

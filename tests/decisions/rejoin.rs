@@ -62,6 +62,11 @@ fn a_member_that_receives_nothing_is_a_problem() {
         (source.io_running, source.error) = (false, error.map(str::to_owned));
     };
     assert_eq!(problems(&|server| stopped(server, 500, None)), Vec::<String>::new(), "it is being started");
+    let with_backlog = problems(&|server| {
+        stopped(server, 8_000, None);
+        server.retrieved = gtids(1_000_000);
+    });
+    assert_eq!(with_backlog, Vec::<String>::new(), "the lag comes from the applier");
     for (lag, error, part) in
         [(500, Some("Account is locked"), "Account is locked"), (6_000, None, "IO thread is not running")]
     {
