@@ -13,7 +13,7 @@ pub fn phase_code(reason: Reason) -> u16 {
         Reason::MysqlDown => 4,
         Reason::MysqlSilent => 5,
         Reason::AgentLost => 6,
-        Reason::ZookeeperLost => 7,
+        // 7 was `zookeeper_lost`.
         Reason::Switchover => 8,
         Reason::SwitchoverUndone => 9,
         Reason::SwitchoverRefused => 10,
@@ -85,7 +85,7 @@ mod tests {
     fn no_number_is_used_twice() {
         let numbers: std::collections::BTreeSet<u16> = Reason::ALL.iter().map(|reason| phase_code(*reason)).collect();
         assert_eq!(numbers.len(), Reason::ALL.len());
-        assert!(!numbers.contains(&0));
+        assert!(!numbers.contains(&0) && !numbers.contains(&7));
     }
 
     /// Existing dashboards and alerts depend on these numbers.

@@ -11,7 +11,7 @@ macro_rules! reasons {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum Reason {
             $( $(#[doc = $doc])+ #[serde(rename = $code)] $variant, )+
-            /// A code written by a newer version.
+            /// A retired code, or one written by a newer version.
             #[serde(other, rename = "unknown")]
             Unknown,
         }
@@ -48,8 +48,6 @@ reasons! {
     MysqlSilent = "mysql_silent",
     /// The primary's agent or host is lost: its node disappeared or its lease expired.
     AgentLost = "agent_lost",
-    /// The primary's agent lost ZooKeeper, and therefore the lease.
-    ZookeeperLost = "zookeeper_lost",
     /// A switchover.
     Switchover = "switchover",
     /// A switchover was rolled back.
@@ -195,5 +193,20 @@ impl Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.code())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::value::{Error, StrDeserializer};
+
+    use super::*;
+
+    #[test]
+    fn a_retired_code_parses_as_an_unknown_failover() {
+        let code = "zookeeper_lost";
+        assert_eq!(Reason::deserialize(StrDeserializer::<Error>::new(code)), Ok(Reason::Unknown));
+        assert_eq!(Reason::from_code(code), Reason::Unknown);
+        assert!(Reason::Unknown.is_failover());
     }
 }

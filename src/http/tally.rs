@@ -88,7 +88,6 @@ impl Default for Tally {
             Reason::MysqlDown,
             Reason::MysqlSilent,
             Reason::AgentLost,
-            Reason::ZookeeperLost,
             Reason::LeaseLost,
             Reason::CannotOpen,
             Reason::PromotedByHand,
