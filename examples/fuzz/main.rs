@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 
 use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::serving::Sight;
-use mysql_ha_agent::{binlog, config, http};
+use mysql_ha_agent::{binlog, config};
 use support::world;
 
 static TARGET: LazyLock<fn(&[u8])> = LazyLock::new(|| match std::env::var("FUZZ_TARGET").as_deref() {
@@ -88,9 +88,12 @@ fn gtid_sets(data: &[u8]) {
     assert_eq!(difference.is_empty(), right.contains(&left));
 }
 
+/// The input is `METHOD TARGET`. Parsing the rest of a request is left to hyper.
 fn http_request(data: &[u8]) {
     static REPLICA: LazyLock<Sight> = LazyLock::new(|| records::step(world::replica()));
-    if let Ok(Some((method, target))) = http::server::parsed(data) {
-        records::request(&REPLICA, &[], &method, &target);
+    let text = String::from_utf8_lossy(data);
+    let Some((method, target)) = text.trim_end().split_once(' ') else { return };
+    if let (Ok(method), Ok(uri)) = (method.parse(), target.parse()) {
+        records::request(&REPLICA, &[], &method, &uri);
     }
 }

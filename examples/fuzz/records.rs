@@ -4,13 +4,14 @@
 
 use std::time::Duration;
 
+use hyper::{Method, StatusCode, Uri};
 use mysql_ha_agent::core::records::{HistoryRecord, Incident};
 use mysql_ha_agent::core::serving::Sight;
 use mysql_ha_agent::core::status::Ages;
 use mysql_ha_agent::core::time::Wall;
 use mysql_ha_agent::core::view::{Node, Seen};
-use mysql_ha_agent::http::answer::{Known, answer};
-use mysql_ha_agent::http::tally::Tally;
+use mysql_ha_agent::http::metrics::Metrics;
+use mysql_ha_agent::http::routes::{AgentState, route};
 use mysql_ha_agent::zookeeper::tree::{Tree, decode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -51,7 +52,7 @@ pub(crate) fn fuzz(data: &[u8]) {
     world.now = world.now + Duration::from_millis(500);
     let sight = step(world);
     for target in ["/status", "/metrics", "/replica?lag=5s"] {
-        request(&sight, &history, "GET", target);
+        request(&sight, &history, &Method::GET, &Uri::from_static(target));
     }
 }
 
@@ -60,17 +61,17 @@ pub(crate) fn step(mut world: World) -> Sight {
     Sight { view: world.view, decision, at: world.now, cooldown: None }
 }
 
-pub(crate) fn request(sight: &Sight, history: &[HistoryRecord], method: &str, target: &str) {
-    let known = Known {
+pub(crate) fn request(sight: &Sight, history: &[HistoryRecord], method: &Method, uri: &Uri) {
+    let state = AgentState {
         sight: Some(sight),
         server: &sight.view.server,
         history: Some(history),
         guard: Some(true),
-        tally: &Tally::default(),
+        metrics: &Metrics::default(),
         ages: &Ages { now: Wall::default(), between: |_, _| None, lives_within: Duration::ZERO },
         now: sight.at,
     };
-    assert_ne!(answer(method, target, &known).status, 500);
+    assert_ne!(route(method, uri, &state).status(), StatusCode::INTERNAL_SERVER_ERROR);
 }
 
 fn patch_node<T: Serialize + DeserializeOwned>(node: &mut Node<T>, patch: Value) {

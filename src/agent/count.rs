@@ -3,7 +3,7 @@
 use crate::core::reason::Reason;
 use crate::core::records::Progress;
 use crate::core::view::View;
-use crate::http::tally::Tally;
+use crate::http::metrics::Metrics;
 
 /// Tracks which role changes were counted. Changes that ended before the first observation are ignored.
 #[derive(Debug, Default)]
@@ -16,17 +16,17 @@ pub struct RoleChanges {
 
 impl RoleChanges {
     /// Counts any new role change in `view`.
-    pub fn note(&mut self, view: &View, tally: &Tally) {
+    pub fn note(&mut self, view: &View, metrics: &Metrics) {
         if !view.ensemble.complete {
             return;
         }
         let first = self.epoch.is_none();
-        self.note_epoch(view, tally);
-        self.note_switch(view, tally, first);
+        self.note_epoch(view, metrics);
+        self.note_switch(view, metrics, first);
     }
 
     /// The new primary's agent counts an epoch once `topology` names it.
-    fn note_epoch(&mut self, view: &View, tally: &Tally) {
+    fn note_epoch(&mut self, view: &View, metrics: &Metrics) {
         let topology = view.ensemble.topology.record();
         let Some(topology) = topology.filter(|topology| topology.primary.is_some()) else {
             self.epoch.get_or_insert(topology.map_or(0, |topology| topology.epoch.saturating_sub(1)));
@@ -37,15 +37,15 @@ impl RoleChanges {
             return;
         }
         match topology.reason {
-            Reason::Switchover => tally.switchovers.add("done"),
+            Reason::Switchover => metrics.switchovers.with_label_values(&["done"]).inc(),
             // Not failovers. `note_switch` counts an undone switchover.
             Reason::Adopted | Reason::Bootstrap | Reason::SwitchoverUndone => {}
-            reason => tally.failovers.add(reason.code()),
+            reason => metrics.failovers.with_label_values(&[reason.code()]).inc(),
         }
     }
 
     /// The original primary's agent counts a refused or undone switchover.
-    fn note_switch(&mut self, view: &View, tally: &Tally, first: bool) {
+    fn note_switch(&mut self, view: &View, metrics: &Metrics, first: bool) {
         let request = view.ensemble.switchover.record();
         let now = request.map(|request| (request.operation.clone(), request.progress));
         if std::mem::replace(&mut self.switch, now.clone()) == now || first {
@@ -55,8 +55,8 @@ impl RoleChanges {
             return;
         };
         match request.progress {
-            Progress::Refused => tally.switchovers.add("refused"),
-            Progress::Undone => tally.switchovers.add("undone"),
+            Progress::Refused => metrics.switchovers.with_label_values(&["refused"]).inc(),
+            Progress::Undone => metrics.switchovers.with_label_values(&["undone"]).inc(),
             Progress::Requested | Progress::Released | Progress::Done => {}
         }
     }

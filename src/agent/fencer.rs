@@ -20,7 +20,7 @@ use crate::core::records::Mode;
 use crate::core::time::{Moment, in_ms};
 use crate::core::unit::{Hand, OwnEnd};
 use crate::host::killed::KilledNote;
-use crate::http::tally::NO_RUNG;
+use crate::http::metrics::NO_RUNG;
 use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, limit_of_use};
 
 /// Maximum sleep between deadline checks. Renewals only postpone the deadline, so they need not wake this task. A new
@@ -153,7 +153,7 @@ impl Fencer {
             // The `fence` subcommand may have disabled writes first, but leaves the hook to the agent. Run it once,
             // even if the request repeats.
             let by_verb = reason == Reason::FencedByHand && !self.shared.server.is_fenced();
-            self.shared.tally.fences.add(rung);
+            self.shared.tally.fences.with_label_values(&[rung]).inc();
             self.shared.server.change(|server| server.fence_returned(reason, now()));
             // Without a record, a restarted agent would attribute read-only to an operator.
             if report.unmarked && !self.shared.server.fence_is_noted().await {

@@ -14,7 +14,7 @@ use crate::core::serving::Sight;
 use crate::core::view::Ensemble;
 use crate::host::clock;
 use crate::host::limits::raise_open_files;
-use crate::http::answer::{Known, answer};
+use crate::http::routes::{AgentState, route};
 use crate::http::server::{Handler, Limits, serve};
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::Writer;
@@ -48,7 +48,7 @@ pub fn start(
     listen_at(&listen, config);
     // Reserve half of the file descriptors for the rest of the agent.
     let most = (raise_open_files(2 * CONNECTIONS) / 2).min(CONNECTIONS);
-    let limits = Limits { connections: usize::try_from(most).unwrap_or(1), time: TIME };
+    let limits = Limits { connections: usize::try_from(most).unwrap_or(1), timeout: TIME };
     let who = who(&config.cluster, &config.name);
     let thread = std::thread::Builder::new().name(HTTP_THREAD.to_owned()).spawn(move || {
         match tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build() {
@@ -81,7 +81,7 @@ fn handler(
     guard: watch::Receiver<Option<bool>>,
     history: History,
 ) -> Handler {
-    Arc::new(move |method, target| {
+    Arc::new(move |method, uri| {
         let sight = sight.borrow().clone();
         let history = history.borrow().clone();
         let guard = *guard.borrow();
@@ -90,17 +90,17 @@ fn handler(
             let own = shared.own.borrow();
             clock::ages(own.renew_interval, own.op_timeout)
         };
-        let known = Known {
+        let state = AgentState {
             sight: sight.as_deref(),
             server: &server,
             history: history.as_ref().map(|records| records.as_slice()),
             guard,
-            tally: &shared.tally,
+            metrics: &shared.tally,
             ages: &ages,
             // Read the clock last, so that no cloned timestamp is in the future.
             now: now(),
         };
-        answer(method, target, &known)
+        route(method, uri, &state)
     })
 }
 

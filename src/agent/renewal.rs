@@ -156,7 +156,7 @@ impl Renewals {
         let watermark = self.shared.watermark.borrow().clone();
         match self.keeper.renew(&record, &watermark, wanted).await {
             Renewal::Renewed { took } => {
-                self.shared.tally.renewals.observe(took);
+                self.shared.tally.renewals.observe(took.as_secs_f64());
                 debug!(ms = in_ms(took), "lease renewed");
                 false
             }

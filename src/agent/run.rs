@@ -49,7 +49,6 @@ use crate::host::private;
 use crate::host::process::is_dying;
 use crate::host::state_dir::{StateDir, StateDirError, belongs_elsewhere, fence_marker};
 use crate::host::systemctl::Systemctl;
-use crate::http::tally::Tally;
 use crate::mysql::connect::{Place, Target};
 use crate::tls::files::Files;
 use crate::zookeeper::lease_keeper::LeaseKeeper;
@@ -328,7 +327,7 @@ impl Start {
         tokio::spawn(watch_fence_marker(config.state_dir.clone(), server.clone()));
         let guard_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
         let guard = GuardsFile::new(guard_path.clone(), &boot_id);
-        let tally = Arc::<Tally>::default();
+        let tally = Arc::default();
         let shared = Shared { own: own_receiver, server, decision, watermark, guard, tally };
         let name = Arc::new(Name::new(writer.clone(), config.name.clone(), clock::now).after(predecessor));
         let instance = shared.own.borrow().instance.clone();

@@ -19,7 +19,7 @@ use crate::core::unit::OwnEnd;
 use crate::core::view::{Own, Server, ServerFacts};
 use crate::host::beside::Beside;
 use crate::host::{clock, presence};
-use crate::http::tally::Tally;
+use crate::http::metrics::Metrics;
 
 /// Persisted for a fence that may not have returned. The next process may find the statement still waiting or already
 /// complete, and must not mistake either for an operator's change (case 9 in [`crate::core::fenced`]).
@@ -190,7 +190,7 @@ pub struct Shared {
     /// The guard's fence report.
     pub guard: GuardsFile,
     /// The counters for `/metrics`.
-    pub tally: Arc<Tally>,
+    pub tally: Arc<Metrics>,
 }
 
 /// The time until which the server may be writable, readable without locks. It is the later of the lease deadline and

@@ -310,7 +310,7 @@ impl Watcher {
                 return;
             }
         };
-        self.shared.tally.probes.observe(now().since(began));
+        self.shared.tally.probes.observe(now().since(began).as_secs_f64());
         if let Some(heartbeat) = &tried.heartbeat {
             self.watermarks.send_replace(heartbeat.executed.clone());
         }

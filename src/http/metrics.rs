@@ -1,86 +1,149 @@
-//! The agent's `/metrics`. Unknown values are omitted.
+//! The agent's metrics (`docs/reference/metrics.md`). Unknown values are omitted.
 
-use super::answer::Known;
-use super::page::{Page, flag};
-use super::tally::Tally;
+use prometheus::{Histogram, HistogramOpts, IntCounterVec, Opts};
+
+use super::response::Response;
+use super::scrape::{Scrape, VALID};
 use crate::core::consent;
+use crate::core::fencing::Rung;
 use crate::core::phase::phase_code;
-use crate::core::prospects;
+use crate::core::prospects::{self, Prospect};
+use crate::core::reason::Reason;
 use crate::core::records::{HistoryRecord, Role};
 use crate::core::serving::Question;
 
-/// Renders all metrics.
-#[must_use]
-pub fn page(known: &Known<'_>) -> Page {
-    let mut page = Page::begin();
-    page.gauge("guard_up", "Whether the guard is running.", known.guard.map(flag));
-    if let Some(question) = known.question() {
-        of_this_server(&mut page, &question);
-        of_the_cluster(&mut page, &question);
-    }
-    let last = known.history.and_then(last_failover);
-    page.gauge("last_failover_timestamp_seconds", "Unix time at which the cluster's last failover completed.", last);
-    counted(&mut page, known.tally);
-    page
+/// `fences_total{rung}` of a fence that found the server already read-only or dead.
+pub const NO_RUNG: &str = "none";
+
+/// Upper bucket bounds in seconds. They range from a statement on an idle server to a timed-out call.
+const BUCKETS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
+
+/// The counters and histograms that the agent's tasks update. Gauges are computed for each request.
+#[derive(Debug)]
+pub struct Metrics {
+    /// Latency of lease renewals, in seconds.
+    pub renewals: Histogram,
+    /// Duration of probes, including failed ones, in seconds.
+    pub probes: Histogram,
+    /// Unplanned promotions of this server, by cause.
+    pub failovers: IntCounterVec,
+    /// Switchovers. The new primary counts `done`, and the old one counts `refused` and `undone`.
+    pub switchovers: IntCounterVec,
+    /// This agent's successful local fences, by the last step needed.
+    pub fences: IntCounterVec,
 }
 
-fn of_this_server(page: &mut Page, question: &Question<'_>) {
+impl Default for Metrics {
+    fn default() -> Self {
+        let causes = [
+            Reason::MysqlDown,
+            Reason::MysqlSilent,
+            Reason::AgentLost,
+            Reason::LeaseLost,
+            Reason::CannotOpen,
+            Reason::PromotedByHand,
+            Reason::Forced,
+            Reason::FencedByHand,
+            Reason::ReadOnlyByHand,
+        ];
+        let causes = causes.map(Reason::code);
+        let rungs = [Rung::ReadOnly, Rung::Offline, Rung::KillSessions, Rung::Command, Rung::KillProcess];
+        let rungs = [rungs.map(Rung::code).as_slice(), &[NO_RUNG]].concat();
+        Self {
+            renewals: histogram("lease_renewal_seconds", "Latency of lease renewals."),
+            probes: histogram("probe_seconds", "Duration of probes, including failed ones."),
+            failovers: counter_vec("failovers_total", "Unplanned promotions of this server.", "reason", &causes),
+            switchovers: counter_vec(
+                "switchovers_total",
+                "Switchovers: done on the new primary, refused or undone on the old one.",
+                "result",
+                &["done", "refused", "undone"],
+            ),
+            fences: counter_vec(
+                "fences_total",
+                "Successful fences by the agent, by the last step needed.",
+                "rung",
+                &rungs,
+            ),
+        }
+    }
+}
+
+fn histogram(name: &str, help: &str) -> Histogram {
+    Histogram::with_opts(HistogramOpts::new(name, help).buckets(BUCKETS.to_vec())).expect(VALID)
+}
+
+/// Starts each of the label's `values` at 0, so that Prometheus sees the first event as an increase.
+fn counter_vec(name: &str, help: &str, label: &str, values: &[&str]) -> IntCounterVec {
+    let counters = IntCounterVec::new(Opts::new(name, help), &[label]).expect(VALID);
+    for value in values {
+        counters.with_label_values(&[value]);
+    }
+    counters
+}
+
+impl Metrics {
+    /// Returns the response to `/metrics`.
+    pub(super) fn render(
+        &self,
+        question: Option<Question<'_>>,
+        guard: Option<bool>,
+        history: Option<&[HistoryRecord]>,
+    ) -> Response {
+        let scrape = Scrape::new();
+        scrape.gauge("guard_up", "Whether the guard is running.", guard);
+        if let Some(question) = question {
+            server_gauges(&scrape, &question);
+            cluster_gauges(&scrape, &question);
+        }
+        let help = "Unix time at which the cluster's last failover completed.";
+        scrape.gauge("last_failover_timestamp_seconds", help, history.and_then(last_failover));
+        for histogram in [&self.renewals, &self.probes] {
+            scrape.register(histogram);
+        }
+        for counters in [&self.failovers, &self.switchovers, &self.fences] {
+            scrape.register(counters);
+        }
+        scrape.into_response()
+    }
+}
+
+fn server_gauges(scrape: &Scrape, question: &Question<'_>) {
     let Question { sight, server, now } = *question;
     let outcome = &sight.decision.outcome;
-    page.head("role", "gauge", "1 for the server's current role.");
+    let roles = scrape.gauge_vec("role", "1 for the server's current role.", &["role"]);
     for role in [Role::Primary, Role::Replica, Role::Unknown] {
-        page.sample("role", &format!("{{role=\"{role}\"}}"), flag(role == outcome.role));
+        roles.with_label_values(&[role.to_string()]).set(f64::from(role == outcome.role));
     }
-    let phase = f64::from(phase_code(outcome.reason));
-    page.gauge("phase_code", "The number of the reason code (docs/reference/reason-codes.md).", Some(phase));
+    let phase = phase_code(outcome.reason);
+    scrape.gauge("phase_code", "The number of the reason code (docs/reference/reason-codes.md).", Some(phase));
     let lease = sight.view.held.as_ref().map(|held| held.until.until(now).as_secs_f64());
-    page.gauge("lease_remaining_seconds", "Time until this server's lease expires; absent without a lease.", lease);
-    let ensemble = &sight.view.ensemble;
-    page.gauge("zookeeper_connected", "Whether ZooKeeper is available.", Some(flag(ensemble.is_usable())));
-    let age = server.facts.as_ref().map(|(_, asked)| now.since(*asked).as_secs_f64());
-    page.gauge("probe_age_seconds", "Age of the last complete probe of MySQL.", age);
-    let lag = question.lag().map(|lag| lag.as_secs_f64());
-    page.gauge(
-        "replication_lag_seconds",
-        "Age of the newest heartbeat that the replica has applied; absent when unknown.",
-        lag,
-    );
+    scrape.gauge("lease_remaining_seconds", "Time until this server's lease expires; absent without a lease.", lease);
+    scrape.gauge("zookeeper_connected", "Whether ZooKeeper is available.", Some(sight.view.ensemble.is_usable()));
+    let age = server.facts.as_ref().map(|(_, probed)| now.since(*probed).as_secs_f64());
+    scrape.gauge("probe_age_seconds", "Age of the last complete probe of MySQL.", age);
+    let help = "Age of the newest heartbeat that the replica has applied; absent when unknown.";
+    scrape.gauge("replication_lag_seconds", help, question.lag().map(|lag| lag.as_secs_f64()));
     let errant = server.facts.as_ref().map(|_| server.errant.count() as f64);
-    page.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);
+    scrape.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);
 }
 
-fn of_the_cluster(page: &mut Page, question: &Question<'_>) {
+fn cluster_gauges(scrape: &Scrape, question: &Question<'_>) {
     let case = question.case();
     let topology = case.topology().map(|seen| &seen.record);
-    page.gauge("epoch", "The epoch, incremented by every promotion.", topology.map(|topology| topology.epoch as f64));
-    let degraded = topology.map(|topology| flag(topology.durability.degraded));
-    page.gauge("degraded", "Whether a lossless cluster is running without semi-sync.", degraded);
-    page.gauge("paused", "Whether automatic failover is paused.", Some(flag(consent::paused_lease(&case))));
-    let acknowledging = prospects::acknowledging(&case).map(|count| count as f64);
-    page.gauge(
-        "sync_replicas_connected",
-        "Sync set members that currently acknowledge; only on a lossless primary.",
-        acknowledging,
-    );
+    let epoch = topology.map(|topology| topology.epoch as f64);
+    scrape.gauge("epoch", "The epoch, incremented by every promotion.", epoch);
+    let degraded = topology.map(|topology| topology.durability.degraded);
+    scrape.gauge("degraded", "Whether a lossless cluster is running without semi-sync.", degraded);
+    scrape.gauge("paused", "Whether automatic failover is paused.", Some(consent::paused_lease(&case)));
+    let help = "Sync set members that currently acknowledge; only on a lossless primary.";
+    scrape.gauge("sync_replicas_connected", help, prospects::acknowledging(&case).map(|count| count as f64));
     let unmanaged = question.sight.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
-    page.gauge(
-        "unmanaged_semi_sync_replicas",
-        "Semi-sync replicas of this server that are outside the sync set.",
-        topology.and(case.facts()).map(|_| unmanaged as f64),
-    );
-    let prospect = prospects::failover(&case, question.is_cooling());
-    page.head("failover_ready", "gauge", "Whether a failover would succeed now, and why not.");
-    let ready = flag(prospect == prospects::Prospect::Ready);
-    page.sample("failover_ready", &format!("{{reason=\"{}\"}}", prospect.code()), ready);
-}
-
-fn counted(page: &mut Page, tally: &Tally) {
-    page.histogram("lease_renewal_seconds", "Latency of lease renewals.", &tally.renewals);
-    page.histogram("probe_seconds", "Duration of probes, including failed ones.", &tally.probes);
-    page.counts("failovers_total", "reason", "Unplanned promotions of this server.", &tally.failovers);
-    let help = "Switchovers: done on the new primary, refused or undone on the old one.";
-    page.counts("switchovers_total", "result", help, &tally.switchovers);
-    page.counts("fences_total", "rung", "Successful fences by the agent, by the last step needed.", &tally.fences);
+    let help = "Semi-sync replicas of this server that are outside the sync set.";
+    scrape.gauge("unmanaged_semi_sync_replicas", help, topology.and(case.facts()).map(|_| unmanaged as f64));
+    let readiness = prospects::failover(&case, question.is_cooling());
+    let ready = scrape.gauge_vec("failover_ready", "Whether a failover would succeed now, and why not.", &["reason"]);
+    ready.with_label_values(&[readiness.code()]).set(f64::from(readiness == Prospect::Ready));
 }
 
 fn last_failover(history: &[HistoryRecord]) -> Option<f64> {

@@ -5,17 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use hyper::{StatusCode, Uri};
 use serde::Serialize;
 use tokio::sync::watch;
 
 use super::port::Port;
 use crate::datasource::{DataSource, NamedDataSource, StateDataSource, ZkWatcher};
-use crate::http::answer::{Answer, read_only};
-use crate::http::page::{Page, flag};
+use crate::http::response::{Response, json, read_only, text};
+use crate::http::scrape::Scrape;
 use crate::http::server::{Limits, serve};
 
 /// Low limits, so that HTTP clients cannot starve application connections.
-const LIMITS: Limits = Limits { connections: 50, time: Duration::from_secs(5) };
+const LIMITS: Limits = Limits { connections: 50, timeout: Duration::from_secs(5) };
 
 /// The state that responses are computed from.
 pub(super) struct Pages {
@@ -51,16 +52,16 @@ struct PortStatus {
 impl Pages {
     /// Serves HTTP on `address` until the router exits.
     pub(super) async fn serve(self, address: String) {
-        let who = format!("mysql-ha-route/{} ({})", env!("CARGO_PKG_VERSION"), self.watcher.cluster());
-        let (_never_changes, listen) = watch::channel(Some(address));
-        serve(listen, who, LIMITS, Arc::new(move |method, target| read_only(method, || self.page(target)))).await;
+        let name = format!("mysql-ha-route/{} ({})", env!("CARGO_PKG_VERSION"), self.watcher.cluster());
+        let (_sender, listen) = watch::channel(Some(address));
+        serve(listen, name, LIMITS, Arc::new(move |method, uri| read_only(method, || self.route(uri)))).await;
     }
 
-    fn page(&self, target: &str) -> Answer {
-        match target.split('?').next() {
-            Some("/status") => Answer::json(200, &self.status()),
-            Some("/metrics") => self.metrics().answer(),
-            _ => Answer::line(404, "no such path; valid paths: /status /metrics"),
+    fn route(&self, uri: &Uri) -> Response {
+        match uri.path() {
+            "/status" => json(StatusCode::OK, &self.status()),
+            "/metrics" => self.status().metrics(),
+            _ => text(StatusCode::NOT_FOUND, "no such path; valid paths: /status /metrics"),
         }
     }
 
@@ -71,56 +72,48 @@ impl Pages {
             epoch: self.watcher.epoch(),
             topology_age_seconds: self.watcher.age().as_secs_f64(),
             servers: servers.map(|server| (server.name().to_owned(), server.state().to_string())).collect(),
-            ports: self.ports.iter().map(|port| (port.name, PortStatus::of(port))).collect(),
+            ports: self.ports.iter().map(|port| (port.name, PortStatus::new(port))).collect(),
         }
     }
+}
 
-    fn metrics(&self) -> Page {
-        let Status { epoch, topology_age_seconds, servers, ports, .. } = self.status();
-        let mut page = Page::begin();
-        page.gauge("router_epoch", "The epoch of the topology in use; 0 before one was read.", Some(epoch as f64));
+impl Status<'_> {
+    fn metrics(&self) -> Response {
+        let scrape = Scrape::new();
+        let help = "The epoch of the topology in use; 0 before one was read.";
+        scrape.gauge("router_epoch", help, Some(self.epoch as f64));
         let help = "How long the router has been unable to watch the topology; normally 0.";
-        page.gauge("router_topology_age_seconds", help, Some(topology_age_seconds));
-        let mut metric = |name, kind, help, values: &dyn Fn(&PortStatus) -> Values| {
-            page.head(name, kind, help);
-            for (port, status) in &ports {
-                for (label, value) in values(status) {
-                    page.sample(name, &format!("{{port=\"{port}\"{label}}}"), value);
-                }
+        scrape.gauge("router_topology_age_seconds", help, Some(self.topology_age_seconds));
+        let help = "Whether new connections may go to this server.";
+        let routable = scrape.gauge_vec("router_leads_to", help, &["port", "server"]);
+        let open = scrape.gauge_vec("router_connections", "Open connections to this server.", &["port", "server"]);
+        let waiting = scrape.gauge_vec("router_held", "Connections waiting for a server.", &["port"]);
+        let forwarded = scrape.counter_vec("router_led_total", "Connections forwarded to a server.", &["port"]);
+        let help = "Refused connections, by reason.";
+        let refused = scrape.counter_vec("router_refused_total", help, &["port", "reason"]);
+        let sent = scrape.counter_vec("router_to_servers_bytes_total", "Bytes sent by applications.", &["port"]);
+        let received = scrape.counter_vec("router_to_applications_bytes_total", "Bytes sent by servers.", &["port"]);
+        for (&port, status) in &self.ports {
+            for server in self.servers.keys() {
+                routable.with_label_values(&[port, server.as_str()]).set(f64::from(status.leads_to.contains(server)));
             }
-        };
-        metric("router_leads_to", "gauge", "Whether new connections may go to this server.", &|port| {
-            servers.keys().map(|server| (label("server", server), flag(port.leads_to.contains(server)))).collect()
-        });
-        metric("router_connections", "gauge", "Open connections to this server.", &|port| {
-            port.open.iter().map(|(server, open)| (label("server", server), *open as f64)).collect()
-        });
-        metric("router_held", "gauge", "Connections waiting for a server.", &|port| alone(port.held));
-        metric("router_led_total", "counter", "Connections forwarded to a server.", &|port| alone(port.led));
-        metric("router_refused_total", "counter", "Refused connections, by reason.", &|port| {
-            port.refused.iter().map(|(reason, count)| (label("reason", reason), *count as f64)).collect()
-        });
-        let help = "Bytes sent by applications.";
-        metric("router_to_servers_bytes_total", "counter", help, &|port| alone(port.bytes_to_servers));
-        let help = "Bytes sent by servers.";
-        metric("router_to_applications_bytes_total", "counter", help, &|port| alone(port.bytes_to_applications));
-        page
+            for (server, &count) in &status.open {
+                open.with_label_values(&[port, server.as_str()]).set(count as f64);
+            }
+            for (&reason, &count) in &status.refused {
+                refused.with_label_values(&[port, reason]).inc_by(count);
+            }
+            waiting.with_label_values(&[port]).set(status.held as f64);
+            forwarded.with_label_values(&[port]).inc_by(status.led);
+            sent.with_label_values(&[port]).inc_by(status.bytes_to_servers);
+            received.with_label_values(&[port]).inc_by(status.bytes_to_applications);
+        }
+        scrape.into_response()
     }
-}
-
-/// One port's samples: an extra label, which may be empty, and the value.
-type Values = Vec<(String, f64)>;
-
-fn label(name: &str, value: &str) -> String {
-    format!(",{name}=\"{value}\"")
-}
-
-fn alone(value: u64) -> Values {
-    vec![(String::new(), value as f64)]
 }
 
 impl PortStatus {
-    fn of(port: &Port) -> Self {
+    fn new(port: &Port) -> Self {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let leads_to = port.group.servers().into_iter().map(|server| server.name().to_owned());
         let tally = &port.tally;
@@ -130,7 +123,10 @@ impl PortStatus {
             open: tally.open.read(),
             held: read(&tally.held),
             led: read(&tally.led),
-            refused: tally.refused.read(),
+            refused: BTreeMap::from([
+                ("max_connections", read(&tally.refused_max_connections)),
+                ("no_server", read(&tally.refused_no_server)),
+            ]),
             bytes_to_servers: read(&tally.asked),
             bytes_to_applications: read(&tally.answered),
         }

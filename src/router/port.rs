@@ -18,7 +18,7 @@ use super::proxied::header;
 use super::refusal::{NO_SERVER, TOO_MANY, packet};
 use super::relay::relay;
 use super::socket::Socket;
-use super::tally::{NO_PLACE, NONE_IN_TIME, Tally};
+use super::tally::Tally;
 use crate::config::sections::Listen;
 use crate::datasource::{GroupDataSource, NamedDataSource};
 
@@ -121,7 +121,7 @@ impl Port {
 
     async fn lead(self: Arc<Self>, client: Socket) {
         let Ok(_place) = self.places.try_acquire() else {
-            self.tally.refused.add(NO_PLACE);
+            self.tally.refused_max_connections.fetch_add(1, Ordering::Relaxed);
             let text = format!("Too many connections through this router: route.max_connections is {}", self.most);
             return refuse(&client, TOO_MANY, &text).await;
         };
@@ -139,7 +139,7 @@ impl Port {
                 relay(&client, &server, &origin, self.drain, &self.tally).await;
             }
             Err(error) => {
-                self.tally.refused.add(NONE_IN_TIME);
+                self.tally.refused_no_server.fetch_add(1, Ordering::Relaxed);
                 refuse(&client, NO_SERVER, &error.to_string()).await;
             }
         }

@@ -223,24 +223,30 @@ fn lag_and_tags_of_a_replica() {
 #[test]
 fn methods_paths_and_what_they_carry() {
     let agent = Asked::of(primary());
-    for method in ["POST", "PUT", "DELETE", "PATCH", "TRACE", "CONNECT", "BREW", "get", ""] {
+    for method in ["POST", "PUT", "DELETE", "PATCH", "TRACE", "CONNECT", "BREW", "get"] {
         for path in ["/primary", "/no", "/metrics"] {
             let answer = agent.ask(method, path);
-            assert_eq!((answer.status, answer.allow), (405, true), "{method} {path}");
+            assert_eq!(
+                (answer.status().as_u16(), answer.headers().contains_key("allow")),
+                (405, true),
+                "{method} {path}"
+            );
         }
     }
     for path in PATHS.into_iter().chain(["/status", "/topology", "/history", "/metrics", "/no"]) {
         let get = agent.ask("GET", path);
         for method in ["HEAD", "OPTIONS"] {
             let other = agent.ask(method, path);
-            assert_eq!((other.status, &other.body), (get.status, &get.body), "{method} {path}");
-            assert!(get.with_body && other.with_body == (method == "OPTIONS"), "{method} {path}");
+            assert_eq!((other.status(), other.body()), (get.status(), get.body()), "{method} {path}");
         }
     }
-    for path in ["/no", "/primary/", "//", "/Primary", "/primary%00", "", "*", "primary"] {
+    for path in ["/no", "/primary/", "//", "/Primary", "/primary%00", "/a?b=http://c/primary", "*", "primary"] {
         assert_eq!(agent.code(path), 404, "{path}");
     }
-    assert_eq!(agent.code("http://db1:8008/primary"), 200, "an absolute target");
+    for target in ["http://db1:8008/primary", "http://db1:8008", "/read-only?"] {
+        assert_eq!(agent.code(target), 200, "{target}");
+    }
+    assert_eq!(agent.code("http://db1:8008/read-only?tag_rack=a"), 503, "the query of an absolute target");
 }
 
 #[test]
@@ -248,8 +254,8 @@ fn the_json_of_the_cluster() {
     let mut agent = Asked::of(replica());
     let json = |agent: &Asked, path: &str| {
         let answer = agent.ask("GET", path);
-        assert_eq!(answer.media_type, "application/json");
-        (answer.status, serde_json::from_str::<serde_json::Value>(&answer.body).unwrap())
+        assert_eq!(answer.headers()["content-type"], "application/json");
+        (answer.status().as_u16(), serde_json::from_str::<serde_json::Value>(answer.body()).unwrap())
     };
     let (code, status) = json(&agent, "/status");
     assert_eq!((code, &status["primary"], &status["healthy"]), (200, &"db1".into(), &true.into()));
@@ -285,7 +291,7 @@ fn before_the_first_turn_nothing_is_promised() {
 /// `/status` matches `packaging/status.schema.json`, and the validator rejects mismatches.
 #[test]
 fn the_status_is_as_its_schema_says() {
-    let of = |agent: &Asked| serde_json::from_str::<serde_json::Value>(&agent.ask("GET", "/status").body).unwrap();
+    let of = |agent: &Asked| serde_json::from_str::<serde_json::Value>(agent.ask("GET", "/status").body()).unwrap();
     let mut lost = Asked::of(primary());
     lost.sight.as_mut().unwrap().view.ensemble.complete = false;
     let mut alone = Asked::of(primary());

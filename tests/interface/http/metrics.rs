@@ -12,7 +12,6 @@ use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{DurabilityMode, HistoryRecord, Mode, Phases, Progress};
 use mysql_ha_agent::core::time::Wall;
 use mysql_ha_agent::core::view::{Node, Session};
-use mysql_ha_agent::http::tally::Tally;
 use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopted, vacant};
 
 use super::{Asked, tool};
@@ -44,8 +43,9 @@ const NAMES: [&str; 21] = [
 
 fn page(agent: &Asked) -> String {
     let answer = agent.ask("GET", "/metrics");
-    assert_eq!((answer.status, answer.media_type), (200, "text/plain; version=0.0.4; charset=utf-8"));
-    answer.body
+    assert_eq!(answer.status(), 200);
+    assert_eq!(answer.headers()["content-type"], "text/plain; version=0.0.4; charset=utf-8");
+    answer.into_body()
 }
 
 /// Samples by name with labels, without the prefix.
@@ -83,8 +83,8 @@ pub(crate) fn full() -> [String; 2] {
     [primary(), replica()].map(|world| {
         let mut agent = Asked::of(world);
         agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
-        agent.tally.renewals.observe(Duration::from_millis(3));
-        agent.tally.probes.observe(Duration::from_millis(2));
+        agent.metrics.renewals.observe(0.003);
+        agent.metrics.probes.observe(0.002);
         page(&agent)
     })
 }
@@ -120,8 +120,8 @@ fn values_of_a_primary() {
     let mut agent = Asked::of(primary());
     agent.now = NOW + Duration::from_secs(2);
     agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
-    agent.tally.failovers.add(Reason::MysqlDown.code());
-    agent.tally.fences.add("kill_process");
+    agent.metrics.failovers.with_label_values(&[Reason::MysqlDown.code()]).inc();
+    agent.metrics.fences.with_label_values(&["kill_process"]).inc();
     let found = samples(&agent);
     for (name, expected) in [
         ("role{role=\"primary\"}", 1.0),
@@ -145,6 +145,37 @@ fn values_of_a_primary() {
         assert_eq!(found.get(name), Some(&expected), "{name}");
     }
     assert!(!found.contains_key("replication_lag_seconds"), "a primary does not lag");
+}
+
+/// Scripts match these lines as text.
+#[test]
+fn text_format_is_stable() {
+    let agent = Asked::of(primary());
+    agent.metrics.fences.with_label_values(&["offline_mode"]).inc();
+    for seconds in [0.001, 0.002, 0.3, 9.0] {
+        agent.metrics.probes.observe(seconds);
+    }
+    let page = page(&agent);
+    for line in [
+        concat!("mysql_ha_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1"),
+        "# TYPE mysql_ha_epoch gauge",
+        "mysql_ha_epoch 7",
+        "mysql_ha_role{role=\"primary\"} 1",
+        "# TYPE mysql_ha_fences_total counter",
+        "mysql_ha_fences_total{rung=\"offline_mode\"} 1",
+        "mysql_ha_fences_total{rung=\"kill_process\"} 0",
+        "# TYPE mysql_ha_probe_seconds histogram",
+        "mysql_ha_probe_seconds_bucket{le=\"0.001\"} 1",
+        "mysql_ha_probe_seconds_bucket{le=\"0.0025\"} 2",
+        "mysql_ha_probe_seconds_bucket{le=\"5\"} 3",
+        "mysql_ha_probe_seconds_bucket{le=\"+Inf\"} 4",
+        "mysql_ha_probe_seconds_sum 9.303",
+        "mysql_ha_probe_seconds_count 4",
+    ] {
+        assert!(page.lines().any(|found| found == line), "{line} in {page}");
+    }
+    assert_eq!(page.matches("\nmysql_ha_fences_total{").count(), 6);
+    assert_eq!(page.matches("\nmysql_ha_probe_seconds_bucket{").count(), 13);
 }
 
 #[test]
@@ -276,7 +307,7 @@ fn role_changes_count_once() {
             world.topology().reason = reason;
         }
     };
-    let (tally, mut changes) = (Tally::default(), RoleChanges::default());
+    let (agent, mut changes) = (Asked::of(primary()), RoleChanges::default());
     for world in [
         // Refused before this agent started.
         primary().with(asked(Progress::Refused)),
@@ -294,10 +325,15 @@ fn role_changes_count_once() {
     ] {
         let mut view = world.view;
         view.own.name = "db1".into();
-        changes.note(&view, &tally);
+        changes.note(&view, &agent.metrics);
     }
-    let (switches, failovers) = (tally.switchovers.read(), tally.failovers.read());
-    assert_eq!((switches["refused"], switches["undone"], switches["done"]), (0, 1, 1));
-    assert_eq!((failovers["mysql_down"], failovers["agent_lost"], failovers["cannot_open"]), (1, 0, 0));
-    assert_eq!(failovers.values().sum::<u64>(), 1, "{failovers:?}");
+    let found = samples(&agent);
+    let switchovers =
+        ["refused", "undone", "done"].map(|result| found[&format!("switchovers_total{{result=\"{result}\"}}")]);
+    assert_eq!(switchovers, [0.0, 1.0, 1.0]);
+    let failovers = ["mysql_down", "agent_lost", "cannot_open"]
+        .map(|reason| found[&format!("failovers_total{{reason=\"{reason}\"}}")]);
+    assert_eq!(failovers, [1.0, 0.0, 0.0]);
+    let all = found.iter().filter(|(name, _)| name.starts_with("failovers_total"));
+    assert_eq!(all.map(|(_, count)| count).sum::<f64>(), 1.0, "{found:?}");
 }

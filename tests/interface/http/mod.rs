@@ -15,8 +15,9 @@ use mysql_ha_agent::core::serving::Sight;
 use mysql_ha_agent::core::status::Ages;
 use mysql_ha_agent::core::time::{Moment, Wall};
 use mysql_ha_agent::core::view::Server;
-use mysql_ha_agent::http::answer::{Answer, Known, answer};
-use mysql_ha_agent::http::tally::Tally;
+use mysql_ha_agent::http::metrics::Metrics;
+use mysql_ha_agent::http::response::Response;
+use mysql_ha_agent::http::routes::{AgentState, route};
 use support::world;
 
 /// The state behind an agent's HTTP responses: the last control loop snapshot and later observations.
@@ -25,7 +26,7 @@ struct Asked {
     server: Server,
     history: Option<Vec<HistoryRecord>>,
     guard: Option<bool>,
-    tally: Tally,
+    metrics: Metrics,
     now: Moment,
 }
 
@@ -35,26 +36,33 @@ impl Asked {
         let decision = world.step();
         let server = world.view.server.clone();
         let sight = Some(Sight { view: world.view, decision, at: world.now, cooldown: None });
-        Self { sight, server, history: Some(Vec::new()), guard: Some(true), tally: Tally::default(), now: world.now }
+        Self {
+            sight,
+            server,
+            history: Some(Vec::new()),
+            guard: Some(true),
+            metrics: Metrics::default(),
+            now: world.now,
+        }
     }
 
-    fn ask(&self, method: &str, target: &str) -> Answer {
+    fn ask(&self, method: &str, target: &str) -> Response {
         // The fixture's records have no wall-clock times.
         let ages = Ages { now: Wall::default(), between: |_, _| None, lives_within: Duration::ZERO };
-        let known = Known {
+        let state = AgentState {
             sight: self.sight.as_ref(),
             server: &self.server,
             history: self.history.as_deref(),
             guard: self.guard,
-            tally: &self.tally,
+            metrics: &self.metrics,
             ages: &ages,
             now: self.now,
         };
-        answer(method, target, &known)
+        route(&method.parse().unwrap(), &target.parse().unwrap(), &state)
     }
 
     fn code(&self, target: &str) -> u16 {
-        self.ask("GET", target).status
+        self.ask("GET", target).status().as_u16()
     }
 }
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mysql_ha_agent::http::answer::{Answer, read_only};
+use hyper::{Method, StatusCode, Uri};
+use mysql_ha_agent::http::response::{self, read_only};
 use mysql_ha_agent::http::server::{Limits, serve};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -25,10 +26,10 @@ fn free_address() -> String {
 async fn served(limits: Limits) -> Served {
     let address = free_address();
     let (listen, address_of) = watch::channel(Some(address.clone()));
-    let handler = Arc::new(|method: &str, target: &str| match target {
-        "/" => Answer::line(200, format!("{method} {target}")),
-        "/large" => Answer::line(200, "x".repeat(4_000_000)),
-        _ => read_only(method, || Answer::line(503, "no")),
+    let handler = Arc::new(|method: &Method, uri: &Uri| match uri.path() {
+        "/" => response::text(StatusCode::OK, format!("{method} {uri}")),
+        "/large" => response::text(StatusCode::OK, "x".repeat(4_000_000)),
+        _ => read_only(method, || response::text(StatusCode::SERVICE_UNAVAILABLE, "no")),
     });
     tokio::spawn(serve(address_of, "agent (orders/db1)".to_owned(), limits, handler));
     listens(&address).await;
@@ -44,8 +45,8 @@ async fn listens(address: &str) {
     tokio::time::timeout(PATIENCE, connected).await.expect("somebody listens");
 }
 
-fn limits(connections: usize, time: Duration) -> Limits {
-    Limits { connections, time }
+fn limits(connections: usize, timeout: Duration) -> Limits {
+    Limits { connections, timeout }
 }
 
 fn usual() -> Limits {
@@ -64,7 +65,7 @@ async fn read(stream: &mut TcpStream) -> (u16, String) {
     let mut all = Vec::new();
     let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut all)).await.expect("an end comes");
     let text = String::from_utf8_lossy(&all).into_owned();
-    let code = text.strip_prefix("HTTP/1.1 ").and_then(|rest| rest.get(..3)).and_then(|code| code.parse().ok());
+    let code = text.strip_prefix("HTTP/1.").and_then(|rest| rest.get(2..5)).and_then(|code| code.parse().ok());
     (code.unwrap_or(0), text)
 }
 
@@ -73,8 +74,13 @@ async fn an_answer_and_the_end_of_the_connection() {
     let server = served(usual()).await;
     let (code, text) = exchange(&server.address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert_eq!(code, 200);
-    for part in ["Server: agent (orders/db1)\r\n", "Content-Length: 6\r\n", "Connection: close\r\n", "\r\n\r\nGET /\n"]
-    {
+    for part in [
+        "Server: agent (orders/db1)\r\n",
+        "Content-Length: 6\r\n",
+        "Connection: close\r\n",
+        "Cache-Control: no-store\r\n",
+        "\r\n\r\nGET /\n",
+    ] {
         assert!(text.contains(part), "{part:?} in {text}");
     }
     // Only HEAD gets a Content-Length without a body.
@@ -98,6 +104,8 @@ async fn malformed_and_huge_requests_get_the_right_status() {
         ("garbage", b"\x16\x03\x01\x02\x00\x01\x00".as_slice(), 400),
         ("no HTTP", b"hello, is anybody there?\r\n\r\n", 400),
         ("a header without a name", b"GET / HTTP/1.1\r\n: x\r\n\r\n", 400),
+        ("no method", b" / HTTP/1.1\r\n\r\n", 400),
+        ("no target", b"GET  HTTP/1.1\r\n\r\n", 400),
         ("a NUL", b"GET /\0 HTTP/1.1\r\n\r\n", 400),
         ("HTTP/2", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", 505),
         ("a long target", &long, 431),
@@ -114,6 +122,38 @@ async fn malformed_and_huge_requests_get_the_right_status() {
 }
 
 #[tokio::test]
+async fn header_limits_are_exact() {
+    let server = served(usual()).await;
+    let request = |headers: String| format!("GET / HTTP/1.1\r\n{headers}\r\n");
+    let overhead = request("X: \r\n".to_owned()).len();
+    for (excess, expected) in [(0, 200), (1, 431)] {
+        let large = request(format!("X: {}\r\n", "a".repeat(8192 - overhead + excess)));
+        assert_eq!(exchange(&server.address, large.as_bytes()).await.0, expected, "{} bytes", large.len());
+        let many = request("X: y\r\n".repeat(64 + excess));
+        assert_eq!(exchange(&server.address, many.as_bytes()).await.0, expected, "{} headers", 64 + excess);
+    }
+}
+
+/// HAProxy's default check is `OPTIONS / HTTP/1.0` and ends with a reset. Other checkers half-close.
+#[tokio::test]
+async fn health_checkers_may_reset_or_half_close() {
+    let server = served(usual()).await;
+    let request = b"OPTIONS / HTTP/1.0\r\n\r\n";
+    for sent in [0, 9, request.len()] {
+        let mut stream = TcpStream::connect(&server.address).await.unwrap();
+        stream.write_all(&request[..sent]).await.unwrap();
+        rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO)).unwrap();
+        drop(stream);
+
+        let mut stream = TcpStream::connect(&server.address).await.unwrap();
+        stream.write_all(request).await.unwrap();
+        stream.shutdown().await.unwrap();
+        let (code, text) = read(&mut stream).await;
+        assert!(code == 200 && text.ends_with("\r\n\r\nOPTIONS /\n"), "{text}");
+    }
+}
+
+#[tokio::test]
 async fn in_pieces_and_too_slow() {
     let server = served(limits(64, Duration::from_millis(500))).await;
     let mut stream = TcpStream::connect(&server.address).await.unwrap();
@@ -126,6 +166,9 @@ async fn in_pieces_and_too_slow() {
     stream.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
     let (code, text) = read(&mut stream).await;
     assert_eq!(code, 408, "a head that does not end: {text}");
+
+    let mut idle = TcpStream::connect(&server.address).await.unwrap();
+    assert_eq!(read(&mut idle).await.0, 408, "a client that sends nothing");
 
     // A client that does not read a large response is disconnected.
     let mut deaf = TcpStream::connect(&server.address).await.unwrap();

@@ -1,0 +1,109 @@
+//! Computes HTTP responses as a pure function of the request and the agent's state.
+
+use hyper::{Method, StatusCode, Uri};
+
+use super::metrics::Metrics;
+use super::query::replica_filter;
+use super::response::{Response, json, read_only, text};
+use crate::core::prospects;
+use crate::core::records::HistoryRecord;
+use crate::core::serving::{Question, Sight, Verdict, Wish};
+use crate::core::status::{self, Ages};
+use crate::core::time::Moment;
+use crate::core::view::Server;
+
+const STARTING: &str = "the agent is starting";
+
+/// The state that responses are computed from.
+#[derive(Debug, Clone, Copy)]
+pub struct AgentState<'a> {
+    /// Snapshot of the control loop's last cycle. `None` before the first.
+    pub sight: Option<&'a Sight>,
+    /// The latest observation of the local server.
+    pub server: &'a Server,
+    /// Recent role changes, oldest first. `None` until they are read.
+    pub history: Option<&'a [HistoryRecord]>,
+    /// Whether the guard is running. `None` until it is checked.
+    pub guard: Option<bool>,
+    /// Counters and histograms.
+    pub metrics: &'a Metrics,
+    /// The ages of the records that hosts have published.
+    pub ages: &'a Ages,
+    /// The current time.
+    pub now: Moment,
+}
+
+impl<'a> AgentState<'a> {
+    /// Returns the input for health checks, or `None` before the first cycle.
+    fn question(&self) -> Option<Question<'a>> {
+        Some(Question { sight: self.sight?, server: self.server, now: self.now })
+    }
+}
+
+/// Returns the agent's response to a request.
+#[must_use]
+pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
+    read_only(method, || match uri.path() {
+        "/" | "/primary" | "/read-write" => health_check(state, |question| question.takes_writes()),
+        "/replica" => filtered_check(state, uri, |question, filter| question.replicates(filter)),
+        "/read-only" => filtered_check(state, uri, |question, filter| question.can_be_read(filter)),
+        "/health" => health_check(state, |question| question.answers()),
+        "/liveness" => health_check(state, |question| question.lives()),
+        "/readiness" => health_check(state, |question| question.knows_its_role()),
+        "/status" => cluster_status(state),
+        "/topology" => topology(state),
+        "/history" => match state.history {
+            Some(history) => json(StatusCode::OK, &history),
+            None => unavailable("the history has not been read from ZooKeeper yet"),
+        },
+        "/metrics" => state.metrics.render(state.question(), state.guard, state.history),
+        _ => text(
+            StatusCode::NOT_FOUND,
+            "no such path; valid paths: / /primary /read-write /replica /read-only /health /liveness /readiness \
+             /status /topology /history /metrics",
+        ),
+    })
+}
+
+/// Runs a health check and returns 200 or 503 with the reason.
+fn health_check(state: &AgentState<'_>, check: impl Fn(&Question<'_>) -> Verdict) -> Response {
+    match state.question().map_or_else(|| Err(STARTING.to_owned()), |question| check(&question)) {
+        Ok(reason) => text(StatusCode::OK, reason),
+        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
+    }
+}
+
+/// Like `health_check`, with a replica filter from the query string. Returns 400 if the query is invalid.
+fn filtered_check(state: &AgentState<'_>, uri: &Uri, check: impl Fn(&Question<'_>, &Wish) -> Verdict) -> Response {
+    match replica_filter(uri.query().unwrap_or_default()) {
+        Ok(filter) => health_check(state, |question| check(question, &filter)),
+        Err(error) => text(StatusCode::BAD_REQUEST, error),
+    }
+}
+
+/// Returns the same JSON as `status --json`. Without ZooKeeper, returns the last known state with 503.
+fn cluster_status(state: &AgentState<'_>) -> Response {
+    let Some(question) = state.question() else { return unavailable(STARTING) };
+    let view = &question.sight.view;
+    let status = status::status(&view.own.cluster, &view.ensemble, state.ages)
+        .with_newest(state.history.and_then(<[_]>::last))
+        .with_failover(prospects::forecast(&question.case(), question.is_cooling()));
+    if view.ensemble.is_usable() {
+        return json(StatusCode::OK, &status);
+    }
+    json(StatusCode::SERVICE_UNAVAILABLE, &status.seen_last(view.ensemble.lost_for(state.now)))
+}
+
+/// Returns the current `topology`. Never serves a stale copy during an outage, because clients would route by it.
+fn topology(state: &AgentState<'_>) -> Response {
+    let Some(Sight { view, .. }) = state.sight else { return unavailable(STARTING) };
+    match view.ensemble.topology.record() {
+        _ if !view.ensemble.complete => unavailable("ZooKeeper is unavailable"),
+        Some(topology) => json(StatusCode::OK, topology),
+        None => unavailable("the topology is missing or unreadable; hint: mysql-ha-agent status"),
+    }
+}
+
+fn unavailable(error: &str) -> Response {
+    json(StatusCode::SERVICE_UNAVAILABLE, &serde_json::json!({ "error": error }))
+}
