@@ -1,13 +1,17 @@
 //! Tests the HTTP endpoints on real servers, through role changes and under a flood of requests.
 
+#[path = "../interface/http/schema.rs"]
+mod schema;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed};
-use support::schema::assert_is_status;
 use support::{Cluster, ClusterOptions, Host, Kind, Said, ask, open_connection, run, wait_for};
 use tokio::io::AsyncWriteExt;
+
+use self::schema::assert_is_status;
 
 /// Uses a session timeout long enough that a busy machine causes no failover.
 fn patient() -> ClusterOptions {

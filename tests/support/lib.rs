@@ -34,7 +34,6 @@ mod program;
 pub mod rng;
 mod router;
 pub mod scene;
-pub mod schema;
 mod sql;
 mod stage;
 pub mod statistics;

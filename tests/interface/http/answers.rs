@@ -6,10 +6,10 @@ use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{Lease, Mode, Role};
 use mysql_ha_agent::core::view::{Health, IoThread, Node, Process};
-use support::schema::assert_is_status;
 use support::world::{NOW, World, asked, beat_at, gtids, primary, promoted, replica, switch, unadopted, vacant, voted};
 
 use super::Asked;
+use super::schema::assert_is_status;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -320,5 +320,10 @@ fn the_status_is_as_its_schema_says() {
         }
         let found = std::panic::catch_unwind(|| assert_is_status(&json));
         assert!(found.is_err(), "{pointer} was not found");
+    }
+    for object in ["", "/members/1"] {
+        let mut json = status.clone();
+        json.pointer_mut(object).unwrap()["undocumented"] = true.into();
+        assert!(std::panic::catch_unwind(|| assert_is_status(&json)).is_err(), "a new field in `{object}` passed");
     }
 }

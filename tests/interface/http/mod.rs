@@ -4,6 +4,7 @@
 mod answers;
 mod metrics;
 mod packaging;
+mod schema;
 mod sockets;
 
 use std::path::{Path, PathBuf};
