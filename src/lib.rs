@@ -10,10 +10,11 @@
 //! | [`tls`] | certificate loading and handshake diagnostics | nothing |
 //! | [`datasource`] | client library: connections that track `topology` | core, tls, zookeeper |
 //! | [`config`] | configuration parsing and validation | core |
+//! | [`local`] | the configured local server: accounts, process, directories | config, mysql, host |
 //! | [`agent`] | control loop: observe, decide, execute, publish | all of these |
-//! | [`guard`] | separate process that fences when the lease expires | config, mysql, host, parts of agent |
+//! | [`guard`] | separate process that fences when the lease expires | config, local, mysql, host |
 //! | [`router`] | routes application connections | config, datasource, host, http |
-//! | [`cli`] | subcommands, output, exit codes | agent, config |
+//! | [`cli`] | subcommands and their output | agent, config |
 //! | [`host`] | clocks, processes, systemd, state files | core types |
 //! | [`http`] | health checks, status and metrics | core |
 
@@ -36,6 +37,8 @@ pub mod guard;
 pub mod host;
 #[cfg(feature = "agent")]
 pub mod http;
+#[cfg(feature = "agent")]
+pub mod local;
 #[cfg(feature = "agent")]
 pub mod mysql;
 #[cfg(feature = "agent")]

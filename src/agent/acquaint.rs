@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use super::run::account;
 use crate::config::Config;
 use crate::core::view::Ensemble;
+use crate::local::target::account;
 use crate::mysql::connect::Place;
 use crate::mysql::fault::Fault;
 

@@ -15,7 +15,6 @@ use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::shared::Shared;
-use super::watcher::Watched;
 use crate::config::HostPort;
 use crate::config::sections::Endpoint;
 use crate::core::records::{DurabilityMode, Role, Topology};
@@ -24,6 +23,7 @@ use crate::core::view::{Ensemble, Server, ServerFacts};
 use crate::host::datadir::{self, DatadirError};
 use crate::host::process::{FindError, Mysqld};
 use crate::host::rewind;
+use crate::local::mysqld::Watched;
 
 /// The task that maintains the state file.
 pub struct Noting {

@@ -6,7 +6,7 @@
 //! | [`turn`] | the control loop: builds a view, steps the core, dispatches actions |
 //! | [`lanes`] | executors for MySQL, ZooKeeper and background records |
 //! | [`renewal`] | renews the lease and publishes the observation |
-//! | [`watcher`] | probes the local server and watches its process |
+//! | [`watcher`] | probes the local server |
 //! | [`fencer`] | fences the server, with dedicated connections and its own deadline |
 //! | [`acquaint`] | warms the other members' authentication caches |
 //! | [`events`] | records disabled scheduled events for the next primary |
@@ -15,7 +15,6 @@
 //! | [`hooks`] | runs the operator's hooks |
 //! | [`http`] | the HTTP server's thread |
 //! | [`rejoin`] | rejoin requests and clone progress |
-//! | [`reload`] | SIGHUP |
 //! | [`note`] | one-line state files in `state_dir` |
 //! | [`shared`] | state shared between tasks |
 //! | [`diverged`] | examines and saves errant transactions |
@@ -45,7 +44,6 @@ pub mod login;
 pub mod no_ops;
 pub mod note;
 pub mod rejoin;
-pub mod reload;
 pub mod renewal;
 pub mod room;
 pub mod run;

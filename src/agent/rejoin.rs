@@ -12,12 +12,12 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::shared::{ServerCell, Shared, now};
-use super::watcher::{Watched, incarnation};
 use crate::core::action::MysqlAction;
 use crate::core::left_out::LeftOut;
 use crate::core::rejoin::{Begin, Copy, CopySeen, Ended, Wish};
 use crate::core::view::Server;
 use crate::host::state_dir::{self, StateDirError};
+use crate::local::mysqld::{Watched, incarnation};
 use crate::mysql::connect::{Line, Target};
 use crate::mysql::copy;
 

@@ -9,15 +9,14 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::{debug, info, warn};
 
-use super::run::End;
 use super::shared::{Shared, now};
-use crate::cli::exit::Exit;
 use crate::core::published::agent_record;
 use crate::core::records::AgentRecord;
 use crate::core::time::{Moment, in_ms};
 use crate::core::view::Held;
 use crate::core::view::{Ensemble, Session};
 use crate::host::clock;
+use crate::host::exit::{End, Exit};
 use crate::host::lease_file::LeaseFile;
 use crate::host::presence;
 use crate::zookeeper::lease_keeper::{LeaseKeeper, Renewal, Wanted};

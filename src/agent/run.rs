@@ -21,16 +21,14 @@ use super::login::watch_login;
 use super::no_ops::watch_no_ops;
 use super::note::{self, Note};
 use super::rejoin::{self, Rejoins};
-use super::reload::reloads;
 use super::renewal::{Renewals, look_for_guard, mirror};
 use super::room::watch_room;
 use super::shared::{Busy, Deadline, GuardsFile, Notes, ServerCell, Shared, now};
 use super::turn::Turn;
 use super::unit::Units;
-use super::watcher::{self, Hands, Watched, Watcher};
-use crate::cli::exit::Exit;
-use crate::config::sections::{Endpoint, Hooks, Readers, Tls};
-use crate::config::{Config, HostPort, Secret};
+use super::watcher::{Hands, Watcher};
+use crate::config::Config;
+use crate::config::sections::{Hooks, Readers};
 use crate::core::degrade::Policy;
 use crate::core::gtid::GtidSet;
 use crate::core::holdings::Holdings;
@@ -41,25 +39,24 @@ use crate::core::unit::OwnEnd;
 use crate::core::unmanaged::Tracker;
 use crate::core::view::{Held, Own};
 use crate::host::clock;
+use crate::host::exit::{End, Exit};
 use crate::host::killed::KilledNote;
 use crate::host::lease_file::{self, LeaseFile};
 use crate::host::notify::{self, Notifier};
 use crate::host::presence::{self, StopNote};
-use crate::host::private;
 use crate::host::process::is_dying;
-use crate::host::state_dir::{StateDir, StateDirError, belongs_elsewhere, fence_marker};
+use crate::host::state_dir::{StateDir, StateDirError, fence_marker};
 use crate::host::systemctl::Systemctl;
-use crate::mysql::connect::{Place, Target};
-use crate::tls::files::Files;
+use crate::local::directories::trusted_directories;
+use crate::local::mysqld::{self, Watched};
+use crate::local::reload::reloads;
+use crate::local::target::{files, own_target, replication_target};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::name::Name;
 use crate::zookeeper::session::{self, Auth, Link};
 use crate::zookeeper::tree::Tree;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::Writer;
-
-/// An exit code and a message for stderr.
-pub type End = (Exit, String);
 
 /// Connects to the cluster's ZooKeeper tree. Set `leave_behind` if the session must outlive the process.
 #[must_use]
@@ -94,42 +91,6 @@ fn open_link(config: &Config, leave_behind: bool) -> (Link, Viewer, Writer) {
     let viewer = Viewer::start(&link, tree.clone(), clock::now);
     let writer = Writer::new(&link, tree);
     (link, viewer, writer)
-}
-
-/// Returns the TLS files configured in `section`.
-#[must_use]
-pub fn files(section: &'static str, tls: &Tls) -> Files {
-    Files::new(section, tls.ca_file.clone(), tls.identity.clone())
-}
-
-/// The agent's account on its own server.
-#[must_use]
-pub fn own_target(config: &Config) -> Target {
-    let place = match &config.mysql.endpoint {
-        Endpoint::Socket(path) => Place::Socket(path.clone()),
-        Endpoint::Tcp(address) => tcp(address),
-    };
-    account(config, place, &config.mysql.user, &config.mysql.password)
-}
-
-/// Returns the target for an account at `place`. TCP connections use TLS if `mysql.tls` is set.
-#[must_use]
-pub fn account(config: &Config, place: Place, user: &str, password: &Secret) -> Target {
-    let target = Target::new(place, user, password.reveal());
-    match &config.mysql.tls {
-        Some(tls) => target.with_tls(files("mysql.tls", tls)),
-        None => target,
-    }
-}
-
-/// Returns this server as replicas reach it: at its advertised address, with the replication account.
-fn replication_target(config: &Config) -> Option<Target> {
-    let place = Place::tcp(&config.mysql.advertise.to_string()).ok()?;
-    Some(account(config, place, &config.mysql.replication.user, &config.mysql.replication.password))
-}
-
-pub(super) fn tcp(address: &HostPort) -> Place {
-    Place::Tcp { host: address.host.clone(), port: address.port }
 }
 
 /// Identity and policy for the core.
@@ -216,20 +177,6 @@ pub async fn run(config: Config, path: &std::path::Path) -> End {
 /// The error for `observe` mode on the primary, where the agent would let the lease expire without fencing.
 pub const OBSERVED_PRIMARY: &str = "failover.mode is observe, but this server is the primary and holds a valid lease; \
      hint: switch over first with 'mysql-ha-agent promote'";
-
-/// Checks that `state_dir` belongs to this cluster, and that no other user can have written to it or to our files in
-/// `run_dir`. Agents of several clusters may share `run_dir`.
-///
-/// # Errors
-/// Exit code 5 and a message with a hint, if either check fails.
-pub fn trusted_directories(config: &Config) -> Result<(), End> {
-    if let Some(why) = belongs_elsewhere(&config.state_dir, &config.cluster) {
-        return Err((Exit::Refused, why));
-    }
-    let refused = |exposed: private::Exposed| (Exit::Refused, exposed.to_string());
-    private::look(&config.state_dir, "").map_err(refused)?;
-    private::look(&config.run_dir, &format!("{}-{}.", config.cluster, config.name)).map_err(refused)
-}
 
 /// State prepared before any task runs.
 struct Start {
@@ -343,10 +290,10 @@ impl Start {
         let (in_force, hooks_in_force) = watch::channel(config.hooks.clone());
         let hooks = hooks::start(&config, hooks_in_force, &shared, sight.clone(), notes.clone());
         let deadline = Deadline::new(keeper.until());
-        let mysqld = watcher::watch_process(&config);
+        let mysqld = mysqld::watch_process(&config);
         let fencer = Fencer {
             shared: shared.clone(),
-            fence: watcher::fence(&config, mysqld.clone()),
+            fence: mysqld::fence(&config, mysqld.clone()),
             deadline: deadline.clone(),
             orders: ordered,
             panic,
@@ -528,7 +475,7 @@ fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<Held> {
 
 /// Exits if mysqld appears at a different socket. systemd starts a new process, which takes over.
 async fn watch_socket(config: Config, fatal: mpsc::Sender<End>) {
-    let why = watcher::socket_elsewhere(&config).await;
+    let why = mysqld::socket_elsewhere(&config).await;
     let _ = fatal.send((Exit::No, why)).await;
 }
 

@@ -11,11 +11,11 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::shared::{Shared, now};
-use super::watcher::Watched;
 use crate::core::unit::{Hand, OwnEnd, Start, UnitSeen};
 use crate::core::view::Server;
 use crate::host::presence::StopNote;
 use crate::host::systemctl::Systemctl;
+use crate::local::mysqld::Watched;
 
 /// Polling interval.
 const LOOK: Duration = Duration::from_secs(1);

@@ -1,6 +1,5 @@
-//! Probes the local server, feeds the failure detector and watches the mysqld process.
+//! Probes the local server and feeds the failure detector.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,40 +7,25 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info, warn};
 
-use super::run::{account, own_target, tcp};
 use super::shared::{Shared, now};
 use crate::config::Config;
-use crate::config::sections::Endpoint;
 use crate::core::gtid::GtidSet;
 use crate::core::health::{self, Judge, Next, Outcome};
 use crate::core::view::{Ensemble, Health, Own, ServerFacts};
-use crate::host::process::{FindError, Mysqld};
+use crate::host::process::Mysqld;
 use crate::host::shutdown::{self, Shutdown};
+use crate::local::mysqld::{Watched, incarnation};
+use crate::local::target::{account, own_target, tcp};
 use crate::mysql::control::{Control, Settings};
-use crate::mysql::facts::{Reading, UNKNOWN};
-use crate::mysql::fence::Fence;
+use crate::mysql::facts::Reading;
 use crate::mysql::probe::{Beat, Prober};
 
-/// Polling interval while the process is unknown.
-const LOOK: Duration = Duration::from_millis(100);
-/// Extra delay if the socket does not identify the process.
-const NOT_TOLD: Duration = Duration::from_secs(2);
 /// The shortest heartbeat interval that `degrade.check_period` can cause.
 const SHORTEST: Duration = Duration::from_millis(100);
 /// A disk with fewer free bytes is full: InnoDB grows its files by extents of this size.
 const DISK_FULL: u64 = 1 << 20;
 /// Timeout for reading the server's state after an action.
 const READ: Duration = Duration::from_secs(2);
-
-/// The mysqld process as last found.
-pub type Watched = watch::Receiver<Option<Arc<Mysqld>>>;
-
-/// Creates the fence for the local server.
-#[must_use]
-pub fn fence(config: &Config, mysqld: Watched) -> Fence {
-    let command = config.fencing.command.as_ref().map(|command| command.0.clone());
-    Fence::new(&own_target(config), config.fencing.spare_users.clone(), mysqld).with_command(command)
-}
 
 /// Executes actions on the local server and reads its state afterwards.
 #[derive(Debug)]
@@ -102,107 +86,6 @@ impl Hands {
                 None
             }
         }
-    }
-}
-
-pub(super) fn incarnation(mysqld: &Watched, boot_id: &str) -> String {
-    mysqld.borrow().as_ref().map_or_else(|| format!("{boot_id}{UNKNOWN}"), |mysqld| mysqld.incarnation(boot_id))
-}
-
-/// Returns the socket used to find the process, or `None` for TCP.
-fn socket(config: &Config) -> Option<&Path> {
-    match &config.mysql.endpoint {
-        Endpoint::Socket(socket) => Some(socket),
-        Endpoint::Tcp(_) => None,
-    }
-}
-
-/// Returns a message once mysqld appears at a default socket other than the one in use. Otherwise never returns.
-///
-/// This happens if no socket is configured and mysqld was down at startup. A restart picks the right socket.
-pub async fn socket_elsewhere(config: &Config) -> String {
-    let usual: Vec<&Path> = config.usual_sockets().iter().map(Path::new).collect();
-    let found = match socket(config) {
-        Some(own) if !usual.is_empty() => turns_up(own, &usual).await,
-        _ => None,
-    };
-    let Some(found) = found else { return std::future::pending().await };
-    format!("mysqld's socket appeared at {}; this process must restart to use it", found.display())
-}
-
-/// Waits for a socket to appear. Returns the first of `usual` that exists, or `None` once `own` exists.
-async fn turns_up<'a>(own: &Path, usual: &[&'a Path]) -> Option<&'a Path> {
-    loop {
-        if is_there(own).await {
-            return None;
-        }
-        for other in usual.iter().copied().filter(|path| *path != own) {
-            if is_there(other).await {
-                return Some(other);
-            }
-        }
-        sleep(LOOK).await;
-    }
-}
-
-/// Uses a blocking thread, so that a stalled data disk blocks neither agent nor guard.
-async fn is_there(path: &Path) -> bool {
-    tokio::fs::try_exists(path).await.unwrap_or(false)
-}
-
-/// Looks for mysqld once, as the agent and guard do. Returns `None` without a socket or pid file. Must run within
-/// tokio.
-#[must_use]
-pub fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>> {
-    Mysqld::find(socket(config), config.fencing.mysqld_pid_file.as_deref())
-}
-
-/// Starts watching the mysqld process.
-#[must_use]
-pub fn watch_process(config: &Config) -> Watched {
-    let (found, watched) = watch::channel(None);
-    let socket = socket(config).map(Path::to_owned);
-    tokio::spawn(find_again_and_again(socket, config.fencing.mysqld_pid_file.clone(), found));
-    watched
-}
-
-async fn find_again_and_again(
-    socket: Option<PathBuf>,
-    pid_file: Option<PathBuf>,
-    found: watch::Sender<Option<Arc<Mysqld>>>,
-) {
-    let mut complained = false;
-    loop {
-        let Some(looked) = Mysqld::find(socket.as_deref(), pid_file.as_deref()) else {
-            warn!(
-                event = "mysqld_unknown",
-                "cannot watch the mysqld process over TCP; only probes will detect an exit; \
-                 hint: set fencing.mysqld_pid_file"
-            );
-            return;
-        };
-        match looked {
-            Ok(mysqld) => {
-                complained = false;
-                info!(event = "mysqld_found", pid = mysqld.pid(), "watching the mysqld process");
-                let mysqld = Arc::new(mysqld);
-                found.send_replace(Some(mysqld.clone()));
-                // Keep the old process published until it is replaced, so that other tasks see its exit.
-                mysqld.exited().await;
-                warn!(event = "mysqld_exited", pid = mysqld.pid(), "mysqld has exited");
-            }
-            Err(error) => {
-                if !std::mem::replace(&mut complained, true) {
-                    info!(event = "mysqld_unknown", %error, "waiting for the mysqld process");
-                }
-                // Another process owns the socket, perhaps permanently. mysqld counts each attempt as an aborted
-                // connection.
-                if matches!(error, FindError::NotTold { .. }) {
-                    sleep(NOT_TOLD).await;
-                }
-            }
-        }
-        sleep(LOOK).await;
     }
 }
 
@@ -443,17 +326,6 @@ mod tests {
             proof: None,
             acknowledged_until: None,
         }
-    }
-
-    #[tokio::test]
-    async fn a_socket_is_found_where_it_turns_up() {
-        let folder = tempfile::tempdir().unwrap();
-        let [own, other] = ["own", "other"].map(|name| folder.path().join(name));
-        let usual = [own.as_path(), other.as_path()];
-        let (found, ()) = tokio::join!(turns_up(&own, &usual), async { std::fs::write(&other, "").unwrap() });
-        assert_eq!(found, Some(other.as_path()));
-        std::fs::write(&own, "").unwrap();
-        assert_eq!(turns_up(&own, &usual).await, None, "it was right");
     }
 
     #[test]

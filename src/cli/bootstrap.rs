@@ -7,9 +7,7 @@
 
 use std::time::Duration;
 
-use super::exit::{Exit, refused};
 use super::session::{self, Tree};
-use crate::agent::run::{own_target, trusted_directories};
 use crate::config::Config;
 use crate::core::action::{Op, Path, Purpose, Record, Write};
 use crate::core::bootstrap::{Candidate, first};
@@ -17,6 +15,9 @@ use crate::core::fitness;
 use crate::core::records::Terms;
 use crate::core::view::{Ensemble, ServerFacts};
 use crate::host::clock;
+use crate::host::exit::{Exit, refused};
+use crate::local::directories::trusted_directories;
+use crate::local::target::own_target;
 use crate::mysql::connect::Line;
 use crate::mysql::facts::{self, Reading};
 use crate::zookeeper::writer::Outcome;

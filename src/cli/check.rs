@@ -21,18 +21,18 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::exit::Exit;
 use super::listens;
 use super::session;
-use crate::agent::run::own_target;
-use crate::agent::watcher;
 use crate::config::Config;
 use crate::core::fitness;
 use crate::core::records::{DurabilityMode, Mode, Terms};
 use crate::core::status::{UNREADABLE_TOPOLOGY, status};
 use crate::core::view::{Ensemble, Node, ServerFacts, Session};
+use crate::host::exit::Exit;
 use crate::host::presence;
 use crate::host::process::FindError;
+use crate::local::mysqld;
+use crate::local::target::own_target;
 use crate::mysql::connect::Line;
 use crate::mysql::facts::{self, Reading};
 use crate::mysql::fault::Fault;
@@ -252,7 +252,7 @@ fn guard(config: &Config, report: &mut Report) {
 
 /// Checks that fencing can find the mysqld process, to kill it as a last resort.
 fn mysqld_process(config: &Config, report: &mut Report) {
-    let (good, found) = match watcher::find_process(config) {
+    let (good, found) = match mysqld::find_process(config) {
         Some(Ok(mysqld)) => (true, format!("fencing can kill mysqld (pid {})", mysqld.pid())),
         // mysqld has just exited or is busy, so the result is inconclusive.
         Some(Err(FindError::NobodyListens { .. } | FindError::NotNow { .. })) => return,

@@ -9,14 +9,14 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::exit::Exit;
 use super::session::{self, may_write_for};
-use crate::agent::watcher::{self, Watched};
 use crate::config::Config;
 use crate::core::fencing::Rung;
 use crate::core::records::Mode;
 use crate::core::view::Ensemble;
+use crate::host::exit::Exit;
 use crate::host::state_dir::{clear_fence_marker, set_fence_marker};
+use crate::local::mysqld::{self, Watched};
 use crate::mysql::fence::Fenced;
 
 /// Timeout for finding the mysqld process, which only the last fencing step needs.
@@ -54,7 +54,7 @@ pub async fn fence(config: &Config) -> Answer {
     // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
     let held = may_write_for(config).is_some();
     let marked = set_fence_marker(&config.state_dir);
-    let mut mysqld = watcher::watch_process(config);
+    let mut mysqld = mysqld::watch_process(config);
     let known = timeout(FIND, mysqld.wait_for(Option::is_some)).await.is_ok_and(|found| found.is_ok());
     let (server, rung, text, exit) = climb(config, mysqld, known).await;
     let mut answer = Answer { server, rung, marked: marked.is_ok(), lease: "unknown", text: format!("{text}\n"), exit };
@@ -77,7 +77,7 @@ async fn climb(
     mysqld: Watched,
     known: bool,
 ) -> (&'static str, Option<&'static str>, String, Option<Exit>) {
-    let mut fence = watcher::fence(config, mysqld);
+    let mut fence = mysqld::fence(config, mysqld);
     let open = fence.keep_open(config.fencing.budget.max(Duration::from_secs(1))).await;
     if let (Err(fault), false) = (&open, known) {
         let text = format!(

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::agent::run::own_target;
 use crate::config::Config;
 use crate::core::prospects::Forecast;
 use crate::core::reason::Reason;
 use crate::core::records::HistoryRecord;
+use crate::local::target::own_target;
 use crate::mysql::blockers;
 use crate::mysql::connect::Line;
 

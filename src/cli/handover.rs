@@ -1,11 +1,11 @@
 //! Decides whether to switch over before this host or its mysqld shuts down. `handover` and `prestop` run unattended,
 //! so they respect `failover.mode` and a pause.
 
-use super::exit::Exit;
 use super::promote::Plan;
 use crate::config::Config;
 use crate::core::records::Mode;
 use crate::core::view::Ensemble;
+use crate::host::exit::Exit;
 
 /// Returns the exit code and the reason for not switching over, or `None` if `plan` decides.
 ///

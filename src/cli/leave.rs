@@ -20,18 +20,18 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::exit::{Exit, refused};
 use super::session::{self, Tree};
 use crate::agent::note::Note;
-use crate::agent::run::own_target;
 use crate::config::Config;
 use crate::core::action::{Op, Path, Purpose, Write};
 use crate::core::gtid::GtidSet;
 use crate::core::records::{DurabilityMode, Member, Topology};
 use crate::core::rejoin::others_acknowledge;
 use crate::core::view::{Ensemble, Seen};
+use crate::host::exit::{Exit, refused};
 use crate::host::lease_file::LeaseFile;
 use crate::host::state_dir::{StateDir, StateDirError, belongs_elsewhere};
+use crate::local::target::own_target;
 use crate::mysql::accounts;
 use crate::mysql::connect::Line;
 use crate::mysql::leave;

@@ -1,11 +1,10 @@
-//! The subcommands: arguments, output and exit codes. Role decisions belong in the core, and connections in the
+//! The subcommands: arguments and output. Role decisions belong in the core, and connections in the
 //! ZooKeeper and MySQL modules.
 
 pub mod args;
 pub mod bootstrap;
 pub mod check;
 pub mod documents;
-pub mod exit;
 pub mod fence;
 pub mod foresight;
 mod handover;
@@ -32,7 +31,6 @@ use std::process::ExitCode;
 use args::{Cli, ConfigVerb, PromoteArgs, Verb};
 use check::monitor;
 use clap::Parser;
-use exit::Exit;
 use screen::{Screen, print_stderr};
 use serde::Serialize;
 use tokio::runtime::Builder;
@@ -40,6 +38,7 @@ use tracing_subscriber::filter::LevelFilter;
 
 use crate::config::sections::Log;
 use crate::config::{self, Config};
+use crate::host::exit::Exit;
 use crate::host::hint;
 
 /// Parses the command line, runs the subcommand and returns its exit code.

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::exit::Exit;
 use super::session::Tree;
 use crate::config::Config;
 use crate::core::action::{Op, Path, Record};
 use crate::core::records::{Mode, Pause};
 use crate::core::view::Ensemble;
 use crate::host::clock;
+use crate::host::exit::Exit;
 use crate::zookeeper::writer::Outcome;
 
 /// Returns how long to wait for the primary's agent, which confirms immediately or with its next renewal.

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::exit::{Exit, refused};
 use super::session;
 use crate::config::Config;
+use crate::host::exit::{Exit, refused};
 use crate::host::state_dir::member_in;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.

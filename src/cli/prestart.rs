@@ -15,10 +15,8 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::exit::Exit;
 use super::rewind::{Done, Keep, Open, Scene, Successor, find};
 use super::session::{self, Tree};
-use crate::agent::run::own_target;
 use crate::config::Config;
 use crate::core::action::{self, Op, Record};
 use crate::core::case::Case;
@@ -32,7 +30,9 @@ use crate::core::successor::{
 };
 use crate::core::view::Node;
 use crate::host::clock;
+use crate::host::exit::Exit;
 use crate::host::killed::KilledNote;
+use crate::local::target::own_target;
 use crate::mysql::executed;
 
 /// Time limit for a step that only touches small files.

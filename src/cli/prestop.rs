@@ -17,14 +17,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::exit::Exit;
 use super::{promote, session};
-use crate::agent::watcher;
 use crate::config::Config;
 use crate::config::sections::Endpoint;
 use crate::core::records::DurabilityMode;
+use crate::host::exit::Exit;
 use crate::host::process::{FindError, Mysqld};
 use crate::host::{clock, presence};
+use crate::local::mysqld;
 use crate::mysql::stop::Stop;
 
 /// Timeout for reading the cluster state, allowing for one failed ZooKeeper member.
@@ -91,7 +91,7 @@ async fn close(config: &Config) -> (Exit, String) {
     let Ok(mysqld) = noted(config) else { return (Exit::Done, "mysqld is no longer running\n".to_owned()) };
     let (_found, watched) = watch::channel(mysqld);
     let may_wait = config.failover.durability == DurabilityMode::Lossless;
-    let (stop, report) = watcher::fence(config, watched).before_stop(BUDGET, may_wait).await;
+    let (stop, report) = mysqld::fence(config, watched).before_stop(BUDGET, may_wait).await;
     let trouble =
         if report.trouble.is_empty() { String::new() } else { format!(" (delayed by: {})", report.trouble.join("; ")) };
     match stop {

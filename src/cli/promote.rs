@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::exit::Exit;
 use super::foresight::{self, Foresight, Gap};
 use super::handover;
 use super::loss;
@@ -22,6 +21,7 @@ use crate::core::rows::switchover::{caught_up_within, unfit};
 use crate::core::time::Moment;
 use crate::core::view::{Ensemble, Own};
 use crate::host::clock;
+use crate::host::exit::Exit;
 use crate::zookeeper::writer::Outcome;
 
 /// What `promote` would do; the JSON form of `promote --dry-run --json`.

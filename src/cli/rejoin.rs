@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::args::RejoinArgs;
-use super::exit::{Exit, refused};
 use super::session::{self, Tree};
 use crate::config::Config;
 use crate::core::case::Case;
@@ -17,6 +16,7 @@ use crate::core::records::{AgentRecord, Mode};
 use crate::core::rejoin::{RejoinProgress, RejoinRecord, Wanted, Wish, donor, hindered};
 use crate::core::view::{Ensemble, Own};
 use crate::host::clock;
+use crate::host::exit::{Exit, refused};
 use crate::host::state_dir::{self, StateDirError};
 
 /// How long the agent may take to report that it has seen the request.

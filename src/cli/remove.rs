@@ -13,14 +13,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::exit::{Exit, refused};
 use super::session;
-use crate::agent::run::own_target;
 use crate::config::Config;
 use crate::core::action::{Op, Path, Purpose, Write};
 use crate::core::records::{DurabilityMode, Topology};
 use crate::core::rows::shut_out::own_accounts;
 use crate::core::view::{Ensemble, Seen};
+use crate::host::exit::{Exit, refused};
+use crate::local::target::own_target;
 use crate::mysql::accounts;
 use crate::zookeeper::writer::Outcome;
 

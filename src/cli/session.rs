@@ -7,7 +7,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::exit::Exit;
 use crate::config::Config;
 use crate::core::action::{Op, Purpose, Write};
 use crate::core::case::Case;
@@ -15,6 +14,7 @@ use crate::core::prospects;
 use crate::core::status::{self, Ages, Status};
 use crate::core::view::{Ensemble, Node, Own, Server, View};
 use crate::host::clock;
+use crate::host::exit::Exit;
 use crate::host::lease_file::{self, LeaseFile, LeaseState};
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Writer};

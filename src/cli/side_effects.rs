@@ -7,10 +7,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::agent::run::own_target;
 use crate::config::Config;
 use crate::core::records::Topology;
 use crate::core::view::Ensemble;
+use crate::local::target::own_target;
 use crate::mysql::setup::{self, Setup};
 
 /// The longest that an unresponsive member delays the command.

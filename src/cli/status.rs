@@ -4,11 +4,11 @@ use std::iter::once;
 
 use comfy_table::{Table, presets};
 
-use super::exit::Exit;
 use super::wrap::{INDENT, WIDTH, wrap};
 use crate::core::reason::Reason;
 use crate::core::records::{HistoryRecord, MemberState, Phases};
 use crate::core::status::{MemberStatus, Status};
+use crate::host::exit::Exit;
 use crate::host::hint;
 
 /// Returns exit code 0 if the cluster is healthy, otherwise 1.

@@ -2,12 +2,13 @@
 //!
 //! The package runs it during an upgrade, because a failed restart would leave the primary unmanaged.
 
-use super::exit::{Exit, refused};
 use super::session;
-use crate::agent::run::{OBSERVED_PRIMARY, trusted_directories};
+use crate::agent::run::OBSERVED_PRIMARY;
 use crate::config::Config;
 use crate::core::records::Mode;
+use crate::host::exit::{Exit, refused};
 use crate::host::state_dir;
+use crate::local::directories::trusted_directories;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.
 #[must_use]

@@ -133,7 +133,7 @@ fn endpoint(reader: &mut Reader<'_>) {
     } else if host && !port {
         reader.values.by_path.insert("mysql.port".into(), Value::Integer(3306));
     } else if !socket && !host {
-        // No socket exists while mysqld is down. After a wrong guess, agent and guard restart (`agent::watcher`).
+        // No socket exists while mysqld is down. After a wrong guess, agent and guard restart (`local::mysqld`).
         let found = SOCKETS.iter().find(|path| Path::new(path).exists()).unwrap_or(&SOCKETS[0]);
         reader.values.by_path.insert("mysql.socket".into(), Value::Text((*found).to_owned()));
     }

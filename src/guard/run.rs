@@ -8,21 +8,21 @@ use tracing::{error, info, warn};
 
 use super::hook::FencedHook;
 use super::sight::Files;
-use crate::agent::reload::reloads;
-use crate::agent::run::own_target;
-use crate::agent::run::trusted_directories;
-use crate::agent::watcher;
-use crate::cli::exit::Exit;
 use crate::config::{Config, sections::Mode};
 use crate::core::fenced::Told;
 use crate::core::guard::{Action, Answer, Ended, LeaseId, Marker, Memory, Sight, Verdict, step};
 use crate::core::reason::Reason;
 use crate::core::time::{Moment, in_ms};
+use crate::host::exit::{End, Exit};
 use crate::host::killed::KilledNote;
 use crate::host::notify::{self, Notifier};
 use crate::host::presence::{self, Presence};
 use crate::host::process::is_dying;
 use crate::host::{clock, memory};
+use crate::local::directories::trusted_directories;
+use crate::local::mysqld;
+use crate::local::reload::reloads;
+use crate::local::target::own_target;
 use crate::mysql::fault::Fault;
 use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, Report, limit_of_use};
 
@@ -34,9 +34,6 @@ const ASK: Duration = KEEP_OPEN;
 const AGENT: Duration = Duration::from_secs(1);
 /// The delay before repeating a fence that failed or was undone.
 const AGAIN: Duration = Duration::from_millis(50);
-
-/// The guard's exit code and a message for stderr.
-pub type End = (Exit, String);
 
 /// Runs the guard until it is stopped. `path` is the configuration file, which SIGHUP reloads.
 pub async fn run(config: Config, path: &Path) -> End {
@@ -68,7 +65,7 @@ pub async fn run(config: Config, path: &Path) -> End {
     let mut guard = Guard::new(&config, boot_id, presence);
     let mut reloads = reloads(path.to_owned());
     let mut stop = std::pin::pin!(notify::told_to_stop());
-    let mut elsewhere = std::pin::pin!(watcher::socket_elsewhere(&config));
+    let mut elsewhere = std::pin::pin!(mysqld::socket_elsewhere(&config));
     info!(event = "guarding", "the guard is watching the lease");
     loop {
         let pause = guard.turn().await;
@@ -131,7 +128,7 @@ struct Guard {
 impl Guard {
     fn new(config: &Config, boot_id: String, presence: Option<Presence>) -> Self {
         let told = presence.as_ref().map(|presence| Told::of(presence.found(), &boot_id)).unwrap_or_default();
-        let mut fence = watcher::fence(config, watcher::watch_process(config));
+        let mut fence = mysqld::fence(config, mysqld::watch_process(config));
         fence.heed(config.fencing.kill_connections);
         Self {
             files: Files::new(config, &boot_id),

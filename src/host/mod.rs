@@ -6,6 +6,7 @@
 //! - State files: [`state_dir`], [`lease_file`] and [`presence`]. [`private`] checks their permissions.
 //! - Non-blocking I/O: [`beside`] for files, [`queue`] for messages, [`notify`] for systemd.
 //! - Child processes: [`command`] and [`hook`].
+//! - This process: its [`exit`] code.
 //!
 //! This module makes no decisions and connects to neither MySQL nor ZooKeeper. System calls go through `rustix`.
 //! [`memory`] contains the program's only unsafe code.
@@ -16,6 +17,7 @@ pub mod command;
 pub mod datadir;
 pub mod decrypted;
 pub mod diverged;
+pub mod exit;
 pub mod hint;
 pub mod hook;
 pub mod killed;

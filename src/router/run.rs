@@ -14,10 +14,10 @@ use super::kept::Kept;
 use super::pages::Pages;
 use super::port::{Listener, Port, READS};
 use super::tally::Tally;
-use crate::cli::exit::Exit;
 use crate::config::Router;
 use crate::datasource::{ActiveDsSelector, GroupDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
 use crate::host::clock;
+use crate::host::exit::Exit;
 use crate::host::limits::raise_open_files;
 use crate::host::notify::{self, Notifier};
 

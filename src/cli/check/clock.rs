@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::{LIMIT, Report};
-use crate::agent::run::own_target;
 use crate::config::Config;
 use crate::core::records::ServerRecord;
 use crate::core::view::{Ensemble, ServerFacts};
+use crate::local::target::own_target;
 use crate::mysql::connect::{Connection, Target};
 
 /// Warning threshold. Synchronized hosts differ by a few milliseconds.

@@ -1,13 +1,13 @@
 //! Rules that involve other members: names, UUIDs, accounts, blocked writes and failover readiness.
 
 use super::{LIMIT, Report, Verdict};
-use crate::agent::run::own_target;
 use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::prospects::Prospect;
 use crate::core::records::{AgentRecord, DurabilityMode, Mode};
 use crate::core::view::{Ensemble, IoThread, ServerFacts};
 use crate::core::{status, unmanaged};
+use crate::local::target::own_target;
 use crate::mysql::connect::Line;
 use crate::mysql::fault::Fault;
 use crate::mysql::{accounts, executed};

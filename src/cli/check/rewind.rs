@@ -6,13 +6,13 @@
 use std::io::ErrorKind;
 
 use super::{LIMIT, Report};
-use crate::agent::run::own_target;
-use crate::agent::watcher;
 use crate::config::Config;
 use crate::core::records::{DurabilityMode, Mode};
 use crate::core::rewind::{ServerFiles, XA_SINCE};
 use crate::core::view::{Ensemble, ServerFacts};
 use crate::host::datadir::{self, DatadirError};
+use crate::local::mysqld;
+use crate::local::target::own_target;
 use crate::mysql::connect::{Line, Row};
 use crate::mysql::wording::Version;
 
@@ -111,7 +111,7 @@ impl Obstacles {
         let Some(files) = facts.files.clone() else {
             return self.add("the server's files cannot be located", "enable log_bin and do not use raw devices");
         };
-        let owner = watcher::find_process(config).and_then(|mysqld| mysqld.ok()?.uid().ok());
+        let owner = mysqld::find_process(config).and_then(|mysqld| mysqld.ok()?.uid().ok());
         let files = ServerFiles { owner, ..files };
         let usable = datadir::newest_binary_log(files.index.as_ref(), files.datadir.as_ref()).and_then(|path| {
             datadir::check_rewindable(&files, &path).map_err(|source| DatadirError::Io { path, source })

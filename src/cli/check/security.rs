@@ -4,10 +4,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::{LIMIT, Report};
-use crate::agent::run::{files, trusted_directories};
 use crate::cli::session::Tree;
 use crate::config::{Config, SecretOrigin};
 use crate::host::private::foreign_parent;
+use crate::local::directories::trusted_directories;
+use crate::local::target::files;
 use crate::mysql::connect::Line;
 
 /// Runs the rules that need no server.

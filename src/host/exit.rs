@@ -24,6 +24,9 @@ pub enum Exit {
     NotYet = 7,
 }
 
+/// An exit code and a message for stderr.
+pub type End = (Exit, String);
+
 impl Exit {
     /// Returns the numeric exit code.
     #[must_use]

@@ -1,0 +1,20 @@
+//! Verifies `state_dir` and `run_dir` before their files are trusted.
+
+use crate::config::Config;
+use crate::host::exit::{End, Exit};
+use crate::host::private;
+use crate::host::state_dir::belongs_elsewhere;
+
+/// Checks that `state_dir` belongs to this cluster, and that no other user can have written to it or to our files in
+/// `run_dir`. Agents of several clusters may share `run_dir`.
+///
+/// # Errors
+/// Exit code 5 and a message with a hint, if either check fails.
+pub fn trusted_directories(config: &Config) -> Result<(), End> {
+    if let Some(why) = belongs_elsewhere(&config.state_dir, &config.cluster) {
+        return Err((Exit::Refused, why));
+    }
+    let refused = |exposed: private::Exposed| (Exit::Refused, exposed.to_string());
+    private::look(&config.state_dir, "").map_err(refused)?;
+    private::look(&config.run_dir, &format!("{}-{}.", config.cluster, config.name)).map_err(refused)
+}

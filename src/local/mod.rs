@@ -1,0 +1,15 @@
+//! The local server and its files, as the configuration describes them. Shared by the agent, guard and subcommands.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | [`target`] | MySQL accounts and addresses |
+//! | [`mysqld`] | finds and watches the process; creates its fence |
+//! | [`directories`] | verifies `state_dir` and `run_dir` |
+//! | [`reload`] | rereads the configuration on SIGHUP |
+//!
+//! The guard depends on this module, so it must not use ZooKeeper.
+
+pub mod directories;
+pub mod mysqld;
+pub mod reload;
+pub mod target;
