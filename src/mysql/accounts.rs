@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connect::{Connection, Line, Row, Target, literal, within};
-use super::control::{Control, ControlError, Doing, Done, STEP};
+use super::connect::{Connection, Line, Row, STEP, Target, literal, within};
+use super::control::Control;
 use super::fault::{Fault, code};
+use super::outcome::{ControlError, Doing, Done};
 
 /// Named lock that serializes account changes. Without it, an unlock sent by a dead agent could complete after a later
 /// eviction was verified.

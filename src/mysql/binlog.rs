@@ -4,8 +4,8 @@
 //! first write on a new primary waits for that scan (observed on 9.7). A file of `max_binlog_size`, 1 GiB, takes
 //! seconds.
 
-use super::connect::Line;
-use super::control::{ControlError, Doing, STEP};
+use super::connect::{Line, STEP};
+use super::outcome::{ControlError, Doing};
 use super::wording::Version;
 
 /// Rotation threshold in bytes while no client waits. Scanning a smaller file is faster than rotating it.

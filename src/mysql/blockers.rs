@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::connect::{Line, Row};
-use super::fault::Fault;
+use super::connect::{Line, Row, STEP};
+use super::fault::{Fault, code};
 
 /// A session as the process list shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -187,6 +187,17 @@ pub fn in_words(sessions: &[Session]) -> String {
     let busy = |session: &&Session| !session.is_systems() && (session.holds || session.command == "Query");
     let names: Vec<_> = sessions.iter().filter(busy).take(5).map(Session::in_words).collect();
     if names.is_empty() { "no blocking session found".into() } else { names.join("; ") }
+}
+
+/// Kills the sessions with these ids. Ignores those that have ended already.
+pub(crate) async fn end_sessions(line: &mut Line, ids: Vec<u64>) -> Result<(), Fault> {
+    for id in ids {
+        match line.run(&format!("KILL {id}"), STEP).await {
+            Err(Fault::Server { code: code::NO_SUCH_THREAD, .. }) => {}
+            other => other?,
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

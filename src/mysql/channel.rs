@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use super::connect::{Connection, Row, identifier};
 use super::fault::{Fault, code};
-use super::follow::RETRY_COUNT;
+
+/// `SOURCE_RETRY_COUNT`: 100 days at one attempt per second. The default in 9.x is only 10. The value also identifies a
+/// channel that the agent has configured.
+pub(super) const RETRY_COUNT: u32 = 8_640_000;
 
 /// A server's channels, without those of group replication.
 pub(super) struct Channels {

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::channel;
-use super::connect::{Connection, Row, literal};
-use super::control::{Control, ControlError, Doing, STEP};
+use super::connect::{Connection, Line, Row, STEP, Target, literal};
 use super::fault::Fault;
+use super::outcome::{ControlError, Doing};
 use crate::core::view::Ensemble;
 use crate::host::state_dir;
 
@@ -196,13 +196,11 @@ impl OptionStore {
     }
 }
 
-/// Saves the managed channel's options before a promotion or a clone deletes the channel.
-pub(super) async fn save(control: &mut Control) -> Result<(), ControlError> {
+/// Saves the options of the channel whose `SHOW REPLICA STATUS` row is `status`.
+pub(super) async fn save(store: &mut OptionStore, line: &mut Line, status: &Row) -> Result<(), ControlError> {
     const DOING: &str = "reading the channel options";
-    let Some(status) = control.replica_status().await? else { return Ok(()) };
-    let connection = control.line.open(STEP).await.doing(DOING)?;
-    if let Some(options) = ChannelOptions::read(connection, channel::name(&status)).await.doing(DOING)? {
-        let store = &mut control.option_store;
+    let connection = line.open(STEP).await.doing(DOING)?;
+    if let Some(options) = ChannelOptions::read(connection, channel::name(status)).await.doing(DOING)? {
         store.saved = Some(options.clone());
         store.access_file(move |file| state_dir::replace(file, &serde_json::to_vec(&options)?, true)).await;
     }
@@ -210,16 +208,21 @@ pub(super) async fn save(control: &mut Control) -> Result<(), ControlError> {
 }
 
 /// Returns the options for a new channel to `source`: this server's saved options, or else another member's.
-pub(super) async fn for_new_channel(control: &mut Control, source: &str) -> Result<ChannelOptions, ControlError> {
+pub(super) async fn for_new_channel(
+    store: &OptionStore,
+    line: &mut Line,
+    schema: &str,
+    source: &str,
+) -> Result<ChannelOptions, ControlError> {
     const DOING: &str = "reading the source's channel options";
-    let own_files = control.line.row(TLS_FILES, STEP).await.doing("reading the TLS settings")?;
-    let mut connection = Connection::open(&control.line.target().at(source)?, STEP).await.doing(DOING)?;
+    let own_files = line.row(TLS_FILES, STEP).await.doing("reading the TLS settings")?;
+    let mut connection = Connection::open(&line.target().at(source)?, STEP).await.doing(DOING)?;
     // A new primary keeps its channel until a replica connects. So no commit waits while the others are asked.
-    let inherited = match inherit(&mut connection, &control.settings.schema, &own_files).await.doing(DOING)? {
+    let inherited = match inherit(&mut connection, schema, &own_files).await.doing(DOING)? {
         Some(options) => Some(options),
-        None => inherit_from_replicas(control, source, &own_files).await,
+        None => inherit_from_replicas(store, line.target(), schema, source, &own_files).await,
     };
-    let mut options = match (control.option_store.load().await, inherited) {
+    let options = match (store.load().await, inherited) {
         (Some(mut saved), inherited) => {
             saved.upgrade_tls(inherited.unwrap_or_default());
             saved
@@ -232,21 +235,23 @@ pub(super) async fn for_new_channel(control: &mut Control, source: &str) -> Resu
             options
         }
     };
-    // Never overwrite one of the operator's other channels.
-    if control.channels().await?.extra.iter().any(|name| name.eq_ignore_ascii_case(&options.name)) {
-        options.name.clear();
-    }
     Ok(options)
 }
 
 /// Returns the options of the best protected channel among the members that answer.
-async fn inherit_from_replicas(control: &Control, source: &str, own_files: &Row) -> Option<ChannelOptions> {
-    let mut addresses = control.option_store.member_addresses();
+async fn inherit_from_replicas(
+    store: &OptionStore,
+    target: &Target,
+    schema: &str,
+    source: &str,
+    own_files: &Row,
+) -> Option<ChannelOptions> {
+    let mut addresses = store.member_addresses();
     addresses.retain(|address| address != source);
     let requests = addresses.into_iter().map(|address| {
         timeout(OPTIONAL_STEP, async move {
-            let mut connection = Connection::open(&control.line.target().at(&address).ok()?, STEP).await.ok()?;
-            inherit(&mut connection, &control.settings.schema, own_files).await.ok()?
+            let mut connection = Connection::open(&target.at(&address).ok()?, STEP).await.ok()?;
+            inherit(&mut connection, schema, own_files).await.ok()?
         })
     });
     join_all(requests).await.into_iter().flatten().flatten().max_by_key(ChannelOptions::protection)

@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connect::Row;
-use super::control::{Control, ControlError, Doing, Done, STEP};
+use super::connect::{Row, STEP};
+use super::control::Control;
 use super::fault::Fault;
-use super::follow::{connect_to, killer_for};
+use super::outcome::{ControlError, Doing, Done};
+use super::peer::{connect_to, killer_for};
 use super::{blockers, facts, xa};
 
 const READ_ONLY: &str = "SET GLOBAL super_read_only=ON";

@@ -19,6 +19,10 @@ use super::fault::{Fault, code};
 use crate::driver;
 use crate::tls::files::{Files, Material};
 
+/// Default statement timeout. The slowest statements, which start and stop replication, take about 10 ms on an idle
+/// server.
+pub(crate) const STEP: Duration = Duration::from_secs(5);
+
 /// How long to wait for a killed statement to return.
 const KILL_GRACE: Duration = Duration::from_millis(200);
 

@@ -8,10 +8,11 @@ use tokio::time::{Instant, sleep};
 use crate::core::rejoin::{CopyState, CopyStatus};
 use crate::tls::files::Files;
 
-use super::connect::{Connection, Line, Place, Target, literal};
-use super::control::{Control, ControlError, Doing, Done, STEP};
+use super::connect::{Connection, Line, Place, STEP, Target, literal};
+use super::control::Control;
 use super::fault::{Fault, code};
-use super::{channel_options, follow, semisync};
+use super::outcome::{ControlError, Doing, Done};
+use super::{follow, peer, semisync};
 
 /// Timeout for CLONE to report its start. It first connects to the donor and validates it.
 const BEGINNING: Duration = Duration::from_secs(20);
@@ -90,13 +91,13 @@ pub(crate) async fn begin(control: &mut Control, address: &str, server_uuid: &st
     }
     // Persisted variables survive the clone, so the server restarts read-only.
     control.persist_read_only().await?;
-    let mut donor = follow::connect_to(control, address, server_uuid, STEP).await?;
+    let mut donor = peer::connect_to(control, address, server_uuid, STEP).await?;
     load_at(&mut donor).await?;
     if control.position().await?.unapplied().is_empty() {
         // Its metadata locks would block the clone from dropping tables.
         super::partial_transaction::ensure_rolled_back(control).await?;
     }
-    channel_options::save(control).await?;
+    control.save_channel_options().await?;
     let begun = lifted(control, address).await;
     // Restore it even after a failure. It does not affect a clone that has dropped the local data.
     let closed =

@@ -6,7 +6,8 @@
 //! position, which requires auto-positioning to be off. [`super::follow`] enables that again for the next primary.
 
 use super::connect::literal;
-use super::control::{Control, ControlError, Done};
+use super::control::Control;
+use super::outcome::{ControlError, Done};
 
 /// See [`crate::core::action::MysqlAction::LiftDelay`].
 pub(crate) async fn lift(control: &mut Control) -> Result<Done, ControlError> {

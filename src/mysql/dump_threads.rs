@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::connect::{Connection, Line, Row};
-use super::control::{ControlError, Doing, Done, STEP};
+use super::connect::{Connection, Line, Row, STEP};
 use super::fault::{Fault, code};
+use super::outcome::{ControlError, Doing, Done};
 use crate::core::unmanaged::DumpThread;
 
 /// A replica identifies itself and requests semi-sync through user variables. Servers before 8.0.26 and the old plugin

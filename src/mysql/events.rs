@@ -16,8 +16,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::connect::{Connection, Line, Row, Target, UTF8, identifier, literal};
-use super::control::STEP;
+use super::connect::{Connection, Line, Row, STEP, Target, UTF8, identifier, literal};
 use super::fault::{Fault, code};
 
 /// Lists the events from other servers that a new primary takes over. Older versions say `SLAVESIDE_DISABLED`, and

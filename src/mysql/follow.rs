@@ -11,15 +11,14 @@ use tokio::time::{Instant, sleep};
 use crate::core::gtid::GtidSet;
 use crate::core::view::{Channel, IoThread};
 
+use super::channel::RETRY_COUNT;
 use super::channel_options::{self, ChannelOptions};
-use super::connect::{Connection, Line, Place, Row, Target, literal};
-use super::control::{Control, ControlError, Doing, Done, MAX_INTERVALS_IN_SQL, STEP, applier_error};
+use super::connect::{Connection, Place, Row, STEP, literal};
+use super::control::{Control, MAX_INTERVALS_IN_SQL, applier_error};
 use super::facts;
 use super::fault::{Fault, code};
-
-/// `SOURCE_RETRY_COUNT`: 100 days at one attempt per second. The default in 9.x is only 10. The value also identifies a
-/// channel that the agent has configured.
-pub(super) const RETRY_COUNT: u32 = 8_640_000;
+use super::outcome::{ControlError, Doing, Done};
+use super::peer::{connect_as, connect_to, executed_there};
 
 /// Poll interval. MySQL offers no way to wait for the IO thread's progress.
 const POLL: Duration = Duration::from_millis(5);
@@ -34,6 +33,9 @@ const KEEPS_UP: Duration = Duration::from_millis(100);
 
 /// Minimum time that a fetch gives the IO thread to connect, even beyond its timeout.
 const CONNECTS: Duration = Duration::from_secs(1);
+
+/// How long to wait for a restarted IO thread to connect.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
 const IN_COMMIT: f64 = 1.0;
@@ -131,25 +133,6 @@ async fn extra_here(mut primary: Connection, address: &str, own: &GtidSet) -> Re
     Ok(own.subtract(&executed).subtract(&committing))
 }
 
-/// Returns another server's `gtid_executed` and `gtid_owned`.
-pub(crate) async fn executed_there(server: &mut Connection, address: &str) -> Result<(GtidSet, GtidSet), ControlError> {
-    const WHAT: &str = "reading the primary's gtid_executed";
-    let sql = "SELECT @@global.gtid_owned AS owned, @@global.gtid_executed AS executed";
-    let row = server.row(sql, STEP).await.doing(WHAT)?;
-    let committing = facts::owned(&row.text_or_empty("owned"), address).doing(WHAT)?;
-    Ok((facts::set(&row.text_or_empty("executed"), address).doing(WHAT)?, committing))
-}
-
-/// Connects to another member and verifies its `server_uuid`.
-pub(crate) async fn connect_to(
-    control: &Control,
-    address: &str,
-    server_uuid: &str,
-    limit: Duration,
-) -> Result<Connection, ControlError> {
-    connect_as(&control.line.target().at(address)?, address, server_uuid, limit).await
-}
-
 /// Connects to the primary to read its GTID sets, which needs no privileges.
 ///
 /// Falls back to the replication account if the agent's is refused (expired, locked or changed). Otherwise no replica
@@ -163,21 +146,6 @@ async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str)
         }
         result => result,
     }
-}
-
-async fn connect_as(
-    target: &Target,
-    address: &str,
-    server_uuid: &str,
-    limit: Duration,
-) -> Result<Connection, ControlError> {
-    let mut connection = Connection::open(target, limit).await.doing("connecting to another cluster member")?;
-    let row = connection.row("SELECT @@server_uuid AS uuid", limit).await.doing("reading server_uuid")?;
-    let found = row.text_or_empty("uuid");
-    if found.eq_ignore_ascii_case(server_uuid) {
-        return Ok(connection);
-    }
-    Err(ControlError::WrongServer { address: address.to_owned(), expected: server_uuid.to_owned(), found })
 }
 
 /// Makes a rejoining server read-only, then clears `offline_mode`.
@@ -298,7 +266,12 @@ async fn repoint(control: &mut Control, address: &str, account: &Account) -> Res
     let (name, options) = match present {
         Some(row) => (super::channel::name(row), ChannelOptions::default()),
         None => {
-            let options = channel_options::for_new_channel(control, address).await?;
+            let Control { option_store, line, settings, .. } = control;
+            let mut options = channel_options::for_new_channel(option_store, line, &settings.schema, address).await?;
+            // Never overwrite one of the operator's other channels.
+            if control.channels().await?.extra.iter().any(|name| name.eq_ignore_ascii_case(&options.name)) {
+                options.name.clear();
+            }
             (options.name.clone(), options)
         }
     };
@@ -483,7 +456,23 @@ async fn finish_fetch(
     }
 }
 
-/// Returns a connection for killing statements on another server.
-pub(crate) fn killer_for(control: &Control, address: &str) -> Result<Line, ControlError> {
-    Ok(Line::new(control.line.target().at(address)?))
+/// See [`crate::core::action::MysqlAction::Acknowledge`].
+pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<Done, ControlError> {
+    super::semisync::set_replica(&mut control.line, on).await?;
+    if control.channel().await?.is_some_and(|channel| channel.io != IoThread::No) {
+        control.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
+        control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
+        connected_again(control).await?;
+    }
+    Ok(Done::Done)
+}
+
+/// Waits briefly for the IO thread to reconnect. Otherwise the next probe would show a disconnected replica, and a
+/// switchover to it would be refused.
+async fn connected_again(control: &mut Control) -> Result<(), ControlError> {
+    let end = Instant::now() + RECONNECT_TIMEOUT;
+    while Instant::now() < end && control.channel().await?.is_some_and(|channel| channel.io == IoThread::Connecting) {
+        sleep(POLL).await;
+    }
+    Ok(())
 }

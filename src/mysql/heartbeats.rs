@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use crate::core::gtid::GtidSet;
 
-use super::connect::{Connection, Line, Row, identifier, literal, within};
-use super::control::{Control, ControlError, Doing, Done, STEP};
+use super::connect::{Connection, Line, Row, STEP, identifier, literal, within};
+use super::control::Control;
 use super::fault::Fault;
-use super::follow::{connect_to, executed_there};
+use super::outcome::{ControlError, Doing, Done};
+use super::peer::{connect_to, executed_there};
 
 /// Timeout for all commits together. One that waits for semi-sync continues on the server, and a retry skips it.
 const LIMIT: Duration = Duration::from_secs(3);

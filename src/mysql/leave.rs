@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connect::{Line, identifier};
-use super::control::{ControlError, Doing, STEP};
+use super::connect::{Line, STEP, identifier};
 use super::facts;
+use super::outcome::{ControlError, Doing};
 use super::semisync;
 use super::wording::SemiSync;
 use crate::core::gtid::GtidSet;

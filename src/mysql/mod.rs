@@ -8,7 +8,8 @@
 //! | [`probe`] | health probes and the heartbeat |
 //! | `job`, `activity` | statements that outlast a probe; what a slow server is doing |
 //! | [`blockers`] | finds blocking sessions |
-//! | [`control`] | executes actions, with [`follow`], [`open`], [`close`], [`events`] and `heartbeats` |
+//! | [`control`], `outcome`, `peer` | what all actions share: connections, results, logins to other members |
+//! | `actions` | executes actions, with [`follow`], [`open`], [`close`], [`events`] and `heartbeats` |
 //! | [`accounts`] | evicts and readmits members |
 //! | [`copy`] | CLONE |
 //! | `binlog` | binlog rotation |
@@ -21,7 +22,7 @@
 //! | [`grants`] | the agent's privileges |
 //! | [`leave`] | reverts the agent's settings |
 //! | `xa` | drains XA transactions in a switchover |
-//! | `semisync` | both sides of semi-synchronous replication |
+//! | `semisync`, `plugins` | both sides of semi-synchronous replication; loading their plugins |
 //! | [`fence`], `spared` | fencing, and the clients that it leaves connected |
 //! | [`stop`] | fencing before a shutdown |
 //!
@@ -29,6 +30,7 @@
 //! client crate's types. It uses [`crate::host`] for the clock, state files and killing mysqld.
 
 pub mod accounts;
+mod actions;
 mod activity;
 mod binlog;
 pub mod blockers;
@@ -52,7 +54,10 @@ mod job;
 pub mod leave;
 pub mod no_ops;
 pub mod open;
+mod outcome;
 mod partial_transaction;
+mod peer;
+mod plugins;
 pub mod probe;
 mod relay_log;
 mod semisync;

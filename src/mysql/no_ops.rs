@@ -4,11 +4,12 @@
 
 use std::time::{Duration, Instant};
 
-use super::connect::{Connection, Line, Target, identifier, literal, within};
-use super::control::{Control, ControlError, Doing, Done, STEP};
+use super::connect::{Connection, Line, STEP, Target, identifier, literal, within};
+use super::control::Control;
 use super::facts;
 use super::fault::Fault;
-use super::follow::{connect_to, executed_there};
+use super::outcome::{ControlError, Doing, Done};
+use super::peer::{connect_to, executed_there};
 use super::wording::Version;
 use crate::core::gtid::GtidSet;
 use crate::core::no_ops::Scan;

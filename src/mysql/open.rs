@@ -15,8 +15,9 @@ use std::time::Duration;
 use crate::core::time::Moment;
 use crate::host::clock;
 
-use super::connect::{Line, literal};
-use super::control::{Control, ControlError, Doing, Done, STEP};
+use super::connect::{Line, STEP, literal};
+use super::control::Control;
+use super::outcome::{ControlError, Doing, Done};
 use super::{binlog, events, partial_transaction};
 
 /// See [`crate::core::action::MysqlAction::Open`].
@@ -64,7 +65,7 @@ pub(crate) async fn forget_source(control: &mut Control) -> Result<Done, Control
     end_receiving(control).await?;
     partial_transaction::ensure_rolled_back(control).await?;
     if control.channel().await?.is_some() {
-        super::channel_options::save(control).await?;
+        control.save_channel_options().await?;
         control.run_on_channel("STOP REPLICA", "stopping replication").await?;
         control.run_on_channel("RESET REPLICA ALL", "removing the replication channel").await?;
     }

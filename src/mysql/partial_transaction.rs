@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connect::literal;
-use super::control::{Control, ControlError, Doing, STEP, end_sessions};
+use super::blockers::end_sessions;
+use super::connect::{STEP, literal};
+use super::control::Control;
+use super::outcome::{ControlError, Doing};
 
 /// How long one call waits for the rollback, whose duration grows with the transaction.
 const WAIT: Duration = Duration::from_secs(1);

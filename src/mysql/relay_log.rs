@@ -1,7 +1,9 @@
 //! Recovers a channel whose relay logs are missing, truncated or corrupt.
 
-use super::control::{Control, ControlError, STEP};
-use super::follow::{connect_to, executed_there};
+use super::connect::STEP;
+use super::control::Control;
+use super::outcome::ControlError;
+use super::peer::{connect_to, executed_there};
 use crate::core::gtid::GtidSet;
 use crate::core::view::Channel;
 

@@ -5,30 +5,19 @@
 //! Disabling it while commits wait makes them return OK unacknowledged (`docs/hazards.md#10-released-commits`). The
 //! replica-side setting takes effect only when the IO thread starts (`docs/hazards.md#4-ack-after-vote`).
 
-use std::time::Duration;
-
-use tokio::time::{Instant, sleep};
-
-use crate::core::view::IoThread;
-
-use super::connect::{Line, Row};
-use super::control::{Control, ControlError, Doing, Done, STEP};
+use super::blockers;
+use super::connect::{Line, Row, STEP};
 use super::fault::{Fault, code};
+use super::outcome::{ControlError, Doing, Done};
 use super::wording::SemiSync;
-use super::{blockers, close, grants};
 
 /// The maximum semi-sync timeout, which is infinite in practice. The default falls back to asynchronous replication
 /// after 10 s (`docs/hazards.md#9-semi-sync-fallback`).
 pub(crate) const FOR_EVER: u32 = u32::MAX;
 
-/// How long to wait for the IO thread to connect.
-const CONNECTING: Duration = Duration::from_secs(1);
-/// Poll interval. MySQL offers no way to wait for the IO thread.
-const POLL: Duration = Duration::from_millis(5);
-
 /// Tries a statement with the new variable names, then the old ones, which is faster than looking up the plugin.
 /// Returns the generation that worked and its rows, or `None` if no plugin is loaded.
-async fn by_name(
+pub(super) async fn by_name(
     line: &mut Line,
     doing: &'static str,
     statement: impl Fn(SemiSync) -> String,
@@ -48,91 +37,6 @@ pub(crate) async fn replica_side(line: &mut Line) -> Result<Option<SemiSync>, Co
         format!("SELECT @@global.{}_enabled", generation.replica())
     });
     Ok(found.await?.map(|(generation, _)| generation))
-}
-
-/// A plugin that is not loaded, and its library.
-type Missing = (&'static str, &'static str);
-/// Maps a generation to the name of one of its plugins.
-type Name = fn(SemiSync) -> &'static str;
-
-/// Lists the sides that have no plugin loaded. Uses the new names, which all supported versions have.
-async fn missing(line: &mut Line) -> Result<Vec<Missing>, ControlError> {
-    let sides: [(Name, &'static str); 2] =
-        [(SemiSync::source, "semisync_source.so"), (SemiSync::replica, "semisync_replica.so")];
-    let mut missing = Vec::new();
-    for (name, library) in sides {
-        let found = by_name(line, "checking for the semi-sync plugins", |generation| {
-            format!("SELECT @@global.{}_enabled", name(generation))
-        });
-        if found.await?.is_none() {
-            missing.push((name(SemiSync::New), library));
-        }
-    }
-    Ok(missing)
-}
-
-/// See [`crate::core::action::MysqlAction::LoadSemiSync`], and [`crate::core::rows::plugins`] for the hazards.
-pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<Done, ControlError> {
-    let missing = missing(&mut control.line).await?;
-    if missing.is_empty() {
-        return Ok(Done::Done);
-    }
-    let grants = grants::of_session(&mut control.line, STEP).await.doing("reading the agent's privileges")?;
-    if !grants.adds_to("mysql", "plugin") {
-        return Err(ControlError::NotInForce(
-            "cannot load the semi-sync plugins: the agent lacks INSERT on mysql.plugin; \
-             hint: run packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart \
-             mysqld"
-                .into(),
-        ));
-    }
-    match lift {
-        true => install_on_replica(control, &missing).await?,
-        false => install(&mut control.line, &missing).await?,
-    }
-    Ok(Done::Done)
-}
-
-async fn install(line: &mut Line, missing: &[Missing]) -> Result<(), ControlError> {
-    for (plugin, library) in missing {
-        let sql = format!("INSTALL PLUGIN {plugin} SONAME '{library}'");
-        line.run(&sql, STEP).await.doing("loading the semi-sync plugins (see packaging/mysql-ha.cnf)")?;
-        // my.cnf may enable the plugin, but only the controller may decide that.
-        let sql = format!("SET GLOBAL {plugin}_enabled=OFF");
-        line.run(&sql, STEP).await.doing("disabling semi-sync")?;
-    }
-    Ok(())
-}
-
-/// Installs the plugins with `super_read_only` off and `read_only` on. Pauses the applier, whose transactions could
-/// block restoring `super_read_only`.
-async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
-    close::look(control).await?;
-    let applies = control.channel().await?.is_some_and(|channel| channel.sql_running);
-    let stopped = match applies {
-        true => control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await,
-        false => Ok(()),
-    };
-    let installed = match stopped {
-        Ok(()) => lifted(control, missing).await,
-        failed => failed,
-    };
-    // Restore it even after a failure.
-    let closed =
-        control.line.run("SET GLOBAL super_read_only=ON", STEP).await.doing("making the server read-only again");
-    // If STOP timed out, the applier stops later and rule F12 restarts it.
-    let started = if applies { control.start_applier().await.map(drop) } else { Ok(()) };
-    installed.and(closed).and(started)
-}
-
-async fn lifted(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
-    tracing::info!(
-        event = "super_read_only_lifted",
-        "briefly disabling super_read_only to load the semi-sync plugins; read_only stays ON"
-    );
-    let lifted = control.line.run("SET GLOBAL super_read_only=OFF", STEP).await;
-    lifted.doing("disabling super_read_only for INSTALL PLUGIN")?;
-    install(&mut control.line, missing).await
 }
 
 /// SQL that tests whether mysqld would restart read-only, with replication stopped and replica-side semi-sync off.
@@ -211,7 +115,7 @@ pub(crate) async fn nobody_waits(line: &mut Line) -> Result<bool, ControlError> 
 }
 
 /// Sets replica-side semi-sync for the next start of the IO thread. Does nothing without the plugin, which is only
-/// loaded once the server replicates ([`load`]).
+/// loaded once the server replicates ([`super::plugins::load`]).
 pub(crate) async fn set_replica(line: &mut Line, on: bool) -> Result<(), ControlError> {
     let value = if on { "ON" } else { "OFF" };
     let set = by_name(line, "configuring replica-side semi-sync", |generation| {
@@ -224,27 +128,6 @@ pub(crate) async fn set_replica(line: &mut Line, on: bool) -> Result<(), Control
 pub(crate) async fn persist_replica_off(line: &mut Line) -> Result<(), ControlError> {
     let doing = "persisting replica-side semi-sync as OFF";
     by_name(line, doing, |generation| format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica())).await.map(drop)
-}
-
-/// See [`crate::core::action::MysqlAction::Acknowledge`].
-pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<Done, ControlError> {
-    set_replica(&mut control.line, on).await?;
-    if control.channel().await?.is_some_and(|channel| channel.io != IoThread::No) {
-        control.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
-        control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
-        connected_again(control).await?;
-    }
-    Ok(Done::Done)
-}
-
-/// Waits briefly for the IO thread to reconnect. Otherwise the next probe would show a disconnected replica, and a
-/// switchover to it would be refused.
-async fn connected_again(control: &mut Control) -> Result<(), ControlError> {
-    let end = Instant::now() + CONNECTING;
-    while Instant::now() < end && control.channel().await?.is_some_and(|channel| channel.io == IoThread::Connecting) {
-        sleep(POLL).await;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

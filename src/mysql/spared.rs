@@ -11,9 +11,8 @@
 
 use tokio::time::{Instant, timeout_at};
 
-use super::blockers::{self, Session};
+use super::blockers::{self, Session, end_sessions};
 use super::connect::Line;
-use super::control::end_sessions;
 use super::fault::Fault;
 use super::xa;
 

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connect::Line;
-use super::control::{STEP, end_sessions};
+use super::blockers::end_sessions;
+use super::connect::{Line, STEP};
 use super::fault::Fault;
 
 /// Poll interval. InnoDB refreshes `INNODB_TRX` only after 100 ms without a read.

@@ -1,0 +1,131 @@
+//! The results and errors of MySQL actions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::core::gtid::GtidSet;
+
+use super::connect::BadAddress;
+use super::fault::Fault;
+
+/// The result of an action.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Done {
+    /// The action succeeded.
+    Done,
+    /// The server is read-only.
+    Closed {
+        /// Its final GTID set as the primary.
+        executed: GtidSet,
+    },
+    /// The action is incomplete and should be repeated.
+    NotYet {
+        /// The transactions that are still missing.
+        missing: GtidSet,
+    },
+    /// The clone has started or ended. The server reports its outcome.
+    Copies {
+        /// Whether it has begun to drop the local data.
+        dropped: bool,
+    },
+    /// The result of `FindLocked`.
+    Locked {
+        /// The members for which accounts are locked here.
+        members: BTreeSet<String>,
+    },
+    /// `Follow` or `Compare` found errant transactions and left replication unchanged.
+    Diverged {
+        /// The transactions that the primary lacks.
+        extra: GtidSet,
+    },
+}
+
+/// Why an action failed. Nothing needs undoing.
+#[derive(Debug, thiserror::Error)]
+pub enum ControlError {
+    /// A statement failed.
+    #[error("{doing}: {fault}")]
+    Fault {
+        /// What was being done.
+        doing: &'static str,
+        /// How it failed.
+        #[source]
+        fault: Fault,
+    },
+    /// An address is invalid.
+    #[error(transparent)]
+    Address(#[from] BadAddress),
+    /// The server at the address has an unexpected `server_uuid`.
+    #[error("{address} has server_uuid {found}, expected {expected}; hint: check mysql.advertise on every host")]
+    WrongServer {
+        /// The address.
+        address: String,
+        /// The expected UUID.
+        expected: String,
+        /// The actual UUID.
+        found: String,
+    },
+    /// The lease expired before writes were enabled. The server is still read-only.
+    #[error("the lease expired before writes were enabled; the server stays read-only")]
+    TooLate,
+    /// `prestop` has disabled writes.
+    #[error("cannot enable writes: mysqld is being stopped (mysql-ha-agent prestop)")]
+    BeingStopped,
+    /// The action is unsafe while the relay log has unapplied transactions.
+    #[error(
+        "cannot {what}: unapplied transactions in the relay log ({missing}); \
+         hint: wait for the applier, or fix the error in SHOW REPLICA STATUS"
+    )]
+    Unapplied {
+        /// The refused operation.
+        what: &'static str,
+        /// The unapplied transactions.
+        missing: GtidSet,
+    },
+    /// The server did not become read-only in time; it is as writable as before.
+    #[error(
+        "the server did not become read-only within {} ms and stays writable; blockers: {blockers}", limit.as_millis())]
+    NotClosed {
+        /// The timeout.
+        limit: Duration,
+        /// A description of the blockers.
+        blockers: String,
+    },
+    /// Read-only was not attempted, because it would block and stall all writes.
+    #[error("super_read_only would be blocked by {blockers}")]
+    HeldUp {
+        /// A description of the blockers.
+        blockers: String,
+    },
+    /// A replication thread stopped with an error.
+    #[error("replication: {0}; hint: run SHOW REPLICA STATUS")]
+    Replication(String),
+    /// A precondition failed, or a change did not take effect.
+    #[error("{0}")]
+    NotInForce(String),
+}
+
+impl ControlError {
+    /// Returns whether the action may have changed or blocked anything before it failed.
+    #[must_use]
+    pub fn touched(&self) -> bool {
+        !matches!(self, Self::HeldUp { .. } | Self::BeingStopped)
+    }
+
+    /// Whether a statement may still take effect on the server.
+    #[must_use]
+    pub fn may_still_act(&self) -> bool {
+        matches!(self, Self::Fault { fault: Fault::Timeout { .. } | Fault::Lost { .. }, .. })
+    }
+}
+
+/// Adds the current operation to an error.
+pub(crate) trait Doing<T> {
+    fn doing(self, doing: &'static str) -> Result<T, ControlError>;
+}
+
+impl<T> Doing<T> for Result<T, Fault> {
+    fn doing(self, doing: &'static str) -> Result<T, ControlError> {
+        self.map_err(|fault| ControlError::Fault { doing, fault })
+    }
+}

@@ -1,0 +1,94 @@
+//! Loads the semi-sync plugins into a running server.
+
+use super::connect::{Line, STEP};
+use super::control::Control;
+use super::outcome::{ControlError, Doing, Done};
+use super::semisync::by_name;
+use super::wording::SemiSync;
+use super::{close, grants};
+
+/// A plugin that is not loaded, and its library.
+type Missing = (&'static str, &'static str);
+
+/// Maps a generation to the name of one of its plugins.
+type Name = fn(SemiSync) -> &'static str;
+
+/// Lists the sides that have no plugin loaded. Uses the new names, which all supported versions have.
+async fn missing(line: &mut Line) -> Result<Vec<Missing>, ControlError> {
+    let sides: [(Name, &'static str); 2] =
+        [(SemiSync::source, "semisync_source.so"), (SemiSync::replica, "semisync_replica.so")];
+    let mut missing = Vec::new();
+    for (name, library) in sides {
+        let found = by_name(line, "checking for the semi-sync plugins", |generation| {
+            format!("SELECT @@global.{}_enabled", name(generation))
+        });
+        if found.await?.is_none() {
+            missing.push((name(SemiSync::New), library));
+        }
+    }
+    Ok(missing)
+}
+
+/// See [`crate::core::action::MysqlAction::LoadSemiSync`], and [`crate::core::rows::plugins`] for the hazards.
+pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<Done, ControlError> {
+    let missing = missing(&mut control.line).await?;
+    if missing.is_empty() {
+        return Ok(Done::Done);
+    }
+    let grants = grants::of_session(&mut control.line, STEP).await.doing("reading the agent's privileges")?;
+    if !grants.adds_to("mysql", "plugin") {
+        return Err(ControlError::NotInForce(
+            "cannot load the semi-sync plugins: the agent lacks INSERT on mysql.plugin; \
+             hint: run packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart \
+             mysqld"
+                .into(),
+        ));
+    }
+    match lift {
+        true => install_on_replica(control, &missing).await?,
+        false => install(&mut control.line, &missing).await?,
+    }
+    Ok(Done::Done)
+}
+
+async fn install(line: &mut Line, missing: &[Missing]) -> Result<(), ControlError> {
+    for (plugin, library) in missing {
+        let sql = format!("INSTALL PLUGIN {plugin} SONAME '{library}'");
+        line.run(&sql, STEP).await.doing("loading the semi-sync plugins (see packaging/mysql-ha.cnf)")?;
+        // my.cnf may enable the plugin, but only the controller may decide that.
+        let sql = format!("SET GLOBAL {plugin}_enabled=OFF");
+        line.run(&sql, STEP).await.doing("disabling semi-sync")?;
+    }
+    Ok(())
+}
+
+/// Installs the plugins with `super_read_only` off and `read_only` on. Pauses the applier, whose transactions could
+/// block restoring `super_read_only`.
+async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
+    close::look(control).await?;
+    let applies = control.channel().await?.is_some_and(|channel| channel.sql_running);
+    let stopped = match applies {
+        true => control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await,
+        false => Ok(()),
+    };
+    let installed = match stopped {
+        Ok(()) => lifted(control, missing).await,
+        failed => failed,
+    };
+    // Restore it even after a failure.
+    let closed =
+        control.line.run("SET GLOBAL super_read_only=ON", STEP).await.doing("making the server read-only again");
+    // If STOP timed out, the applier stops later and rule F12 restarts it.
+    let started = if applies { control.start_applier().await.map(drop) } else { Ok(()) };
+    installed.and(closed).and(started)
+}
+
+async fn lifted(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
+    tracing::info!(
+        event = "super_read_only_lifted",
+        "briefly disabling super_read_only to load the semi-sync plugins; read_only stays ON"
+    );
+    let lifted = control.line.run("SET GLOBAL super_read_only=OFF", STEP).await;
+    lifted.doing("disabling super_read_only for INSTALL PLUGIN")?;
+    install(&mut control.line, missing).await
+}
