@@ -3,22 +3,20 @@
 use std::fmt;
 use std::future::Future;
 use std::io;
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use deadpool::managed::Object;
 use mysql_async::prelude::{AsQuery, FromRow, Queryable, StatementLike};
 use mysql_async::{BinaryProtocol, Conn, Params, QueryResult, Statement, TextProtocol};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
 use super::error::is_read_only;
-use super::pool::{Maker, give_back};
 use super::reading::Reading;
-use super::routing::RoutingDataSource;
-use super::source::{NamedDataSource, StateDataSource, ZkStateDataSource};
+use super::scope::Route;
+use super::server::ZkStateDataSource;
 use super::statement::{Shown, shown};
 use crate::driver::contained;
 
@@ -60,12 +58,21 @@ pub struct Connection {
     /// Set if obtained in a read-only scope.
     reading: Option<Reading>,
     /// The routing data source whose key is pinned during a transaction on this connection.
-    route: Option<RoutingDataSource>,
+    route: Option<Route>,
 }
 
 enum Held {
     Own(Opened),
-    Pooled(Object<Maker>),
+    Pooled(Box<dyn Checkout>),
+}
+
+/// A connection that is checked out of a pool.
+pub(super) trait Checkout: DerefMut<Target = Opened> + Send + Sync {
+    /// Removes the connection from its pool.
+    fn detach(self: Box<Self>) -> Opened;
+
+    /// Returns the connection to its pool.
+    fn check_in(self: Box<Self>);
 }
 
 /// A connection as stored in a pool.
@@ -106,7 +113,7 @@ pub struct Origin {
 
 impl Opened {
     pub(super) fn server(&self) -> Option<&str> {
-        self.origin.as_ref().map(|origin| origin.source.name())
+        self.origin.as_ref().map(|origin| origin.source.member())
     }
 
     /// Pings the server. Fails early if the server becomes unavailable.
@@ -133,7 +140,7 @@ impl Origin {
     #[must_use]
     pub fn is_good(&self) -> bool {
         let pictures = self.source.watcher().picture();
-        pictures.borrow().still_good(self.source.name(), self.opened, self.writes)
+        pictures.borrow().still_good(self.source.member(), self.opened, self.writes)
     }
 
     /// Waits until `is_good` becomes false.
@@ -152,14 +159,14 @@ impl Origin {
     /// failure. Never returns for a write connection.
     pub async fn outgrown(&self) {
         let mut pictures = self.source.watcher().picture();
-        let outgrown = pictures.wait_for(|now| !self.writes && now.outgrown(self.source.name(), self.opened));
+        let outgrown = pictures.wait_for(|now| !self.writes && now.outgrown(self.source.member(), self.opened));
         // Cannot fail: see `no_good_any_more`.
         let _ = outgrown.await.map(drop);
     }
 
     async fn no_good_any_more(&self, for_writes: bool) {
         let mut pictures = self.source.watcher().picture();
-        let lost = pictures.wait_for(|now| !now.still_good(self.source.name(), self.opened, for_writes));
+        let lost = pictures.wait_for(|now| !now.still_good(self.source.member(), self.opened, for_writes));
         // Cannot fail, because our own source keeps the watcher alive.
         let _ = lost.await.map(drop);
     }
@@ -173,7 +180,7 @@ impl Origin {
             biased;
             result = call => result,
             () = self.gone() => {
-                let why = format!("{} became unavailable; statement outcome unknown", self.source.name());
+                let why = format!("{} became unavailable; statement outcome unknown", self.source.member());
                 Err(io::Error::new(io::ErrorKind::ConnectionAborted, why).into())
             }
         }
@@ -185,8 +192,8 @@ impl Connection {
         Self::of(Held::Own(Opened { conn, origin, since: Instant::now() }), false)
     }
 
-    pub(super) fn of_pool(object: Object<Maker>, ends_when_lost: bool) -> Self {
-        Self::of(Held::Pooled(object), ends_when_lost)
+    pub(super) fn of_pool(object: impl Checkout + 'static, ends_when_lost: bool) -> Self {
+        Self::of(Held::Pooled(Box::new(object)), ends_when_lost)
     }
 
     fn of(held: Held, ends_when_lost: bool) -> Self {
@@ -194,13 +201,13 @@ impl Connection {
     }
 
     /// Marks the connection as obtained from `route`. `reading` is the key of the read-only scope, if any.
-    pub(super) fn routed(mut self, route: &RoutingDataSource, reading: Option<Arc<str>>) -> Self {
+    pub(super) fn routed(mut self, route: &Route, reading: Option<Arc<str>>) -> Self {
         self.route = Some(route.clone());
         self.reading = reading.map(Reading::new);
         self
     }
 
-    pub(super) fn route(&self) -> Option<&RoutingDataSource> {
+    pub(super) fn route(&self) -> Option<&Route> {
         self.route.as_ref()
     }
 
@@ -223,7 +230,7 @@ impl Connection {
     pub(super) fn into_opened(mut self) -> Opened {
         match self.held.take().expect(HELD) {
             Held::Own(opened) => opened,
-            Held::Pooled(object) => Object::take(object),
+            Held::Pooled(object) => object.detach(),
         }
     }
 
@@ -271,12 +278,12 @@ impl Connection {
         let (ends, reading) = (self.ends_when_lost, self.reading.as_mut());
         let Opened { conn, origin, .. } = match self.held.as_mut().expect(HELD) {
             Held::Own(opened) => opened,
-            Held::Pooled(object) => &mut **object,
+            Held::Pooled(object) => &mut ***object,
         };
         let origin = origin.as_ref();
         let call = async move {
             let Some(reading) = reading else { return call(conn).await };
-            let writable = origin.is_none_or(|origin| origin.source.is_writable());
+            let writable = origin.is_none_or(|origin| origin.source.member_state().is_writable());
             reading.admit(shown, writable, conn).await?;
             call(conn).await.map_err(|error| reading.explain(error))
         };
@@ -433,7 +440,7 @@ impl Drop for Connection {
     fn drop(&mut self) {
         match self.held.take() {
             Some(Held::Own(opened)) => close(opened.conn),
-            Some(Held::Pooled(object)) => give_back(object),
+            Some(Held::Pooled(object)) => object.check_in(),
             None => {}
         }
     }

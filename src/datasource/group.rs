@@ -12,13 +12,13 @@ use mysql_async::{Opts, OptsBuilder};
 use tokio::runtime::Handle;
 
 use super::connection::{Connection, Origin};
+use super::doubts::Doubts;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener, Listeners, locked};
-use super::search::{Doubts, Search};
+use super::search::Search;
 use super::selector::DsSelector;
-use super::source::{
-    Connecting, DataSource, NamedDataSource, PATIENCE, StateDataSource, ZkStateDataSource, at, with_user,
-};
+use super::server::ZkStateDataSource;
+use super::source::{Connecting, DataSource, NamedDataSource, PATIENCE, StateDataSource, at, with_user};
 use super::watcher::{Sink, ZkWatcher};
 use crate::driver;
 

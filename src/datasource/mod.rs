@@ -80,6 +80,7 @@
 //!   refresh (`without_zookeeper_the_last_topology_stays`, `a_refused_write_is_a_reason_to_look_again`).
 
 mod connection;
+mod doubts;
 mod error;
 mod group;
 mod listener;
@@ -88,10 +89,12 @@ mod pool;
 mod reading;
 mod routing;
 mod run;
+mod scope;
 mod search;
 #[cfg(test)]
 pub(crate) mod seen;
 mod selector;
+mod server;
 mod source;
 mod state;
 mod statement;
@@ -106,6 +109,7 @@ pub use pool::{ConnectionPool, PoolListener, PoolOptions};
 pub use routing::RoutingDataSource;
 pub use run::{Transaction, Work, run};
 pub use selector::{ActiveDsSelector, DsSelector, ReadingDsSelector};
-pub use source::{Connecting, DataSource, NamedDataSource, StateDataSource, ZkStateDataSource};
+pub use server::ZkStateDataSource;
+pub use source::{Connecting, DataSource, NamedDataSource, StateDataSource};
 pub use state::DsState;
 pub use watcher::{WatchOptions, ZkWatcher};

@@ -16,10 +16,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
-use super::connection::{Connection, Opened, close};
+use super::connection::{Checkout, Connection, Opened, close};
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener};
-use super::routing::outside;
+use super::scope::outside;
 use super::source::{Connecting, DataSource};
 use crate::driver::contained;
 
@@ -180,7 +180,7 @@ impl DsListener for PoolListener {
 }
 
 /// Creates and validates a pool's connections.
-pub(super) struct Maker(Arc<dyn DataSource>);
+struct Maker(Arc<dyn DataSource>);
 
 impl Maker {
     fn wants(&self, opened: &Opened) -> bool {
@@ -294,8 +294,18 @@ fn close_unwanted(pool: &Pool<Maker>) {
     unwanted.into_iter().for_each(|opened| close(opened.conn));
 }
 
+impl Checkout for Object<Maker> {
+    fn detach(self: Box<Self>) -> Opened {
+        Object::take(*self)
+    }
+
+    fn check_in(self: Box<Self>) {
+        give_back(*self);
+    }
+}
+
 /// Returns a dropped connection to its pool.
-pub(super) fn give_back(object: Object<Maker>) {
+fn give_back(object: Object<Maker>) {
     let runtime = Handle::try_current().ok().filter(|_| !std::thread::panicking());
     let Some(runtime) = runtime.filter(|_| object.is_good()) else {
         return close(Object::take(object).conn);

@@ -12,12 +12,11 @@ use super::error::Error;
 use super::group::GroupDataSource;
 use super::listener::{DsListener, locked};
 use super::pool::{ConnectionPool, PoolOptions};
+use super::scope::{MASTER, Route};
 use super::selector::{ActiveDsSelector, DsSelector, ReadingDsSelector, is_primary};
 use super::source::{Connecting, DataSource, StateDataSource};
 use super::watcher::ZkWatcher;
 
-/// The key of the primary, used outside any scope.
-const MASTER: &str = "master";
 /// The key of any replica. A numeric suffix selects a specific one.
 const SLAVE: &str = "slave";
 
@@ -55,6 +54,7 @@ const SLAVE: &str = "slave";
 pub struct RoutingDataSource(Arc<Routes>);
 
 struct Routes {
+    route: Route,
     sources: Mutex<BTreeMap<String, Arc<dyn DataSource>>>,
     cluster: Option<Cluster>,
 }
@@ -65,29 +65,6 @@ struct Cluster {
     options: PoolOptions,
     /// Single-server pools, created on first use.
     servers: Mutex<BTreeMap<One, Arc<dyn DataSource>>>,
-}
-
-/// The routing context of the calls inside a scope.
-pub(super) struct Scope {
-    of: RoutingDataSource,
-    key: Arc<str>,
-    /// A transaction is in progress, so the key cannot change.
-    bound: bool,
-    /// The enclosing scope, which may belong to another routing data source.
-    outer: Option<Arc<Scope>>,
-}
-
-tokio::task_local! {
-    static INNERMOST: Option<Arc<Scope>>;
-}
-
-fn innermost() -> Option<Arc<Scope>> {
-    INNERMOST.try_with(Clone::clone).ok().flatten()
-}
-
-/// Runs `work` outside any scope, because a pool's connections are reused by other callers.
-pub(super) async fn outside<T>(work: impl Future<Output = T>) -> T {
-    INNERMOST.scope(None, work).await
 }
 
 impl RoutingDataSource {
@@ -112,7 +89,7 @@ impl RoutingDataSource {
     }
 
     fn of(cluster: Option<Cluster>) -> Self {
-        Self(Arc::new(Routes { sources: Mutex::default(), cluster }))
+        Self(Arc::new(Routes { route: Route::default(), sources: Mutex::default(), cluster }))
     }
 
     /// Routes `key` to `source` from now on.
@@ -130,12 +107,12 @@ impl RoutingDataSource {
     pub async fn scope<T>(&self, key: &str, work: impl Future<Output = T>) -> Result<T, Error> {
         self.know_members(key).await?;
         self.source(key)?;
-        let bound = self.present().filter(|scope| scope.bound);
+        let bound = self.0.route.present().filter(|scope| scope.bound);
         if let Some(scope) = bound.as_ref().filter(|scope| *scope.key != *key) {
             return Err(Error::Bound { key: key.to_owned(), to: scope.key.to_string() });
         }
         // A transaction pins nested scopes too.
-        Ok(self.enter(key, bound.is_some(), work).await)
+        Ok(self.0.route.enter(key, bound.is_some(), work).await)
     }
 
     /// Like `scope`, but an unknown key falls back to `master`.
@@ -160,30 +137,6 @@ impl RoutingDataSource {
             waited: patience,
             seen: watcher.describe(),
         })
-    }
-
-    /// Runs `work` with the current key pinned by a transaction.
-    pub(super) async fn bind<T>(&self, work: impl Future<Output = T>) -> T {
-        let key = self.key();
-        self.enter(&key, true, work).await
-    }
-
-    async fn enter<T>(&self, key: &str, bound: bool, work: impl Future<Output = T>) -> T {
-        let scope = Scope { of: self.clone(), key: key.into(), bound, outer: innermost() };
-        INNERMOST.scope(Some(Arc::new(scope)), work).await
-    }
-
-    /// The innermost scope of this data source.
-    fn present(&self) -> Option<Arc<Scope>> {
-        let mut scope = innermost()?;
-        while !Arc::ptr_eq(&scope.of.0, &self.0) {
-            scope = Arc::clone(scope.outer.as_ref()?);
-        }
-        Some(scope)
-    }
-
-    fn key(&self) -> Arc<str> {
-        self.present().map_or_else(|| MASTER.into(), |scope| Arc::clone(&scope.key))
     }
 
     fn source(&self, key: &str) -> Result<Arc<dyn DataSource>, Error> {
@@ -256,17 +209,17 @@ impl DsSelector for One {
 impl DataSource for RoutingDataSource {
     fn get_connection(&self) -> Connecting<'_> {
         Box::pin(async move {
-            let key = self.key();
+            let key = self.0.route.key();
             let connection = self.source(&key)?.get_connection().await?;
-            Ok(connection.routed(self, (*key != *MASTER).then_some(key)))
+            Ok(connection.routed(&self.0.route, (*key != *MASTER).then_some(key)))
         })
     }
 
     fn get_connection_as<'a>(&'a self, user: &'a str, password: &'a str) -> Connecting<'a> {
         Box::pin(async move {
-            let key = self.key();
+            let key = self.0.route.key();
             let connection = self.source(&key)?.get_connection_as(user, password).await?;
-            Ok(connection.routed(self, (*key != *MASTER).then_some(key)))
+            Ok(connection.routed(&self.0.route, (*key != *MASTER).then_some(key)))
         })
     }
 
@@ -379,13 +332,13 @@ mod tests {
         let said = routing.scope("slave7", async {}).await.unwrap_err().to_string();
         assert!(said.contains("slave7") && said.contains("master, slave1, slave2"), "{said}");
         assert_eq!(routing.scope_or_master("slave7", leads_to(&routing)).await.unwrap(), "master");
-        let inside = routing.bind(async {
+        let inside = routing.0.route.bind(async {
             assert!(routing.scope("master", async {}).await.is_ok());
             routing.scope("slave1", async {}).await.unwrap_err().to_string()
         });
         let said = inside.await;
         assert!(said.contains("slave1") && said.contains("transaction"), "{said}");
-        let reading = routing.scope("slave1", routing.bind(async { leads_to(&routing).await }));
+        let reading = routing.scope("slave1", routing.0.route.bind(async { leads_to(&routing).await }));
         assert_eq!(reading.await.unwrap(), "slave1");
     }
 

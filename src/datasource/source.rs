@@ -1,22 +1,21 @@
-//! The data source traits, and the data source for a single server.
+//! The data source traits, and their implementation for a single server.
 
 use std::fmt;
 use std::future::Future;
 use std::net::IpAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mysql_async::{Opts, OptsBuilder};
-use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
 use super::error::Error;
-use super::listener::{DsChangeEvent, DsListener, Listeners};
-use super::search::{Doubts, Search};
+use super::listener::DsListener;
+use super::search::Search;
+use super::server::ZkStateDataSource;
 use super::state::DsState;
-use super::watcher::{Sink, ZkWatcher};
 use crate::driver;
 
 /// The default timeout. It outlasts a failover after a host failure, with the agents' default settings.
@@ -132,85 +131,7 @@ pub trait StateDataSource: NamedDataSource {
     }
 }
 
-/// One server of a cluster, with its state from `topology`.
-///
-/// If the server is unavailable, `get_connection` fails as soon as `topology` is known.
-/// [`ZkStateDataSource::waiting_up_to`] makes it wait instead.
-///
-/// ```
-/// use std::sync::{Arc, mpsc};
-/// use std::time::Duration;
-/// # use mysql_ha_agent::datasource::*;
-/// # #[tokio::main]
-/// # async fn main() {
-/// # // An unreachable address.
-/// # let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-/// let account = mysql_async::OptsBuilder::default().user(Some("app")).pass(Some("secret")).db_name(Some("shop"));
-/// let db2 = ZkStateDataSource::new(&watcher, "db2", account).waiting_up_to(Duration::from_secs(1));
-/// let (tell, heard) = mpsc::channel();
-/// db2.add_listener(Arc::new(move |change: DsChangeEvent| tell.send(change.new).expect("somebody listens")));
-/// // As the watcher does when `topology` changes:
-/// db2.notify_listeners(&DsChangeEvent { name: "db2".into(), old: DsState::Na, new: DsState::Read, epoch: 7 });
-/// assert_eq!(heard.recv(), Ok(DsState::Read));
-///
-/// match db2.get_connection().await {
-///     Ok(connection) => println!("{connection:?}"),
-///     Err(error) => println!("{error}"),
-/// }
-/// # }
-/// ```
-#[derive(Clone)]
-pub struct ZkStateDataSource {
-    server: Arc<Server>,
-    patience: Duration,
-}
-
-struct Server {
-    name: String,
-    watcher: ZkWatcher,
-    account: Opts,
-    listeners: Listeners,
-    /// Only used to report connection errors, since there is no other server to choose.
-    doubts: Doubts,
-}
-
 impl ZkStateDataSource {
-    /// Creates a data source for the member `name`. The address in `account` is replaced by the one in `topology`.
-    #[must_use]
-    pub fn new(watcher: &ZkWatcher, name: &str, account: OptsBuilder) -> Self {
-        let source = Self::in_group(watcher, name, account.into());
-        let sink: Weak<Server> = Arc::downgrade(&source.server);
-        watcher.tell(sink);
-        source
-    }
-
-    /// Creates a data source that receives changes through its group.
-    pub(super) fn in_group(watcher: &ZkWatcher, name: &str, account: Opts) -> Self {
-        let watcher = watcher.clone();
-        let (listeners, doubts) = (Listeners::default(), Doubts::default());
-        let server = Server { name: name.to_owned(), watcher, account, listeners, doubts };
-        Self { server: Arc::new(server), patience: Duration::ZERO }
-    }
-
-    /// Returns a handle to the same server that waits up to `limit` for it to become available.
-    #[must_use]
-    pub fn waiting_up_to(&self, limit: Duration) -> Self {
-        Self { server: Arc::clone(&self.server), patience: limit }
-    }
-
-    /// Notifies all listeners without waiting. Each runs on its own thread.
-    pub fn notify_listeners(&self, change: &DsChangeEvent) {
-        self.server.listeners.notify(self.server.watcher.runtime(), change);
-    }
-
-    pub(super) fn watcher(&self) -> &ZkWatcher {
-        &self.server.watcher
-    }
-
-    pub(super) fn account(&self) -> &Opts {
-        &self.server.account
-    }
-
     fn connect(&self, account: Opts) -> Connecting<'_> {
         Box::pin(async move {
             // Just after startup, `topology` has not been read yet.
@@ -218,7 +139,7 @@ impl ZkStateDataSource {
             let limit = if self.patience.is_zero() { PATIENCE } else { self.patience };
             let _ = timeout(limit, pictures.wait_for(|picture| !picture.servers.is_empty())).await.map(drop);
             let patience = self.patience.saturating_sub(begun.elapsed());
-            let search = Search { watcher: self.watcher(), writes: false, patience, doubts: &self.server.doubts };
+            let search = Search { watcher: self.watcher(), writes: false, patience, doubts: self.doubts() };
             let wanted = || format!("a connection to {} in cluster {}", self.name(), self.watcher().cluster());
             let pick = || self.is_available().then(|| self.clone());
             let (conn, origin) = search.run(wanted, pick, |address| driver::connect(at(&account, &address))).await?;
@@ -237,19 +158,19 @@ impl DataSource for ZkStateDataSource {
     }
 
     fn add_listener(&self, listener: Arc<dyn DsListener>) {
-        self.server.listeners.add(listener);
+        self.listeners().add(listener);
     }
 }
 
 impl NamedDataSource for ZkStateDataSource {
     fn name(&self) -> &str {
-        &self.server.name
+        self.member()
     }
 }
 
 impl StateDataSource for ZkStateDataSource {
     fn state(&self) -> DsState {
-        self.watcher().picture().borrow().state(self.name())
+        self.member_state()
     }
 
     fn lag(&self) -> Option<Duration> {
@@ -258,20 +179,6 @@ impl StateDataSource for ZkStateDataSource {
 
     fn is_closing(&self) -> bool {
         self.watcher().picture().borrow().is_closing(self.name())
-    }
-}
-
-impl Sink for Server {
-    fn process(&self, runtime: &Handle, change: &DsChangeEvent) {
-        if change.name == self.name {
-            self.listeners.notify(runtime, change);
-        }
-    }
-}
-
-impl fmt::Debug for ZkStateDataSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ZkStateDataSource({} {}{})", self.name(), self.state(), self.server.doubts)
     }
 }
 
