@@ -5,8 +5,9 @@
 
 use std::io::Read;
 
-use super::event::{Events, Fault, Next, kind};
+use super::event::{Fault, kind};
 use super::heartbeat::Touched;
+use super::reader::{Events, Next};
 use super::{head, origin};
 use crate::core::gtid::GtidSet;
 

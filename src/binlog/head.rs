@@ -2,7 +2,8 @@
 
 use std::io::Read;
 
-use super::event::{Event, Events, Fault, HEADER, Next, kind};
+use super::event::{Event, Fault, HEADER, kind};
+use super::reader::{Events, Next};
 
 /// `LOG_EVENT_BINLOG_IN_USE_F`: set while the file is open, cleared on close or by crash recovery.
 pub const IN_USE: u16 = 1;

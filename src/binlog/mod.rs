@@ -2,7 +2,8 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | [`event`] | reads events and verifies their checksums |
+//! | [`event`] | event types and errors |
+//! | [`reader`] | reads events and verifies their checksums |
 //! | [`head`] | the format description: server version, checksums, in-use flag |
 //! | [`tail`] | the transactions from the first one that another server lacks |
 //! | [`extract`] | locates transactions, and reports how a file began and ended |
@@ -24,6 +25,7 @@ pub mod head;
 mod heartbeat;
 mod origin;
 mod payload;
+pub mod reader;
 mod statement;
 pub mod tail;
 #[cfg(test)]

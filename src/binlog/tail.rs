@@ -3,9 +3,10 @@
 
 use std::io::Read;
 
-use super::event::{Event, Events, Fault, Next, kind};
+use super::event::{Event, Fault, kind};
 use super::head;
 use super::origin::{self, array, text};
+use super::reader::{Events, Next};
 use super::statement::Query;
 use crate::core::gtid::GtidSet;
 use crate::core::rewind::{Ending, Tail, Transaction};

@@ -1,7 +1,7 @@
 //! Decides whether to switch over before this host or its mysqld shuts down. `handover` and `prestop` run unattended,
 //! so they respect `failover.mode` and a pause.
 
-use super::promote::Plan;
+use super::plan::Plan;
 use crate::config::Config;
 use crate::core::records::Mode;
 use crate::core::view::Ensemble;

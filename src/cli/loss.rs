@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::promote::{Candidate, Plan};
+use super::plan::{Candidate, Plan};
 use super::side_effects::Warning;
 use crate::core::case::Case;
 use crate::core::changes;

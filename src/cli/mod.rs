@@ -12,6 +12,7 @@ pub mod leave;
 mod listens;
 mod loss;
 pub mod pause;
+pub mod plan;
 pub mod preremove;
 pub mod prestart;
 pub mod prestop;
@@ -105,7 +106,7 @@ fn unusable(cli: &Cli, why: &str) -> ExitCode {
     if !matches!(&cli.verb, Verb::Check(args) if args.nagios) {
         return Exit::Usage.into();
     }
-    let (code, line) = check::unknown(why);
+    let (code, line) = check::report::unknown(why);
     print!("{line}");
     ExitCode::from(code)
 }

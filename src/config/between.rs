@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::Reads;
 use super::address::HostPort;
-use super::reader::Reader;
+use super::reader::{Reader, Reads};
 use super::rule;
 use super::secret::{Secret, SecretOrigin};
 use super::value::Value;

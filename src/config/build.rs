@@ -8,7 +8,6 @@ use super::reader::Values;
 use super::secret::Secret;
 use super::sections::*;
 use super::value::Value;
-use super::{Config, Router};
 use crate::core::records::DurabilityMode;
 
 /// Builds the configuration. `values` must contain every key that is required or has a default.

@@ -25,91 +25,22 @@ mod tests;
 mod value;
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 pub use address::{AddressFault, HostPort};
 pub use fault::{Fault, Faults};
 pub use secret::{Secret, SecretOrigin};
+pub use sections::{Config, Router};
 
 use crate::core::timing::{self, Timing};
 use document::{Document, Node};
-use keys::{Fallback, KEYS, Key, OnReload};
-use reader::{Reader, Values};
-use sections::{
-    Degrade, Endpoint, Failover, Fencing, Heartbeat, Hooks, Http, Log, Mysql, Rejoin, Route, Tags, ZooKeeper,
-};
-use value::Value;
+use keys::{KEYS, OnReload};
+use reader::{Reader, Reads, Values};
+use sections::Endpoint;
 
 /// The default for `--config`.
 pub const DEFAULT_PATH: &str = "/etc/mysql-ha-agent/agent.yaml";
-
-/// A validated configuration. The fields mirror `agent.yaml.example`.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Config {
-    /// The replica set's name.
-    pub cluster: String,
-    /// This agent's name, unique within the cluster.
-    pub name: String,
-    /// The availability zone or data centre.
-    pub zone: Option<String>,
-    /// `zookeeper.*`
-    pub zookeeper: ZooKeeper,
-    /// `mysql.*`
-    pub mysql: Mysql,
-    /// `heartbeat.*`
-    pub heartbeat: Heartbeat,
-    /// `failover.*`
-    pub failover: Failover,
-    /// `degrade.*`
-    pub degrade: Degrade,
-    /// `fencing.*`
-    pub fencing: Fencing,
-    /// `rejoin.*`
-    pub rejoin: Rejoin,
-    /// `hooks.*`
-    pub hooks: Hooks,
-    /// `http.*`
-    pub http: Http,
-    /// `route.*`
-    pub route: Route,
-    /// `tags.*`
-    pub tags: Tags,
-    /// The directory for persistent state.
-    pub state_dir: PathBuf,
-    /// The directory of the lease file shared with the guard.
-    pub run_dir: PathBuf,
-    /// `log.*`
-    pub log: Log,
-    /// The same values by key, for `config show` and reloads.
-    values: Values,
-}
-
-/// The router's configuration. The router can run on hosts without MySQL, so the agent's keys are optional.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Router {
-    /// The replica set's name.
-    pub cluster: String,
-    /// The host's name, for the log.
-    pub name: String,
-    /// `zookeeper.*`
-    pub zookeeper: ZooKeeper,
-    /// `route.*`
-    pub route: Route,
-    /// `log.*`
-    pub log: Log,
-}
-
-/// The program that reads the file, which determines the required keys.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reads {
-    /// The agent, or a subcommand that uses the local server.
-    Agent,
-    /// A subcommand that only needs ZooKeeper. A file with a `mysql` section is still validated as an agent's.
-    Client,
-    /// The router.
-    Router,
-}
 
 /// Reads the file at `path`.
 ///
@@ -307,13 +238,6 @@ impl Config {
         };
         all.filter_map(variable).collect()
     }
-}
-
-/// Parses a key's default like user input. Returns `None` if the key has no fixed default.
-fn default_value(key: &Key) -> Option<Value> {
-    let Fallback::Is(text) = key.default else { return None };
-    let document = Document::parse(text).ok()?;
-    key.kind.read(&document.root, &|_| None).ok()
 }
 
 /// Puts `value` at a path of nested maps.

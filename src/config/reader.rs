@@ -4,12 +4,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Reads;
 use super::document::{Address, Document, Node};
 use super::fault::Fault;
-use super::keys::{self, Fallback, KEYS};
+use super::keys::{self, Fallback, KEYS, Key};
 use super::rule;
 use super::value::{Environment, Objection, Value};
+
+/// The program that reads the file, which determines the required keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reads {
+    /// The agent, or a subcommand that uses the local server.
+    Agent,
+    /// A subcommand that only needs ZooKeeper. A file with a `mysql` section is still validated as an agent's.
+    Client,
+    /// The router.
+    Router,
+}
 
 /// All values by key, including defaults.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -141,7 +151,7 @@ impl<'d> Reader<'d> {
                 self.values.found_out.insert(key.path);
             }
             Fallback::Is(_) => {
-                if let Some(value) = super::default_value(key) {
+                if let Some(value) = default_value(key) {
                     self.values.by_path.insert(key.path.to_owned(), value);
                 }
             }
@@ -185,4 +195,11 @@ fn did_you_mean(prefix: &str, name: &str) -> String {
         Some(key) => format!("did you mean `{}`?", key.path),
         None => format!("remove the key; valid keys here are {}", siblings.join(", ")),
     }
+}
+
+/// Parses a key's default like user input. Returns `None` if the key has no fixed default.
+pub(super) fn default_value(key: &Key) -> Option<Value> {
+    let Fallback::Is(text) = key.default else { return None };
+    let document = Document::parse(text).ok()?;
+    key.kind.read(&document.root, &|_| None).ok()
 }

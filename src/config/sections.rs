@@ -6,9 +6,66 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::address::HostPort;
+use super::reader::Values;
 use super::secret::Secret;
 use crate::core::records::DurabilityMode;
 pub use crate::core::records::Mode;
+
+/// A validated configuration. The fields mirror `agent.yaml.example`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Config {
+    /// The replica set's name.
+    pub cluster: String,
+    /// This agent's name, unique within the cluster.
+    pub name: String,
+    /// The availability zone or data centre.
+    pub zone: Option<String>,
+    /// `zookeeper.*`
+    pub zookeeper: ZooKeeper,
+    /// `mysql.*`
+    pub mysql: Mysql,
+    /// `heartbeat.*`
+    pub heartbeat: Heartbeat,
+    /// `failover.*`
+    pub failover: Failover,
+    /// `degrade.*`
+    pub degrade: Degrade,
+    /// `fencing.*`
+    pub fencing: Fencing,
+    /// `rejoin.*`
+    pub rejoin: Rejoin,
+    /// `hooks.*`
+    pub hooks: Hooks,
+    /// `http.*`
+    pub http: Http,
+    /// `route.*`
+    pub route: Route,
+    /// `tags.*`
+    pub tags: Tags,
+    /// The directory for persistent state.
+    pub state_dir: PathBuf,
+    /// The directory of the lease file shared with the guard.
+    pub run_dir: PathBuf,
+    /// `log.*`
+    pub log: Log,
+    /// The same values by key, for `config show` and reloads.
+    pub(super) values: Values,
+}
+
+/// The router's configuration. The router can run on hosts without MySQL, so the agent's keys are optional.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Router {
+    /// The replica set's name.
+    pub cluster: String,
+    /// The host's name, for the log.
+    pub name: String,
+    /// `zookeeper.*`
+    pub zookeeper: ZooKeeper,
+    /// `route.*`
+    pub route: Route,
+    /// `log.*`
+    pub log: Log,
+}
 
 /// `zookeeper.*`.
 #[derive(Debug, Clone, PartialEq)]

@@ -30,8 +30,8 @@
 //!    a manual change. The guard reports in its own file before and after the fence, and [`crate::core::fenced`]
 //!    explains why both are needed. It clears the report when it sees the server writable.
 //! 5. **A stalled agent, an operator or a script enables writes after the deadline**
-//!    (`docs/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every [`run::LOOK`] and
-//!    fences again (G10).
+//!    (`docs/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every [`sight::LOOK`]
+//!    and fences again (G10).
 //! 6. **The agent enables writes before the lease is in the file.** The guard would fence the server. The agent's tasks
 //!    therefore learn of a lease only after it is written (`agent::renewal::mirror`).
 //! 7. **Adoption.** The server is writable before any lease exists, but is not yet marked as managed (G4). The agent

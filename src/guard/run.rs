@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use super::hook::FencedHook;
-use super::sight::Files;
+use super::sight::{Files, LOOK};
 use crate::config::{Config, sections::Mode};
 use crate::core::fenced::Told;
 use crate::core::guard::{Action, Answer, Ended, LeaseId, Marker, Memory, Sight, Verdict, step};
@@ -26,8 +26,6 @@ use crate::local::target::own_target;
 use crate::mysql::fault::Fault;
 use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, Report, limit_of_use};
 
-/// The polling interval for the lease file, and for probing a server that has no lease.
-pub const LOOK: Duration = Duration::from_millis(250);
 /// The probe timeout, including any login.
 const ASK: Duration = KEEP_OPEN;
 /// The interval between checks that the agent is running.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use super::run::LOOK;
 use crate::config::Config;
 use crate::core::guard::{Lease, Marker};
 use crate::core::time::Moment;
@@ -13,6 +12,9 @@ use crate::host::beside::Beside;
 use crate::host::clock;
 use crate::host::lease_file::{self, LeaseFile};
 use crate::host::state_dir::{StateDirError, copy, holder, member_in};
+
+/// The polling interval for the lease file, and for probing a server that has no lease.
+pub const LOOK: Duration = Duration::from_millis(250);
 
 /// Lease file and marker as last read.
 #[derive(Debug)]

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
 
+use super::checksum::checksum;
 use super::{presence, private};
 use crate::core::time::Moment;
 
@@ -118,11 +119,6 @@ fn get_id(place: &[u8]) -> String {
 
 fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |all, byte| all << 8 | u64::from(*byte))
-}
-
-/// 64-bit FNV-1a. Detects torn writes and accidents. Only the directory's mode protects against attackers.
-pub(super) fn checksum(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
 /// Returns the files in `run_dir` with a valid lease at `now`, under any agent name.

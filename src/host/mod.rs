@@ -12,6 +12,7 @@
 //! [`memory`] contains the program's only unsafe code.
 
 pub mod beside;
+mod checksum;
 pub mod clock;
 pub mod command;
 pub mod datadir;

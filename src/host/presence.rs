@@ -18,7 +18,7 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 use tokio::sync::Mutex;
 
 use super::beside::Beside;
-use super::lease_file::checksum;
+use super::checksum::checksum;
 use super::private;
 use crate::core::time::Moment;
 

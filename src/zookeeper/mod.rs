@@ -11,6 +11,7 @@
 //! - Every read-back follows a `sync`, because a different server may answer it.
 
 mod acl;
+mod acl_repair;
 pub mod archive;
 mod contents;
 mod engine;

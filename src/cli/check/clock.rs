@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::{LIMIT, Report};
+use super::report::{LIMIT, Report};
 use crate::config::Config;
 use crate::core::records::ServerRecord;
 use crate::core::view::{Ensemble, ServerFacts};
@@ -74,7 +74,7 @@ fn tell(report: &mut Report, all: &[(String, i64)]) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Verdict;
+    use super::super::report::Verdict;
     use super::*;
 
     const HOUR: i64 = 3_600_000_000;

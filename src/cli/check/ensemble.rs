@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::super::session;
-use super::Report;
+use super::report::Report;
 use crate::config::Config;
 use crate::core::action::{Op, Path};
 use crate::core::view::{Ensemble, Node};

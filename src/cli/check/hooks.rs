@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use super::Report;
+use super::report::Report;
 use crate::agent::hooks::command;
 use crate::config::Config;
 use crate::config::sections::CommandLine;

@@ -1,6 +1,6 @@
 //! Rules that involve other members: names, UUIDs, accounts, blocked writes and failover readiness.
 
-use super::{LIMIT, Report, Verdict};
+use super::report::{LIMIT, Report, Verdict};
 use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::prospects::Prospect;

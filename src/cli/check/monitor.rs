@@ -9,7 +9,8 @@ use tokio::runtime::Builder;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{Report, examine};
+use super::examine;
+use super::report::Report;
 use crate::config::Config;
 
 /// The time limit. Monitoring systems typically allow 10 s, including process startup.

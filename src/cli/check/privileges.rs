@@ -1,6 +1,6 @@
 //! Checks the privileges of the agent's account.
 
-use super::{LIMIT, Report, Verdict};
+use super::report::{LIMIT, Report, Verdict};
 use crate::config::Config;
 use crate::mysql::connect::Line;
 use crate::mysql::grants::{self, Grants};

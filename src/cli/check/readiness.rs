@@ -1,6 +1,6 @@
 //! Settings that look harmless in normal operation but spoil a later failover. See `docs/readiness.md`.
 
-use super::{LIMIT, Report};
+use super::report::{LIMIT, Report};
 use crate::config::Config;
 use crate::core::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use crate::core::view::ServerFacts;

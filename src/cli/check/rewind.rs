@@ -5,7 +5,7 @@
 
 use std::io::ErrorKind;
 
-use super::{LIMIT, Report};
+use super::report::{LIMIT, Report};
 use crate::config::Config;
 use crate::core::records::{DurabilityMode, Mode};
 use crate::core::rewind::{ServerFiles, XA_SINCE};

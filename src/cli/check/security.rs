@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::{LIMIT, Report};
+use super::report::{LIMIT, Report};
 use crate::cli::session::Tree;
 use crate::config::{Config, SecretOrigin};
 use crate::host::private::foreign_parent;

@@ -1,6 +1,6 @@
 //! Checks the server's variables, both now and after a restart.
 
-use super::{LIMIT, Report, Verdict};
+use super::report::{LIMIT, Report, Verdict};
 use crate::config::Config;
 use crate::core::records::DurabilityMode;
 use crate::core::view::ServerFacts;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::Report;
+use super::report::Report;
 use crate::config::{Config, DEFAULT_PATH};
 use crate::core::records::DurabilityMode;
 use crate::core::view::ServerFacts;

@@ -101,7 +101,7 @@ fn the_lists_of_keys_hold_together() {
     for (index, key) in KEYS.iter().enumerate() {
         assert!(KEYS[..index].iter().all(|other| other.path != key.path), "{} stands twice", key.path);
         if let Fallback::Is(_) = key.default {
-            assert!(super::super::default_value(key).is_some(), "{} has a default it refuses", key.path);
+            assert!(super::super::reader::default_value(key).is_some(), "{} has a default it refuses", key.path);
         }
     }
 }

@@ -1,0 +1,212 @@
+//! Collects the findings of `check` and renders them.
+
+use std::sync::mpsc;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::host::exit::Exit;
+
+/// Timeout for one statement.
+pub(super) const LIMIT: Duration = Duration::from_secs(5);
+
+/// A rule's result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// No problem.
+    Pass,
+    /// Works, but needs attention.
+    Warn,
+    /// Does not work, or breaks a guarantee.
+    Fail,
+}
+
+/// A rule and its result.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// The rule's name; stable.
+    pub rule: &'static str,
+    /// The result.
+    pub verdict: Verdict,
+    /// What was found.
+    pub found: String,
+    /// A hint for fixing the problem. Empty if the rule passed.
+    pub mend: String,
+}
+
+/// All findings, and whether a service was unreachable.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Report {
+    /// In the order they were examined.
+    pub findings: Vec<Finding>,
+    #[serde(skip)]
+    pub(super) unreachable: Option<Exit>,
+    /// Gets each finding at once ([`super::monitor`]).
+    #[serde(skip)]
+    pub(super) told: Option<mpsc::Sender<Finding>>,
+}
+
+impl Report {
+    pub(super) fn add(
+        &mut self,
+        rule: &'static str,
+        good: bool,
+        otherwise: Verdict,
+        found: impl Into<String>,
+        mend: impl Into<String>,
+    ) {
+        let (verdict, mend) = if good { (Verdict::Pass, String::new()) } else { (otherwise, mend.into()) };
+        debug_assert!(good || !mend.is_empty(), "{rule} has no hint");
+        let finding = Finding { rule, verdict, found: found.into(), mend };
+        if let Some(told) = &self.told {
+            let _ = told.send(finding.clone());
+        }
+        self.findings.push(finding);
+    }
+
+    pub(super) fn must(&mut self, rule: &'static str, good: bool, found: impl Into<String>, mend: impl Into<String>) {
+        self.add(rule, good, Verdict::Fail, found, mend);
+    }
+
+    pub(super) fn should(&mut self, rule: &'static str, good: bool, found: impl Into<String>, mend: impl Into<String>) {
+        self.add(rule, good, Verdict::Warn, found, mend);
+    }
+
+    pub(super) fn worst(&self) -> Verdict {
+        self.findings.iter().map(|finding| finding.verdict).max().unwrap_or(Verdict::Pass)
+    }
+
+    /// 0 when nothing failed, 1 when something did, 3 or 4 when ZooKeeper or MySQL could not be reached.
+    #[must_use]
+    pub fn exit(&self) -> Exit {
+        match (self.unreachable, self.worst()) {
+            (Some(exit), _) => exit,
+            (None, Verdict::Fail) => Exit::No,
+            (None, _) => Exit::Done,
+        }
+    }
+
+    /// Renders failures, then warnings, then a count. `verbose` also lists the rules that passed.
+    #[must_use]
+    pub fn text(&self, verbose: bool) -> String {
+        let with = |verdict: Verdict| self.findings.iter().filter(move |finding| finding.verdict == verdict);
+        let mut text = String::new();
+        for (verdict, label) in [(Verdict::Fail, "FAIL"), (Verdict::Warn, "WARN"), (Verdict::Pass, "pass")] {
+            for finding in with(verdict).filter(|_| verbose || verdict != Verdict::Pass) {
+                // A nested error may carry its own hint, which is more specific than the rule's.
+                let mut parts = finding.found.split("; hint: ");
+                let problem = parts.next().unwrap_or_default();
+                text.push_str(&format!("{label}  {:<22}  {problem}\n", finding.rule));
+                let first = parts.next().unwrap_or(&finding.mend);
+                for hint in std::iter::once(first).chain(parts).filter(|hint| !hint.is_empty()) {
+                    text.push_str(&format!("      hint: {hint}\n"));
+                }
+            }
+        }
+        let [failed, warned, passed] = [Verdict::Fail, Verdict::Warn, Verdict::Pass].map(|kind| with(kind).count());
+        let plural = if warned == 1 { "" } else { "s" };
+        text.push_str(&format!("{failed} failed, {warned} warning{plural}, {passed} passed\n"));
+        text
+    }
+
+    /// Returns a Nagios exit code and one line with the worst finding and the names of the others. An unreachable
+    /// server is CRITICAL. UNKNOWN (3) is for a check that cannot run, as with an unreadable configuration.
+    #[must_use]
+    pub fn nagios(&self) -> (u8, String) {
+        let worst = self.worst();
+        let (code, word) = match worst {
+            Verdict::Fail => (2, "CRITICAL"),
+            Verdict::Warn => (1, "WARNING"),
+            Verdict::Pass => return (0, format!("OK: {} rules\n", self.findings.len())),
+        };
+        let mut rest = self.findings.iter().filter(|finding| finding.verdict != Verdict::Pass).collect::<Vec<_>>();
+        // The sort is stable, so ties keep their order.
+        rest.sort_by_key(|finding| (std::cmp::Reverse(finding.verdict), weight(finding)));
+        let named = rest.first().map_or_else(String::new, |first| format!("{}: {}", first.rule, first.found));
+        let others: Vec<&str> = rest.iter().skip(1).map(|finding| finding.rule).collect();
+        let others = if others.is_empty() { String::new() } else { format!("; also: {}", others.join(", ")) };
+        (code, format!("{}\n", in_one_line(&format!("{word}: {named}{others}"))))
+    }
+}
+
+/// The order of findings with equal verdicts in the Nagios line: write availability, then failover risks.
+const WEIGHTIEST: [&str; 9] = [
+    "mysql-connection",
+    "writes-finish",
+    "topology",
+    "failover-ready",
+    "own-transactions",
+    "replication",
+    "guard",
+    "durability-in-force",
+    "own-replication-account",
+];
+
+/// Returns the index in `WEIGHTIEST`. Other rules sort last.
+fn weight(finding: &Finding) -> usize {
+    WEIGHTIEST.iter().position(|rule| *rule == finding.rule).unwrap_or(WEIGHTIEST.len())
+}
+
+/// Returns the Nagios UNKNOWN result (exit code 3) with `text` on one line.
+#[must_use]
+pub fn unknown(text: &str) -> (u8, String) {
+    (3, format!("UNKNOWN: {}\n", in_one_line(text)))
+}
+
+/// Also removes `|`, which starts performance data in Nagios output.
+fn in_one_line(text: &str) -> String {
+    text.replace(['\n', '|'], " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_lists_failures_then_warnings_then_a_count() {
+        let mut report = Report::default();
+        report.must("server-id", true, "server_id=1", "");
+        report.should("guard", false, "the guard is not running", "systemctl enable --now mysql-ha-guard");
+        report.must("mysql-tls-files", false, "cannot read ca.pem; hint: check mysql.tls.ca_file", "fix the file");
+        insta::assert_snapshot!(report.text(false), @r"
+        FAIL  mysql-tls-files         cannot read ca.pem
+              hint: check mysql.tls.ca_file
+        WARN  guard                   the guard is not running
+              hint: systemctl enable --now mysql-ha-guard
+        1 failed, 1 warning, 1 passed
+        ");
+        let verbose = report.text(false).replace("1 failed", "pass  server-id               server_id=1\n1 failed");
+        assert_eq!(report.text(true), verbose);
+    }
+
+    #[test]
+    fn a_monitor_is_told_the_worst_in_words() {
+        let mut report = Report::default();
+        report.must("clocks", true, "alike", "");
+        assert_eq!(report.nagios(), (0, "OK: 1 rules\n".to_owned()));
+        report.should("guard", false, "no guard runs", "start it");
+        assert_eq!(report.nagios(), (1, "WARNING: guard: no guard runs\n".to_owned()));
+        report.must("mysql", false, "nobody listens\non /run/s | refused", "start it");
+        report.unreachable = Some(Exit::MysqlUnreachable);
+        let line = "CRITICAL: mysql: nobody listens on /run/s   refused; also: guard\n".to_owned();
+        assert_eq!(report.nagios(), (2, line), "a server that is down is no unknown state");
+        assert_eq!(report.exit(), Exit::MysqlUnreachable);
+        assert_eq!(unknown("a.yaml:1: is\nno | YAML"), (3, "UNKNOWN: a.yaml:1: is no   YAML\n".to_owned()));
+    }
+
+    #[test]
+    fn a_monitor_is_told_the_weightiest_first() {
+        let mut report = Report::default();
+        for rule in ["secrets", "http", "own-replication-account", "own-transactions", "failover-ready", "guard"] {
+            report.should(rule, false, "found", "mend");
+        }
+        let rest = "own-transactions, guard, own-replication-account, secrets, http";
+        assert_eq!(report.nagios().1, format!("WARNING: failover-ready: found; also: {rest}\n"));
+        report.must("semi-sync", false, "found", "mend");
+        assert!(report.nagios().1.starts_with("CRITICAL: semi-sync: found; also: failover-ready, "), "{report:?}");
+        report.must("mysql-connection", false, "found", "mend");
+        let line = report.nagios().1;
+        assert!(line.starts_with("CRITICAL: mysql-connection: found; also: semi-sync, failover-ready, "), "{line}");
+    }
+}
