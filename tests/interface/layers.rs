@@ -1,42 +1,39 @@
-//! Scans the sources to enforce the allowed dependencies between modules, including the rule in `src/core/mod.rs`.
+//! Enforces the allowed dependencies between modules, the absence of import cycles, and the purity of the core.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Each directory of `src`, and the other modules that it may use through `crate::`.
+use super::imports::{self, Edges};
+
+/// Each directory of `src`, and the other directories that it may import.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("core", &[]),
+    ("driver", &[]),
+    ("tls", &[]),
     ("config", &["core"]),
     ("binlog", &["core"]),
-    ("tls", &[]),
+    ("host", &["core"]),
+    ("http", &["core"]),
     ("zookeeper", &["core", "tls"]),
     // Fencing needs `host` for the clock and for SIGKILL.
     ("mysql", &["core", "driver", "host", "tls"]),
-    ("host", &["core"]),
-    ("http", &["core"]),
-    // `cli::exit` provides the exit codes. `binlog` looks up errant transactions in the running server's files.
-    ("agent", &["binlog", "driver", "core", "config", "zookeeper", "mysql", "host", "http", "tls", "cli::exit"]),
-    ("driver", &[]),
     ("datasource", &["core", "driver", "tls", "zookeeper"]),
-    // No ZooKeeper: a failure that blocks the agent must not block the guard.
-    (
-        "guard",
-        &[
-            "core",
-            "config",
-            "mysql",
-            "host",
-            "cli::exit",
-            "agent::reload",
-            "agent::run::own_target",
-            "agent::run::trusted_directories",
-            "agent::watcher",
-        ],
-    ),
+    // No ZooKeeper in these two: a failure that blocks the agent must not block the guard.
+    ("local", &["config", "host", "mysql", "tls"]),
+    ("guard", &["config", "core", "host", "local", "mysql"]),
+    // `binlog` looks up errant transactions in the running server's files.
+    ("agent", &["binlog", "config", "core", "driver", "host", "http", "local", "mysql", "tls", "zookeeper"]),
     // No MySQL: the router only forwards bytes.
-    ("router", &["config", "datasource", "host", "http", "cli::exit"]),
-    ("cli", &["binlog", "core", "config", "zookeeper", "mysql", "host", "http", "tls", "agent", "guard", "router"]),
+    ("router", &["config", "datasource", "host", "http"]),
+    (
+        "cli",
+        &["agent", "binlog", "config", "core", "guard", "host", "http", "local", "mysql", "router", "tls", "zookeeper"],
+    ),
 ];
+
+/// The directories that must be free of side effects.
+const PURE: &[&str] = &["core"];
 
 /// Client crates and the only folders that may name them.
 const ONLY_IN: &[(&str, &[&str])] =
@@ -92,41 +89,33 @@ const UNSAFE_IN: &str = "host/memory.rs";
 /// The main loops, which ping systemd's watchdog themselves. A timer would keep pinging while a loop hangs.
 const FED_IN: &[&str] = &["agent/turn.rs", "guard/run.rs", "router/run.rs"];
 
-/// Returns the violations in one file of `layer`, with line numbers.
-fn faults(layer: &str, name: &str, source: &str) -> Vec<String> {
+/// Returns the forbidden crates and constructs in one file of `layer`, with line numbers.
+fn forbidden_code(layer: &str, name: &str, source: &str) -> Vec<String> {
     let mut found = Vec::new();
     for (number, line) in source.lines().enumerate() {
         let code = line.split("//").next().unwrap_or_default();
-        let mut fault = |what: String| found.push(format!("{name}:{}: {what}", number + 1));
+        let mut report = |what: String| found.push(format!("{name}:{}: {what}", number + 1));
         for (krate, folders) in ONLY_IN {
             if code.contains(krate) && !folders.contains(&layer) {
-                fault(format!("only {folders:?} may name {krate}"));
-            }
-        }
-        for used in code.split("crate::").skip(1) {
-            let first = used.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
-            let allowed = MAY_USE.iter().find(|(folder, _)| *folder == layer).map_or(&[][..], |(_, uses)| *uses);
-            let fits = |rule: &&str| rule.split("::").next() == Some(first) && used.starts_with(*rule);
-            if first != layer && !allowed.iter().any(fits) {
-                fault(format!("{layer} may not use {first}"));
+                report(format!("only {folders:?} may name {krate}"));
             }
         }
         if name != UNSAFE_IN && (code.contains("unsafe_code") || code.contains("unsafe {")) {
-            fault(format!("only {UNSAFE_IN} may have unsafe code"));
+            report(format!("only {UNSAFE_IN} may have unsafe code"));
         }
         if code.contains(".turned(") && !FED_IN.contains(&name) {
-            fault(format!("only {FED_IN:?} may feed the watchdog"));
+            report(format!("only {FED_IN:?} may feed the watchdog"));
         }
-        if layer == "core" {
+        if PURE.contains(&layer) {
             for word in NOT_IN_CORE.iter().filter(|word| code.contains(**word)) {
-                fault(format!("core may not use {word}"));
+                report(format!("{layer} may not use {word}"));
             }
             let import = code.trim_start().trim_start_matches("pub ").strip_prefix("use ");
             if let Some(root) = import.and_then(|path| path.split([':', ';', ' ']).next())
                 && !CORE_CRATES.contains(&root)
                 && root.starts_with(|c: char| c.is_lowercase())
             {
-                fault(format!("core may not use the crate {root}"));
+                report(format!("{layer} may not use the crate {root}"));
             }
         }
     }
@@ -146,26 +135,70 @@ fn rust_files(folder: &Path) -> Vec<PathBuf> {
     files
 }
 
-#[test]
-fn no_source_breaks_the_layers() {
+/// Returns the text of each file in `src`, by its relative path.
+fn sources() -> BTreeMap<String, String> {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let read = |file: PathBuf| {
+        let name = file.strip_prefix(&src).expect("the file is in src").display().to_string();
+        (name, fs::read_to_string(file).expect("the sources can be read"))
+    };
+    rust_files(&src).into_iter().map(read).collect()
+}
+
+/// Returns the directory of `src` that contains `file`. `None` for `lib.rs` and `main.rs`.
+fn layer_of(file: &str) -> Option<&str> {
+    Some(file.split_once('/')?.0)
+}
+
+fn forbidden_imports(edges: &Edges) -> Vec<String> {
+    let is_allowed = |from: &str, to: &str| match (layer_of(from), layer_of(to)) {
+        (None, _) => true,
+        (Some(_), None) => false,
+        (Some(from), Some(to)) => {
+            from == to || MAY_USE.iter().any(|(layer, uses)| *layer == from && uses.contains(&to))
+        }
+    };
+    let forbidden = edges.iter().filter(|((from, to), _)| !is_allowed(from, to));
+    forbidden.map(|((from, to), names)| format!("{from} may not import {to}: {names:?}")).collect()
+}
+
+/// Returns the cycles between files or, if there are none, those between directories.
+fn import_cycles(edges: &Edges) -> Vec<String> {
+    let between_files = imports::cycles(edges);
+    if between_files.is_empty() { imports::cycles(&imports::between_siblings(edges)) } else { between_files }
+}
+
+#[test]
+fn sources_contain_no_forbidden_code() {
     let mut found = Vec::new();
-    let mut layers = Vec::new();
-    for file in rust_files(&src) {
-        let name = file.strip_prefix(&src).unwrap();
-        // Files at the top (`lib.rs`, `main.rs`) tie the layers together.
-        let Some(layer) = name.parent().and_then(|parent| parent.iter().next()) else { continue };
-        let layer = layer.to_str().unwrap();
-        assert!(MAY_USE.iter().any(|(folder, _)| *folder == layer), "src/{layer} has no rule yet: give it one");
-        layers.push(layer.to_owned());
-        found.extend(faults(layer, &name.display().to_string(), &fs::read_to_string(&file).unwrap()));
+    for (file, text) in &sources() {
+        let Some(layer) = layer_of(file) else { continue };
+        assert!(MAY_USE.iter().any(|(known, _)| *known == layer), "add src/{layer} to MAY_USE");
+        found.extend(forbidden_code(layer, file, text));
     }
-    assert!(layers.iter().any(|layer| layer == "core"), "nothing was read");
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]
-fn applications_get_no_crate_of_the_agents_own() {
+fn imports_follow_the_layers() {
+    let edges = imports::between_files(&sources());
+    for (layer, _) in MAY_USE {
+        assert!(edges.keys().any(|(_, to)| layer_of(to) == Some(layer)), "found no import of src/{layer}");
+    }
+    let found = forbidden_imports(&edges);
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn imports_form_no_cycle() {
+    let edges = imports::between_files(&sources());
+    let edges = edges.into_iter().filter(|((from, _), _)| layer_of(from) != Some("core")).collect();
+    let found = import_cycles(&edges);
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn client_library_needs_no_agent_dependency() {
     let manifest = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("Cargo.toml")).unwrap();
     let between = |from: &str, to: &str| manifest.split_once(from).unwrap().1.split_once(to).unwrap().0;
     let feature = between("\ndatasource = [", "]").split('"').skip(1).step_by(2);
@@ -178,33 +211,115 @@ fn applications_get_no_crate_of_the_agents_own() {
 }
 
 #[test]
-fn each_rule_can_be_broken() {
+fn forbidden_code_is_detected() {
     for (layer, line) in [
         ("core", "let now = std::time::Instant::now();"),
         ("core", "use std::fs;"),
         ("core", "use rustix::time;"),
         ("core", "async fn step() {}"),
-        ("core", "use crate::agent::turn::Turn;"),
-        ("core", "use crate::mysql::fence::Fence;"),
-        ("config", "use crate::agent::run::End;"),
         ("agent", "use zookeeper_client::Client;"),
         ("core", "fn f() { mysql_async::Conn::new() }"),
-        ("zookeeper", "use crate::mysql::probe::Beat;"),
-        ("agent", "use crate::cli::status::Status;"),
-        ("host", "use crate::config::Config;"),
-        ("guard", "use crate::zookeeper::viewer::Viewer;"),
-        ("guard", "use crate::agent::turn::Turn;"),
         ("host", "#[allow(unsafe_code)]"),
         ("agent", "notifier.turned(now());"),
     ] {
-        assert!(!faults(layer, "made_up.rs", line).is_empty(), "not noticed in {layer}: {line}");
+        assert!(!forbidden_code(layer, "made_up.rs", line).is_empty(), "not noticed in {layer}: {line}");
     }
     for (layer, line) in [
         ("core", "// tokio and std::fs are spoken of here"),
         ("core", "use super::view::View;"),
-        ("agent", "use crate::cli::exit::Exit;"),
         ("zookeeper", "use zookeeper_client::Client;"),
     ] {
-        assert_eq!(faults(layer, "made_up.rs", line), Vec::<String>::new(), "wrongly noticed in {layer}: {line}");
+        assert_eq!(
+            forbidden_code(layer, "made_up.rs", line),
+            Vec::<String>::new(),
+            "wrongly noticed in {layer}: {line}"
+        );
     }
+}
+
+fn imports_of(files: &[(&str, &str)]) -> Edges {
+    imports::between_files(&files.iter().map(|(file, text)| ((*file).to_owned(), (*text).to_owned())).collect())
+}
+
+#[test]
+fn forbidden_imports_are_detected() {
+    for (from, to, is_allowed) in [
+        ("core", "agent", false),
+        ("core", "mysql", false),
+        ("config", "agent", false),
+        ("zookeeper", "mysql", false),
+        ("host", "config", false),
+        ("agent", "cli", false),
+        ("router", "cli", false),
+        ("guard", "cli", false),
+        ("guard", "agent", false),
+        ("guard", "zookeeper", false),
+        ("local", "zookeeper", false),
+        ("guard", "local", true),
+    ] {
+        let edges = imports_of(&[
+            ("lib.rs", &format!("mod {from}; mod {to};")),
+            (&format!("{from}/mod.rs"), &format!("use super::{to}::Item;")),
+            (&format!("{to}/mod.rs"), ""),
+        ]);
+        assert_eq!(forbidden_imports(&edges).is_empty(), is_allowed, "{from} imports {to}");
+    }
+}
+
+#[test]
+fn cycles_are_detected_in_every_form_of_import() {
+    let cycles = |parent: &str, second: &str| {
+        import_cycles(&imports_of(&[
+            ("lib.rs", "mod outer;"),
+            ("outer/mod.rs", "mod inner;"),
+            ("outer/inner.rs", &format!("mod a; mod b; pub use self::a::A; {parent}")),
+            ("outer/inner/a.rs", "use super::b::B;"),
+            ("outer/inner/b.rs", second),
+        ]))
+    };
+    for (parent, second) in [
+        ("", "use crate::outer::inner::a::A;"),
+        ("", "use crate::outer::{inner::{self, a::{A as Other}}};"),
+        ("", "use super::a::*;"),
+        ("", "use super::A;"),
+        ("", "pub(crate) use super::a::A;"),
+        ("", "use crate::outer::inner as up; fn f() { up::a::f() }"),
+        ("", "fn f() { select! { x = self::super::a::f::<u8>() => S { ..x } } }"),
+        ("", "fn f() -> S { S { ..super::a::f() } }"),
+        ("", "mod nested { use super::super::a::A; }"),
+        ("", "#[cfg(test)] mod tests {} use super::a::A;"),
+        ("struct Parent(A);", "use super::Parent;"),
+    ] {
+        assert_eq!(cycles(parent, second).len(), 1, "not detected: {parent} {second}");
+    }
+    for (parent, second) in [
+        ("struct Parent;", "use super::Parent;"),
+        ("fn f(a: u8) { a.A }", "use super::f;"),
+        ("", "/// [`super::a::A`]\nconst TEXT: &str = \"super::a::A\"; // super::a::A"),
+        ("", "#[cfg(test)] mod tests { use super::super::a::A; }"),
+    ] {
+        assert_eq!(cycles(parent, second), Vec::<String>::new(), "{parent} {second}");
+    }
+    insta::assert_snapshot!(cycles("", "use super::a::{A, f};").concat(), @r"
+    import cycle between outer/inner/a.rs, outer/inner/b.rs:
+      outer/inner/a.rs -> outer/inner/b.rs: B
+      outer/inner/b.rs -> outer/inner/a.rs: A, f
+    ");
+}
+
+#[test]
+fn cycles_between_directories_are_detected() {
+    let edges = imports_of(&[
+        ("lib.rs", "mod top;"),
+        ("top/mod.rs", "mod a; mod b;"),
+        ("top/a/mod.rs", "mod high; mod low;"),
+        ("top/a/high.rs", "use crate::top::b::B;"),
+        ("top/a/low.rs", ""),
+        ("top/b.rs", "use super::a::low::Low;"),
+    ]);
+    insta::assert_snapshot!(import_cycles(&edges).concat(), @r"
+    import cycle between top/a, top/b:
+      top/a -> top/b: top/a/high.rs imports top/b.rs
+      top/b -> top/a: top/b.rs imports top/a/low.rs
+    ");
 }

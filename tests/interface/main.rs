@@ -6,6 +6,7 @@ mod cli;
 mod conditions;
 mod docs;
 mod http;
+mod imports;
 mod layers;
 mod probe;
 mod settings;
