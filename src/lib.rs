@@ -15,7 +15,8 @@
 //! | [`guard`] | separate process that fences when the lease expires | config, local, mysql, host |
 //! | [`router`] | routes application connections | config, datasource, host, http |
 //! | [`cli`] | subcommands and their output | agent, config |
-//! | [`host`] | clocks, processes, systemd, state files | core types |
+//! | [`host`] | clocks, processes, systemd, the lease file | core types |
+//! | [`store`] | state files | core types, config, host |
 //! | [`http`] | health checks, status and metrics | core |
 
 #[cfg(feature = "agent")]
@@ -43,6 +44,8 @@ pub mod local;
 pub mod mysql;
 #[cfg(feature = "agent")]
 pub mod router;
+#[cfg(feature = "agent")]
+pub mod store;
 #[cfg(feature = "datasource")]
 pub mod tls;
 #[cfg(feature = "datasource")]

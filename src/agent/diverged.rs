@@ -24,7 +24,8 @@ use crate::core::rewind::{Former, ServerFiles};
 use crate::core::view::{Ensemble, Server};
 use crate::host::decrypted::{self, Client, Decrypted};
 use crate::host::diverged::{self, About, MOST_BYTES, Part, TOOL};
-use crate::host::{clock, datadir, rewind};
+use crate::host::{clock, datadir};
+use crate::store;
 
 /// Maximum number of transactions in one copy.
 const MOST: usize = 100_000;
@@ -145,7 +146,7 @@ pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, cli
     let scene =
         match files.as_ref().ok_or_else(|| "cannot locate the data files from the server's variables".to_owned()) {
             Ok(files) => {
-                let owner = rewind::last_seen(state_dir).ok().flatten().and_then(|seen| seen.files.owner);
+                let owner = store::last_seen(state_dir).read().and_then(|seen| seen.files.owner);
                 Scene::read(&ServerFiles { owner, ..files.clone() }, server_uuid, extra, schema, &decrypted, budget)
             }
             Err(why) => Err(why),
@@ -208,7 +209,7 @@ fn kept(extra: &GtidSet, path: &Path, about: About) -> Examined {
 
 /// Returns the earlier incarnations in the state file, which may not describe the current one yet.
 fn formers(state_dir: &Path) -> Vec<Former> {
-    let Ok(Some(seen)) = rewind::last_seen(state_dir) else { return Vec::new() };
+    let Some(seen) = store::last_seen(state_dir).read() else { return Vec::new() };
     seen.as_former().into_iter().chain(seen.former).collect()
 }
 

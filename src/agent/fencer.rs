@@ -19,9 +19,9 @@ use crate::core::reason::Reason;
 use crate::core::records::Mode;
 use crate::core::time::{Moment, in_ms};
 use crate::core::unit::{Hand, OwnEnd};
-use crate::host::killed::KilledNote;
 use crate::http::metrics::NO_RUNG;
 use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, limit_of_use};
+use crate::store::ExitRecord;
 
 /// Maximum sleep between deadline checks. Renewals only postpone the deadline, so they need not wake this task. A new
 /// lease is noticed within this time, long before it expires (see [`crate::core::timing`]).
@@ -73,7 +73,7 @@ pub struct Fencer {
     /// Raised by a panic.
     pub panic: PanicFlag,
     /// Records that a fence killed mysqld.
-    pub killed: KilledNote,
+    pub killed: ExitRecord,
     /// Events for the hooks.
     pub hooks: mpsc::Sender<Order>,
     /// When the last fence ended.
@@ -145,7 +145,7 @@ impl Fencer {
             ),
         }
         if let Some(life) = &report.killed {
-            self.killed.note_beside(now());
+            self.killed.write_in_background(now());
             let life = life.in_boot(&self.shared.own.borrow().boot_id);
             self.shared.server.change(|server| server.own_end = Some(OwnEnd { hand: Hand::Fence, life }));
         }

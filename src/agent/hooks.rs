@@ -8,7 +8,6 @@ use std::sync::Arc;
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
-use super::note::{self, Kept, Note};
 use super::shared::{ServerCell, Shared, now};
 use crate::config::Config;
 use crate::config::sections::{CommandLine, Hooks};
@@ -21,6 +20,7 @@ use crate::core::records::{Incident, Mode};
 use crate::core::serving::Sight;
 use crate::host::clock;
 use crate::host::hook::Hook;
+use crate::store::{self, InBoot, Persisted};
 
 /// A request from another task.
 #[derive(Debug)]
@@ -65,11 +65,11 @@ pub fn start(
     }
     let (jobs, waiting) = mpsc::channel(WAITING);
     let boot_id = shared.own.borrow().boot_id.clone();
-    let note = Note::of_term(&config.state_dir).journaled(config);
-    let term = note.read().and_then(|text| text.strip_prefix(&boot_id)?.trim().parse().ok());
+    let file = store::term(config);
+    let term = file.read().filter(|term| term.boot_id == boot_id).map(|term| term.value);
     let follower = Follower { story: Story::new(term), sights, orders: ordered, jobs, shared: shared.clone() };
     let runner =
-        Runner { config: config.clone(), hooks, shared: shared.clone(), notes, term: note::keep(note), boot_id };
+        Runner { config: config.clone(), hooks, shared: shared.clone(), notes, term: Persisted::start(file), boot_id };
     tokio::spawn(follower.run());
     tokio::spawn(runner.run(waiting));
     orders
@@ -151,7 +151,7 @@ struct Runner {
     hooks: watch::Receiver<Hooks>,
     shared: Shared,
     notes: mpsc::Sender<Write>,
-    term: Kept,
+    term: Persisted<InBoot<u64>>,
     boot_id: String,
 }
 
@@ -166,8 +166,8 @@ impl Runner {
             answer(&self.shared, asked, said);
             // Record after completion, so that a restarted agent reruns an interrupted hook.
             match call.event {
-                Event::PostPromote => self.term.set(Some(&format!("{} {}", self.boot_id, call.epoch))),
-                Event::PostDemote => self.term.set(None),
+                Event::PostPromote => self.term.set(Some(InBoot { boot_id: self.boot_id.clone(), value: call.epoch })),
+                Event::PostDemote => self.term.set(None::<InBoot<u64>>),
                 Event::PrePromote | Event::Fenced | Event::FailoverFailed => {}
             }
         }

@@ -8,7 +8,6 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 
-use super::note::Kept;
 use super::rejoin::{note_begin, note_copied};
 use super::shared::{Busy, Shared, Taken, now};
 use super::watcher::Hands;
@@ -19,6 +18,7 @@ use crate::core::view::{Failure, LockedFor, Server};
 use crate::host::datadir;
 use crate::host::presence::StopNote;
 use crate::mysql::control::{ControlError, Done};
+use crate::store::Persisted;
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
@@ -178,7 +178,7 @@ pub struct MysqlLane {
     /// The file in which `prestop` records the incarnation that is being stopped.
     pub stop_note: Arc<StopNote>,
     /// The mysqld incarnation on which writes were enabled. Must be persisted before they are.
-    pub opened_note: Kept,
+    pub opened_note: Persisted<String>,
 }
 
 impl MysqlLane {

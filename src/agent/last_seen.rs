@@ -22,8 +22,8 @@ use crate::core::rewind::{FileId, LastSeen, ServerFiles, Wrote};
 use crate::core::view::{Ensemble, Server, ServerFacts};
 use crate::host::datadir::{self, DatadirError};
 use crate::host::process::{FindError, Mysqld};
-use crate::host::rewind;
 use crate::local::mysqld::Watched;
+use crate::store::{self, Persisted};
 
 /// The task that maintains the state file.
 pub struct Noting {
@@ -42,8 +42,9 @@ pub struct Noting {
 impl Noting {
     /// Runs until the program ends.
     pub async fn run(self) {
-        let state_dir = self.state_dir.clone();
-        let mut noted = spawn_blocking(move || rewind::last_seen(&state_dir).unwrap_or(None)).await.unwrap_or(None);
+        let file = store::last_seen(&self.state_dir);
+        let start = move || (file.read(), Persisted::start_with_warning(file, |error| not_noted(error)));
+        let Ok((mut noted, writer)) = spawn_blocking(start).await else { return };
         let mut changes = self.shared.server.changes();
         // Cached: disk access on every reading would cost a tenth of an idle agent's work.
         let mut known: Option<(String, Life)> = None;
@@ -83,12 +84,8 @@ impl Noting {
                 self.shared.decision.borrow().as_ref().is_some_and(|decision| decision.outcome.role == Role::Primary);
             let seen = last_seen(&own.name, &own.cluster, &facts, life, topology.as_ref(), primary, noted.as_ref());
             let Some(seen) = seen.filter(|seen| noted.as_ref() != Some(seen)) else { continue };
-            let (state_dir, written) = (self.state_dir.clone(), seen.clone());
-            match spawn_blocking(move || rewind::note_last_seen(&state_dir, &written)).await {
-                Ok(Ok(())) => noted = Some(seen),
-                Ok(Err(error)) => not_noted(&error),
-                Err(_) => {}
-            }
+            writer.set(Some(seen.clone()));
+            noted = Some(seen);
         }
     }
 }

@@ -10,12 +10,11 @@
 //! | [`fencer`] | fences the server, with dedicated connections and its own deadline |
 //! | [`acquaint`] | warms the other members' authentication caches |
 //! | [`events`] | records disabled scheduled events for the next primary |
-//! | [`kept`] | markers and the cooldown, persisted across restarts |
+//! | [`persistence`] | restores and persists state across restarts |
 //! | [`count`] | role change metrics |
 //! | [`hooks`] | runs the operator's hooks |
 //! | [`http`] | the HTTP server's thread |
 //! | [`rejoin`] | rejoin requests and clone progress |
-//! | [`note`] | one-line state files in `state_dir` |
 //! | [`shared`] | state shared between tasks |
 //! | [`diverged`] | examines and saves errant transactions |
 //! | [`no_ops`] | finds errant transactions that change no data |
@@ -36,13 +35,12 @@ pub mod events;
 pub mod fencer;
 pub mod hooks;
 pub mod http;
-pub mod kept;
 pub mod lanes;
 pub mod last_seen;
 pub mod log;
 pub mod login;
 pub mod no_ops;
-pub mod note;
+pub mod persistence;
 pub mod rejoin;
 pub mod renewal;
 pub mod room;

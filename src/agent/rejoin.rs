@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::shared::{ServerCell, Shared, now};
@@ -16,10 +16,10 @@ use crate::core::action::MysqlAction;
 use crate::core::left_out::LeftOut;
 use crate::core::rejoin::{Begin, Copy, CopySeen, Ended, Wish};
 use crate::core::view::Server;
-use crate::host::state_dir::{self, StateDirError};
 use crate::local::mysqld::{Watched, incarnation};
 use crate::mysql::connect::{Line, Target};
 use crate::mysql::copy;
+use crate::store::{self, with_timeout};
 
 /// Polling interval for the request and the clone's progress.
 const LOOK: Duration = Duration::from_millis(500);
@@ -27,18 +27,6 @@ const LOOK: Duration = Duration::from_millis(500);
 const ASK: Duration = Duration::from_secs(5);
 /// Timeout for disk I/O. A clone does not start after a timeout.
 const DISK: Duration = Duration::from_secs(5);
-
-/// Loads the clone state at startup. An unreadable file still means that a clone was started.
-pub fn found(state_dir: &Path, server: &ServerCell) {
-    let copy = state_dir::copy(state_dir).unwrap_or_else(|error| {
-        warn!(
-            event = "note_unreadable", %error,
-            "cannot read the clone state file; treating this server's data as incomplete"
-        );
-        Some(Copy::unknown())
-    });
-    server.change(|server| server.copy = copy);
-}
 
 /// The task that polls the rejoin request and the clone.
 pub struct Rejoins {
@@ -71,8 +59,8 @@ impl Rejoins {
     }
 
     async fn look_for_wish(&self) {
-        let folder = self.state_dir.clone();
-        let wish = match on_disk(move || state_dir::wish(&folder)).await {
+        let request = store::rejoin_request(&self.state_dir);
+        let wish = match with_timeout(DISK, move || request.try_read()).await {
             Ok(wish) => wish,
             // Keep the last known value.
             Err(why) => return tracing::debug!(%why, "cannot read the rejoin request"),
@@ -117,11 +105,11 @@ impl Rejoins {
     /// Removes a finished rejoin from disk and memory. A newer request is kept.
     async fn end(&self, ended: Ended) {
         let (folder, operation) = (self.state_dir.clone(), ended.operation.clone());
-        let cleared = on_disk(move || {
-            if state_dir::wish(&folder)?.is_some_and(|wish| wish.operation == operation) {
-                state_dir::set_wish(&folder, None)?;
+        let cleared = with_timeout(DISK, move || {
+            if store::rejoin_request(&folder).try_read()?.is_some_and(|wish| wish.operation == operation) {
+                store::rejoin_request(&folder).remove()?;
             }
-            state_dir::set_copy(&folder, None)
+            store::clone_state(&folder).remove()
         });
         if let Err(why) = cleared.await {
             return warn!(event = "note_kept", %why, "cannot remove the state files of a finished rejoin, retrying");
@@ -177,7 +165,7 @@ pub async fn note_begin(
         server_uuid,
     };
     let (folder, noted) = (state_dir.to_owned(), copy.clone());
-    on_disk(move || state_dir::set_copy(&folder, Some(&noted))).await?;
+    with_timeout(DISK, move || store::clone_state(&folder).write(&noted)).await.map_err(|error| error.to_string())?;
     server.change(|server| (server.copy, server.copying) = (Some(copy), None));
     Ok(true)
 }
@@ -189,11 +177,12 @@ pub async fn note_begin(
 pub async fn note_copied(state_dir: &Path, server: &ServerCell, operation: &str) -> Result<(), String> {
     let wish = Wish { operation: operation.to_owned(), clone: false, data_complete: false, from: None, epoch: None };
     let (folder, noted) = (state_dir.to_owned(), wish.clone());
-    on_disk(move || {
-        state_dir::set_wish(&folder, Some(&noted))?;
-        state_dir::set_copy(&folder, None)
+    with_timeout(DISK, move || {
+        store::rejoin_request(&folder).write(&noted)?;
+        store::clone_state(&folder).remove()
     })
-    .await?;
+    .await
+    .map_err(|error| error.to_string())?;
     if server.look(keeps_uuid) {
         warn!(
             event = "uuid_kept",
@@ -216,14 +205,4 @@ pub async fn note_copied(state_dir: &Path, server: &ServerCell, operation: &str)
 fn keeps_uuid(server: &Server) -> bool {
     let before = server.copy.as_ref().and_then(|copy| copy.server_uuid.as_ref());
     before.is_some() && before == server.facts.as_ref().map(|(facts, _)| &facts.server_uuid)
-}
-
-async fn on_disk<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, StateDirError> + Send + 'static,
-) -> Result<T, String> {
-    match timeout(DISK, tokio::task::spawn_blocking(work)).await {
-        Ok(Ok(done)) => done.map_err(|error| error.to_string()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err(format!("disk I/O in state_dir timed out after {} s", DISK.as_secs())),
-    }
 }

@@ -14,16 +14,15 @@ use super::events::note_events;
 use super::fencer::{Fencer, on_panic};
 use super::hooks;
 use super::http;
-use super::kept::{keep_holdings, keep_marker, opened_epoch, watch_fence_marker};
 use super::lanes::{MysqlLane, ZookeeperLane, write_notes};
 use super::last_seen::Noting;
 use super::login::watch_login;
 use super::no_ops::watch_no_ops;
-use super::note::{self, Note};
-use super::rejoin::{self, Rejoins};
+use super::persistence::{keep_holdings, member_writer, opened_epoch, restore_server, watch_fence_marker};
+use super::rejoin::Rejoins;
 use super::renewal::{Renewals, look_for_guard, mirror};
 use super::room::watch_room;
-use super::shared::{Busy, Deadline, GuardsFile, Notes, ServerCell, Shared, now};
+use super::shared::{Busy, Deadline, GuardsFile, Shared, now};
 use super::turn::Turn;
 use super::unit::Units;
 use super::watcher::{Hands, Watcher};
@@ -31,26 +30,22 @@ use crate::config::Config;
 use crate::config::sections::{Hooks, Readers};
 use crate::core::degrade::Policy;
 use crate::core::gtid::GtidSet;
-use crate::core::holdings::Holdings;
-use crate::core::left_out::LeftOut;
 use crate::core::memory::Memory;
 use crate::core::records::{Mode, Role};
-use crate::core::unit::OwnEnd;
 use crate::core::unmanaged::Tracker;
 use crate::core::view::{Held, Own};
 use crate::host::clock;
 use crate::host::exit::{End, Exit};
-use crate::host::killed::KilledNote;
 use crate::host::lease_file::{self, LeaseFile};
 use crate::host::notify::{self, Notifier};
 use crate::host::presence::{self, StopNote};
 use crate::host::process::is_dying;
-use crate::host::state_dir::{StateDir, StateDirError, fence_marker};
 use crate::host::systemctl::Systemctl;
 use crate::local::directories::trusted_directories;
 use crate::local::mysqld::{self, Watched};
 use crate::local::reload::reloads;
 use crate::local::target::{files, own_target, replication_target};
+use crate::store::{self, ExitRecord, Persisted, StateDir, StoreError};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::name::Name;
 use crate::zookeeper::session::{self, Auth, Link};
@@ -182,7 +177,6 @@ pub const OBSERVED_PRIMARY: &str = "failover.mode is observe, but this server is
 struct Start {
     config: Config,
     own: Own,
-    state_dir: StateDir,
     lease_file: Option<LeaseFile>,
     inherited: Option<Held>,
     /// See [`predecessor`].
@@ -194,15 +188,17 @@ impl Start {
         trusted_directories(&config)?;
         let state_dir = StateDir::take(&config.state_dir).map_err(|error| match error {
             // A killed predecessor stuck in disk I/O still holds the lock. Let systemd retry.
-            StateDirError::InUse { pid: Some(pid), .. } if is_dying(pid) => {
+            StoreError::InUse { pid: Some(pid), .. } if is_dying(pid) => {
                 (Exit::No, format!("the previous agent is still exiting: {error}"))
             }
-            StateDirError::InUse { .. } => (Exit::Refused, error.to_string()),
+            StoreError::InUse { .. } => (Exit::Refused, error.to_string()),
             // systemd keeps retrying, so the agent starts as soon as the disk recovers.
             _ if error.may_pass() => (Exit::No, error.to_string()),
             _ => (Exit::Usage, error.to_string()),
         })?;
-        let marker = state_dir.member().unwrap_or_else(|error| {
+        // The lock proves to the next agent that this one is dead, so only the exit of the process may release it.
+        std::mem::forget(state_dir);
+        let marker = store::member(&config.state_dir).try_read().unwrap_or_else(|error| {
             warn!(event = "marker_unreadable", %error, "ignoring the unreadable member.json");
             None
         });
@@ -228,48 +224,19 @@ impl Start {
                 })
                 .ok()
             });
-        Ok(Self { config, own, state_dir, lease_file, inherited, predecessor })
+        Ok(Self { config, own, lease_file, inherited, predecessor })
     }
 
     async fn go(self, panic: super::fencer::PanicFlag, path: &std::path::Path) -> End {
-        let Start { config, own, state_dir, lease_file, inherited, predecessor } = self;
+        let Start { config, own, lease_file, inherited, predecessor } = self;
         let (link, viewer, writer) = open_link(&config, true);
         let (own_sender, own_receiver) = watch::channel(Arc::new(own));
         let (decisions, decision) = watch::channel(None);
         let (watermarks, watermark) = watch::channel(GtidSet::new());
-        let fence_note = Note::of_fence(&config.state_dir).journaled(&config);
-        let noted = fence_note.read();
         // `observe` mode must persist nothing that a later run in another mode would rely on.
         let notes_it = own_receiver.borrow().mode != Mode::Observe;
-        let holdings_note = Note::of_holdings(&config.state_dir).journaled(&config);
-        let holdings = holdings_note.read().map(|text| Holdings::of(&text)).unwrap_or_default();
-        let own_end_note = Note::of_own_end(&config.state_dir).journaled(&config);
-        let own_end = own_end_note.read();
-        let left_out_note = Note::of_left_out(&config.state_dir).journaled(&config);
-        let left_out = left_out_note.read().and_then(|text| LeftOut::of(&text));
-        let notes = || Notes {
-            fence: note::keep(fence_note),
-            holdings: note::keep(holdings_note),
-            own_end: note::keep(own_end_note),
-            left_out: note::keep(left_out_note),
-        };
-        let server = ServerCell::new(noted.as_deref(), holdings, notes_it.then(notes));
-        server.change(|server| server.left_out = left_out);
-        let marker = fence_marker(&config.state_dir);
-        // Check before any task runs: a restarted agent must not lift a manual fence.
-        let fenced_by_hand = marker.try_exists().unwrap_or_else(|error| {
-            warn!(
-                event = "marker_unreadable", %error, marker = %marker.display(),
-                "cannot check for a manual fence; assuming there is none"
-            );
-            false
-        });
         let boot_id = own_receiver.borrow().boot_id.clone();
-        server.change(|server| {
-            server.fenced_by_hand = fenced_by_hand;
-            server.own_end = own_end.and_then(|text| OwnEnd::of(&text, &boot_id));
-        });
-        rejoin::found(&config.state_dir, &server);
+        let server = restore_server(&config, &boot_id);
         tokio::spawn(keep_holdings(server.clone()));
         tokio::spawn(watch_fence_marker(config.state_dir.clone(), server.clone()));
         let guard_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
@@ -297,7 +264,7 @@ impl Start {
             deadline: deadline.clone(),
             orders: ordered,
             panic,
-            killed: KilledNote::new(&config.run_dir, config.state_dir.clone(), &config.cluster, &config.name),
+            killed: ExitRecord::new(&config),
             hooks: hooks.clone(),
             last: None,
         };
@@ -355,10 +322,10 @@ impl Start {
         }
         let hands = Hands::new(&config, &boot_id, mysqld.clone(), viewer.view());
         tokio::spawn(Watcher::new(&config, &shared, mysqld.clone(), watermarks).run());
-        let opened_note = Note::of_opening(&config.state_dir).journaled(&config);
+        let opened_note = store::opened(&config);
         let opened_incarnation = opened_note.read();
         let mysql = MysqlLane {
-            opened_note: note::keep(opened_note),
+            opened_note: Persisted::start(opened_note),
             busy: Busy::default(),
             hands,
             shared: shared.clone(),
@@ -381,8 +348,8 @@ impl Start {
             watch_unit(&config, &mysql, mysqld, started).await;
         }
         tokio::spawn(mysql.clone().keep_open());
-        let epoch_note = Note::of_epoch(&config.state_dir).journaled(&config);
-        let unmanaged_note = Note::of_unmanaged(&config.state_dir).journaled(&config);
+        let epoch_note = store::epoch(&config);
+        let unmanaged_note = store::unmanaged_replicas(&config);
         let remembered = Memory {
             opened_incarnation,
             opened_epoch: opened_epoch(&epoch_note, &boot_id, now()),
@@ -408,9 +375,9 @@ impl Start {
             hurry,
             notifier: Notifier::default(),
             remembered,
-            epoch_note: note::keep(epoch_note),
-            unmanaged_note: note::keep(unmanaged_note),
-            marker: keep_marker(state_dir),
+            epoch_note: Persisted::start(epoch_note),
+            unmanaged_note: Persisted::start(unmanaged_note),
+            marker: member_writer(&config),
             said: Vec::new(),
             untold: false,
             reported: Default::default(),

@@ -7,27 +7,23 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::{Mutex, Notify, watch};
 use tracing::{info, warn};
 
-use super::note::Kept;
+use crate::config::Config;
 use crate::core::fenced::{Killed, Told, Word};
 use crate::core::gtid::GtidSet;
 use crate::core::holdings::Holdings;
 use crate::core::left_out::LeftOut;
 use crate::core::outcome::Decision;
-use crate::core::reason::Reason;
 use crate::core::time::Moment;
 use crate::core::unit::OwnEnd;
 use crate::core::view::{Own, Server, ServerFacts};
 use crate::host::beside::Beside;
 use crate::host::{clock, presence};
 use crate::http::metrics::Metrics;
-
-/// Persisted for a fence that may not have returned. The next process may find the statement still waiting or already
-/// complete, and must not mistake either for an operator's change (case 9 in [`crate::core::fenced`]).
-const BEGUN: &str = "begun";
+use crate::store::{self, FenceState, Persisted};
 
 /// Returns the fence state to persist.
-fn noted(server: &Server) -> Option<&'static str> {
-    server.fenced.map(Reason::code).or(server.fence_begun.map(|_| BEGUN))
+fn fence_state(server: &Server) -> Option<FenceState> {
+    server.fenced.map(FenceState::Fenced).or(server.fence_begun.map(|_| FenceState::Begun))
 }
 
 /// The local server's latest state. The watcher updates health and process. Any task that reads the server updates the
@@ -35,33 +31,42 @@ fn noted(server: &Server) -> Option<&'static str> {
 #[derive(Debug, Clone)]
 pub struct ServerCell {
     sender: Arc<watch::Sender<Server>>,
-    notes: Option<Notes>,
+    writers: Option<ServerWriters>,
 }
 
-/// The parts of the server state that survive an agent restart.
+/// Persists the parts of the server state that survive an agent restart.
 #[derive(Debug, Clone)]
-pub struct Notes {
-    /// [`Server::fenced`], or that a fence has begun.
-    pub fence: Kept,
-    /// [`Server::holdings`].
-    pub holdings: Kept,
-    /// [`Server::own_end`].
-    pub own_end: Kept,
-    /// [`Server::left_out`].
-    pub left_out: Kept,
+pub struct ServerWriters {
+    fence: Persisted<FenceState>,
+    holdings: Persisted<Holdings>,
+    own_end: Persisted<OwnEnd>,
+    left_out: Persisted<LeftOut>,
+}
+
+impl ServerWriters {
+    /// Starts the writers. Must run within tokio.
+    #[must_use]
+    pub fn start(config: &Config) -> Self {
+        Self {
+            fence: Persisted::start(store::fenced(config)),
+            holdings: Persisted::start(store::holdings(config)),
+            own_end: Persisted::start(store::ended(config)),
+            left_out: Persisted::start(store::left_out(config)),
+        }
+    }
 }
 
 impl ServerCell {
-    /// Creates the cell from the persisted fence state (`noted`) and GTID high-water mark. `notes` persists later
-    /// changes.
+    /// Creates the cell from the persisted fence state and GTID high-water mark. `writers` persists later changes.
     #[must_use]
-    pub fn new(noted: Option<&str>, holdings: Holdings, notes: Option<Notes>) -> Self {
+    pub fn new(fence: Option<FenceState>, holdings: Holdings, writers: Option<ServerWriters>) -> Self {
         let mut server = Server { holdings, ..Server::default() };
-        match noted {
-            Some(BEGUN) => server.fence_begins(now()),
-            noted => server.fenced = noted.map(Reason::from_code),
+        match fence {
+            Some(FenceState::Begun) => server.fence_begins(now()),
+            Some(FenceState::Fenced(reason)) => server.fenced = Some(reason),
+            None => {}
         }
-        Self { sender: Arc::new(watch::Sender::new(server)), notes }
+        Self { sender: Arc::new(watch::Sender::new(server)), writers }
     }
 
     /// Returns a copy of the current state.
@@ -86,8 +91,8 @@ impl ServerCell {
 
     /// Returns whether a restarted agent would read the current fence state.
     pub async fn fence_is_noted(&self) -> bool {
-        match &self.notes {
-            Some(notes) => notes.fence.settle().await,
+        match &self.writers {
+            Some(writers) => writers.fence.settle().await,
             None => false,
         }
     }
@@ -111,21 +116,21 @@ impl ServerCell {
     }
 
     /// Persists the GTID high-water mark.
-    pub fn note_holdings(&self) {
-        if let Some(notes) = &self.notes {
-            let text = self.sender.borrow().holdings.text();
-            notes.holdings.set(text.as_deref());
+    pub fn persist_holdings(&self) {
+        if let Some(writers) = &self.writers {
+            let holdings = self.look(|server| server.holdings.clone());
+            writers.holdings.set(Some(holdings));
         }
     }
 
     /// Waits briefly for the state files to be written. Call before exiting.
     pub async fn settle(&self) {
-        self.note_holdings();
-        if let Some(notes) = &self.notes {
-            notes.fence.settle().await;
-            notes.own_end.settle().await;
-            notes.holdings.settle().await;
-            notes.left_out.settle().await;
+        self.persist_holdings();
+        if let Some(writers) = &self.writers {
+            writers.fence.settle().await;
+            writers.own_end.settle().await;
+            writers.holdings.settle().await;
+            writers.left_out.settle().await;
         }
     }
 
@@ -135,11 +140,11 @@ impl ServerCell {
             let before = server.clone();
             edit(server);
             // Queue the update here, so that changes are persisted in order (case 11 in `core::fenced`).
-            if let Some(notes) = self.notes.as_ref().filter(|_| noted(server) != noted(&before)) {
-                notes.fence.set(noted(server));
+            if let Some(writers) = self.writers.as_ref().filter(|_| fence_state(server) != fence_state(&before)) {
+                writers.fence.set(fence_state(server));
             }
-            if let Some(notes) = self.notes.as_ref().filter(|_| server.own_end != before.own_end) {
-                notes.own_end.set(server.own_end.as_ref().map(OwnEnd::text).as_deref());
+            if let Some(writers) = self.writers.as_ref().filter(|_| server.own_end != before.own_end) {
+                writers.own_end.set(server.own_end.clone());
             }
             // Persist immediately, so that a restarted agent does not mistake this incarnation for the previous one.
             if server.holdings.losses() != before.holdings.losses() {
@@ -149,12 +154,12 @@ impl ServerCell {
                 } else {
                     warn!(event = "data_replaced", "the server has lost transactions (restore or reset?); {effect}");
                 }
-                if let Some(notes) = &self.notes {
-                    notes.holdings.set(server.holdings.text().as_deref());
+                if let Some(writers) = &self.writers {
+                    writers.holdings.set(Some(server.holdings.clone()));
                 }
             }
             if server.left_out != before.left_out {
-                note_left_out(server.left_out.as_ref(), self.notes.as_ref());
+                persist_left_out(server.left_out.as_ref(), self.writers.as_ref());
             }
             *server != before
         });
@@ -162,7 +167,7 @@ impl ServerCell {
 }
 
 /// Persists immediately, because the filter may be gone by the time the agent restarts.
-fn note_left_out(left_out: Option<&LeftOut>, notes: Option<&Notes>) {
+fn persist_left_out(left_out: Option<&LeftOut>, writers: Option<&ServerWriters>) {
     match left_out {
         Some(LeftOut { filters, .. }) => warn!(
             event = "left_out",
@@ -170,8 +175,8 @@ fn note_left_out(left_out: Option<&LeftOut>, notes: Option<&Notes>) {
         ),
         None => info!(event = "left_out", "the server's data is considered complete again"),
     }
-    if let Some(notes) = notes {
-        notes.left_out.set(left_out.map(LeftOut::text).as_deref());
+    if let Some(writers) = writers {
+        writers.left_out.set(left_out.cloned());
     }
 }
 

@@ -9,15 +9,14 @@ use tracing::{info, warn};
 
 use super::count::RoleChanges;
 use super::hooks;
-use super::kept::keep_opened_epoch;
 use super::lanes::{MysqlLane, ZookeeperLane, is_note};
-use super::note::Kept;
+use super::persistence::keep_opened_epoch;
 use super::shared::{Deadline, Shared, now};
 use crate::core::action::{Action, Write};
 use crate::core::case::Case;
 use crate::core::consent::cooldown_left;
 use crate::core::left_out;
-use crate::core::memory::Memory;
+use crate::core::memory::{Memory, OpenedEpoch};
 use crate::core::outcome::{Decision, Reported};
 use crate::core::reason::Reason;
 use crate::core::records::Mode;
@@ -29,7 +28,7 @@ use crate::core::unmanaged::HINT;
 use crate::core::view::{Ensemble, Held, View};
 use crate::host::clock;
 use crate::host::notify::Notifier;
-use crate::host::state_dir::Member;
+use crate::store::{InBoot, Member, Persisted};
 
 /// Loop interval while an operation is in progress and can advance without an event.
 const URGENT: Duration = Duration::from_millis(5);
@@ -71,16 +70,16 @@ pub struct Turn {
     pub rejoined: mpsc::Sender<Ended>,
     /// Asks for a renewal or publication now.
     pub hurry: mpsc::Sender<()>,
-    /// The managed-server marker ([`super::kept::keep_marker`]).
-    pub marker: watch::Sender<Option<Member>>,
+    /// The managed-server marker.
+    pub marker: Persisted<Member>,
     /// Notifies systemd.
     pub notifier: Notifier,
     /// Controller state restored from the state files.
     pub remembered: Memory,
     /// Persists when the current epoch was first seen with a primary.
-    pub epoch_note: Kept,
+    pub epoch_note: Persisted<InBoot<OpenedEpoch>>,
     /// The replicas for which the ack count is raised.
-    pub unmanaged_note: Kept,
+    pub unmanaged_note: Persisted<String>,
     /// Recently logged decisions.
     pub said: Vec<Said>,
     /// Whether the current decision has yet to be logged.
@@ -276,9 +275,7 @@ impl Turn {
     fn mark_managed(&self, view: &View) {
         let Some(topology) = view.ensemble.topology.record() else { return };
         let Some((facts, _)) = &view.server.facts else { return };
-        // A rebuilt server has a new UUID and needs a new marker, or the guard would ignore it.
-        let marked = self.marker.borrow().as_ref().is_some_and(|marker| marker.server_uuid == facts.server_uuid);
-        if marked || view.own.mode == Mode::Observe {
+        if view.own.mode == Mode::Observe {
             return;
         }
         let ours = topology.members.get(&view.own.name).is_some_and(|member| member.server_uuid == facts.server_uuid);
@@ -286,9 +283,10 @@ impl Turn {
         // watch fires before the reply that grants the lease.
         let guarded = facts.super_read_only || view.held.as_ref().is_some_and(|held| held.opened);
         if ours && guarded {
+            // A rebuilt server has a new UUID and needs a new marker, or the guard would ignore it.
             let marker =
                 Member { cluster: view.own.cluster.clone(), server_uuid: facts.server_uuid.clone(), adopted: true };
-            self.marker.send_replace(Some(marker));
+            self.marker.set(Some(marker));
         }
     }
 }

@@ -15,9 +15,9 @@ use crate::core::fencing::Rung;
 use crate::core::records::Mode;
 use crate::core::view::Ensemble;
 use crate::host::exit::Exit;
-use crate::host::state_dir::{clear_fence_marker, set_fence_marker};
 use crate::local::mysqld::{self, Watched};
 use crate::mysql::fence::Fenced;
+use crate::store;
 
 /// Timeout for finding the mysqld process, which only the last fencing step needs.
 const FIND: Duration = Duration::from_millis(300);
@@ -53,7 +53,7 @@ impl Answer {
 pub async fn fence(config: &Config) -> Answer {
     // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
     let held = may_write_for(config).is_some();
-    let marked = set_fence_marker(&config.state_dir);
+    let marked = store::manual_fence(&config.state_dir).write(&());
     let mut mysqld = mysqld::watch_process(config);
     let known = timeout(FIND, mysqld.wait_for(Option::is_some)).await.is_ok_and(|found| found.is_ok());
     let (server, rung, text, exit) = climb(config, mysqld, known).await;
@@ -155,7 +155,7 @@ fn what_follows(name: &str, lease: &str, ensemble: &Ensemble) -> String {
 
 /// Clears the manual fence.
 pub fn unfence(config: &Config) -> (Exit, String) {
-    match clear_fence_marker(&config.state_dir) {
+    match store::manual_fence(&config.state_dir).remove() {
         Ok(true) => {
             let text = "unfenced: the agent decides whether the server becomes writable\n\
                  without a running agent, the server stays read-only and offline_mode is unchanged\n";

@@ -14,14 +14,11 @@
 //! A replica keeps the heartbeat schema, because dropping it would be an errant transaction. The primary leaves last,
 //! drops the schema and deletes the ZooKeeper tree.
 
-use std::fs;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
 use super::session::{self, Tree};
-use crate::agent::note::Note;
 use crate::config::Config;
 use crate::core::action::{Op, Path, Purpose, Write};
 use crate::core::gtid::GtidSet;
@@ -29,12 +26,11 @@ use crate::core::records::{DurabilityMode, Member, Topology};
 use crate::core::rejoin::others_acknowledge;
 use crate::core::view::{Ensemble, Seen};
 use crate::host::exit::{Exit, refused};
-use crate::host::lease_file::LeaseFile;
-use crate::host::state_dir::{StateDir, StateDirError, belongs_elsewhere};
 use crate::local::target::own_target;
 use crate::mysql::accounts;
 use crate::mysql::connect::Line;
 use crate::mysql::leave;
+use crate::store::{self, StateDir, StoreError, belongs_elsewhere};
 
 /// Timeout for one query or wait.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -58,8 +54,8 @@ async fn left(config: &Config) -> Result<String, End> {
     if let Some(why) = belongs_elsewhere(&config.state_dir, &config.cluster) {
         return Err(refused(why));
     }
-    let state_dir = StateDir::take(&config.state_dir).map_err(|error| match error {
-        StateDirError::InUse { pid, .. } => refused(format!(
+    let _lock = StateDir::take(&config.state_dir).map_err(|error| match error {
+        StoreError::InUse { pid, .. } => refused(format!(
             "state_dir {} is in use by another process{}; \
              hint: systemctl disable --now mysql-ha-handover mysql-ha-agent mysql-ha-guard",
             config.state_dir.display(),
@@ -103,7 +99,10 @@ async fn left(config: &Config) -> Result<String, End> {
             locked.join(", ")
         );
     }
-    remove_files(config, state_dir);
+    // Best effort: leftover files are harmless unless an agent runs here again.
+    for error in store::remove_all(config) {
+        eprintln!("warning: {error}");
+    }
     Ok(format!(
         "{text}\n\
          the agent's persisted MySQL settings were reset; current values apply until mysqld restarts\n\
@@ -263,32 +262,11 @@ fn removal(config: &Config, topology: &Seen<Topology>, ensemble: &Ensemble, floo
     ops
 }
 
-/// Best effort: leftover files are harmless unless an agent runs here again.
-fn remove_files(config: &Config, state_dir: StateDir) {
-    let lease = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
-    let notes = Note::all(state_dir.path()).into_iter().flat_map(|note| note.journaled(config).into_paths());
-    // A leftover rejoin request or clone state would make a future agent discard the data.
-    let others = ["member.json", "fenced_by_hand", "rejoin.json", "copy.json", "server.json", "started_on", "lock"];
-    let others =
-        others.iter().chain(&[crate::mysql::channel_options::STATE_FILE]).map(|name| state_dir.path().join(name));
-    // An interrupted write leaves a `.new` file behind.
-    let with_draft = |path: PathBuf| [path.with_extension("new"), path];
-    for path in notes.chain(others).chain([lease]).flat_map(with_draft) {
-        if let Err(error) = fs::remove_file(&path)
-            && error.kind() != std::io::ErrorKind::NotFound
-        {
-            eprintln!("warning: cannot remove {}: {error}", path.display());
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cli::made_up::switched;
-    use crate::core::rejoin::{Copy, Wish};
     use crate::core::view::Node;
-    use crate::host::state_dir;
 
     #[test]
     fn a_member_that_could_not_leave_acknowledges_only_where_it_is_counted_on() {
@@ -313,23 +291,5 @@ mod tests {
         db3.record.server.as_mut().unwrap().acknowledging = true;
         ensemble.agents.insert("db3".into(), db3);
         assert_eq!(missed("db1", &ensemble), None);
-    }
-
-    #[test]
-    fn nothing_of_ours_is_left_in_state_dir() {
-        let folder = tempfile::tempdir().unwrap();
-        let text = format!(
-            "cluster: orders\nname: db1\nzookeeper: {{hosts: ['zk1:2181']}}\nfailover: {{durability: lossless}}\n\
-             run_dir: {0}/run\nstate_dir: {0}/state\n\
-             mysql: {{socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {{user: r, password: s}}}}\n",
-            folder.path().display()
-        );
-        let config = crate::config::parse(&text, "agent.yaml", &|_| None).unwrap();
-        let held = StateDir::take(&config.state_dir).unwrap();
-        let wish = Wish { operation: "op".into(), clone: true, data_complete: false, from: None, epoch: None };
-        state_dir::set_wish(&config.state_dir, Some(&wish)).unwrap();
-        state_dir::set_copy(&config.state_dir, Some(&Copy::unknown())).unwrap();
-        remove_files(&config, held);
-        assert_eq!(fs::read_dir(&config.state_dir).unwrap().count(), 0);
     }
 }

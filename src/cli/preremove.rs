@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::session;
 use crate::config::Config;
 use crate::host::exit::{Exit, refused};
-use crate::host::state_dir::member_in;
+use crate::store;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.
 #[must_use]
@@ -14,7 +14,7 @@ pub fn preremove(config: &Config) -> (Exit, String) {
     if let Some(lease) = session::leases_here(&config.run_dir).first() {
         return refused(primary(&lease.of, lease.left));
     }
-    match member_in(&config.state_dir) {
+    match store::member(&config.state_dir).try_read() {
         Ok(None) => (Exit::Done, String::new()),
         // An unreadable marker still counts.
         Ok(Some(_)) | Err(_) => {

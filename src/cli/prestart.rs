@@ -31,9 +31,9 @@ use crate::core::successor::{
 use crate::core::view::Node;
 use crate::host::clock;
 use crate::host::exit::Exit;
-use crate::host::killed::KilledNote;
 use crate::local::target::own_target;
 use crate::mysql::executed;
+use crate::store::ExitRecord;
 
 /// Time limit for a step that only touches small files.
 const STEP: Duration = Duration::from_secs(5);
@@ -194,10 +194,6 @@ async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
     report
 }
 
-fn killed(config: &Config) -> KilledNote {
-    KilledNote::new(&config.run_dir, config.state_dir.clone(), &config.cluster, &config.name)
-}
-
 /// Returns how much longer to delay mysqld's start. Records when the delay began, unless a fence already has.
 ///
 /// `scan_time` does not count against the limit: the roles were read before the scan and may have settled since.
@@ -208,9 +204,9 @@ async fn kept_down(
     scan_time: Duration,
     warnings: &mut Vec<String>,
 ) -> Option<Duration> {
-    let note = killed(config);
+    let record = ExitRecord::new(config);
     let now = clock::now();
-    let down = note.down(life, now).filter(|down| still_counts(leave, *down));
+    let down = record.down(life, now).filter(|down| still_counts(leave, *down));
     let down = down.map(|down| Down { ago: down.ago.saturating_sub(scan_time), ..down });
     let noted = Noted::by(leave);
     let patience = Patience {
@@ -220,7 +216,7 @@ async fn kept_down(
     };
     let left = held(leave, down.unwrap_or(Down { ago: Duration::ZERO, noted }), patience)?;
     if down.is_none()
-        && let Err(error) = beside(move || Ok(note.note(now, noted))).await.ok()?
+        && let Err(error) = beside(move || Ok(record.write(now, noted))).await.ok()?
     {
         // Without the record, the delay would never expire.
         warnings.push(format!("not delaying mysqld startup: cannot record the delay in run_dir: {error}"));
@@ -263,7 +259,7 @@ async fn settled(config: &Config, seen: &LastSeen, wrote: Wrote, end: Instant) -
     let old = config.zookeeper.renew_interval + config.heartbeat.interval;
     let now = clock::now();
     let told_from =
-        now + old.saturating_sub(killed(config).down(seen.life, now).map_or(Duration::ZERO, |down| down.ago));
+        now + old.saturating_sub(ExitRecord::new(config).down(seen.life, now).map_or(Duration::ZERO, |down| down.ago));
     let ours = Ours { name: &config.name, seen, wrote, told_from };
     let may_move = MayMove(config.failover.mode == Mode::Automatic && config.heartbeat.exit_grace.is_zero());
     loop {

@@ -17,7 +17,7 @@ use crate::core::rejoin::{RejoinProgress, RejoinRecord, Wanted, Wish, donor, hin
 use crate::core::view::{Ensemble, Own};
 use crate::host::clock;
 use crate::host::exit::{Exit, refused};
-use crate::host::state_dir::{self, StateDirError};
+use crate::store::{self, StoreError};
 
 /// How long the agent may take to report that it has seen the request.
 const SEES_IT: Duration = Duration::from_secs(15);
@@ -47,7 +47,7 @@ async fn begun(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Ex
     let own = crate::agent::run::own(config, "rejoin", false).map_err(host)?;
     let ensemble = tree.now();
     // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
-    let copy_broke = !matches!(state_dir::copy(&config.state_dir), Ok(None) | Err(StateDirError::Io { .. }));
+    let copy_broke = !matches!(store::clone_state(&config.state_dir).try_read(), Ok(None) | Err(StoreError::Io { .. }));
     let epoch = may_be(&own, &ensemble, args, copy_broke).map_err(refused)?;
     let wish = Wish {
         operation: clock::new_instance().map_err(host)?,
@@ -56,7 +56,7 @@ async fn begun(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Ex
         from: args.from.clone(),
         epoch: Some(epoch),
     };
-    state_dir::set_wish(&config.state_dir, Some(&wish)).map_err(|error| (Exit::No, format!("{error}\n")))?;
+    store::rejoin_request(&config.state_dir).write(&wish).map_err(|error| (Exit::No, format!("{error}\n")))?;
     Ok(watched(config, &mut tree, &wish).await)
 }
 
@@ -156,8 +156,8 @@ fn of<'a>(agent: &'a AgentRecord, operation: &str) -> Option<&'a RejoinRecord> {
 
 /// Withdraws a request that has not started, so that it cannot drop data later.
 fn withdrawn(config: &Config, wish: &Wish, detail: &str) -> (Exit, String) {
-    let text = match state_dir::set_wish(&config.state_dir, None) {
-        Ok(()) => format!("did not start within {} s and was withdrawn: {detail}\n", BEGINS.as_secs()),
+    let text = match store::rejoin_request(&config.state_dir).remove() {
+        Ok(_) => format!("did not start within {} s and was withdrawn: {detail}\n", BEGINS.as_secs()),
         Err(error) => {
             format!("did not start within {} s and cannot be withdrawn ({error}): {detail}\n", BEGINS.as_secs())
         }

@@ -17,8 +17,8 @@ use crate::core::gtid::GtidSet;
 use crate::core::rewind::{Cut, LastSeen, Leave, ServerFiles, Site, StartedOn, Wrote, cut, on_this_host};
 use crate::core::view::Ensemble;
 use crate::host::datadir::{self, DatadirError, Stopped};
-use crate::host::rewind::{keep_copy, last_seen, note_started_on, started_on};
-use crate::host::state_dir::{self, member_in};
+use crate::host::rewind::keep_copy;
+use crate::store;
 
 /// Read buffer size in bytes.
 const BUFFER: usize = 1 << 18;
@@ -71,7 +71,7 @@ pub struct Done {
 /// # Errors
 /// The state file is missing or unreadable, mysqld is running, or the index names no binlog.
 pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
-    let seen = match last_seen(state_dir) {
+    let seen = match store::last_seen(state_dir).try_read() {
         Ok(Some(seen)) => seen,
         Ok(None) => {
             let text = format!(
@@ -79,7 +79,7 @@ pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
                  hint: run the agent while mysqld is up; if this persists, check 'journalctl -u mysql-ha-agent'",
                 state_dir.display()
             );
-            return Err(match member_in(state_dir) {
+            return Err(match store::member(state_dir).try_read() {
                 // The server is unmanaged.
                 Ok(None) => Leave::nothing("L2", text),
                 _ => Leave::refused("L2", text),
@@ -130,8 +130,8 @@ impl Scene {
             file: &file,
             id: datadir::file_id(&self.file).ok(),
             in_use: head.in_use,
-            started_on: started_on(state_dir).as_ref(),
-            copied: matches!(state_dir::copy(state_dir), Ok(Some(_))),
+            started_on: store::started_on(state_dir).read().as_ref(),
+            copied: matches!(store::clone_state(state_dir).try_read(), Ok(Some(_))),
         })?;
         Ok(Open { file: binlog, head, length, wrote })
     }
@@ -194,7 +194,7 @@ impl Scene {
     /// The state file cannot be written.
     pub fn note_start(&self, state_dir: &Path) -> Result<(), Leave> {
         let file = StartedOn { path: self.file.display().to_string(), id: datadir::file_id(&self.file).ok() };
-        note_started_on(state_dir, &file).map_err(|error| {
+        store::started_on(state_dir).write(&file).map_err(|error| {
             Leave::refused("L16", format!("cannot record this mysqld start in {}: {error}", state_dir.display()))
         })
     }

@@ -7,8 +7,8 @@ use crate::agent::run::OBSERVED_PRIMARY;
 use crate::config::Config;
 use crate::core::records::Mode;
 use crate::host::exit::{Exit, refused};
-use crate::host::state_dir;
 use crate::local::directories::trusted_directories;
+use crate::store;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.
 #[must_use]
@@ -17,11 +17,11 @@ pub fn would_start(config: &Config) -> (Exit, String) {
         return end;
     }
     // The running agent already has the lock file open, so only a new process would hit this error.
-    if let Err(error) = state_dir::lock_opens(&config.state_dir) {
+    if let Err(error) = store::lock_opens(&config.state_dir) {
         return refused(error.to_string());
     }
     let own = format!("{}-{}", config.cluster, config.name);
-    let runs = state_dir::holder(&config.state_dir);
+    let runs = store::lock_holder(&config.state_dir);
     for lease in session::leases_here(&config.run_dir) {
         if lease.of == own && config.failover.mode == Mode::Observe {
             return refused(OBSERVED_PRIMARY);
@@ -62,7 +62,7 @@ mod tests {
             std::fs::write(&file, text).unwrap();
             crate::config::load(&file).unwrap_or_else(|faults| panic!("{faults}"))
         };
-        let _held = crate::host::state_dir::StateDir::take(&state_dir).unwrap();
+        let _held = store::StateDir::take(&state_dir).unwrap();
         let mut lease =
             LeaseFile::open(&LeaseFile::path_in(&run_dir, "orders", "db1"), &clock::boot_id().unwrap(), "i").unwrap();
         lease.write(Some(clock::now() + Duration::from_secs(60))).unwrap();

@@ -33,16 +33,22 @@ impl OwnEnd {
         format!("{hand} {}", self.life)
     }
 
-    /// Parses the persisted form. Returns `None` if it is malformed or from another boot.
+    /// Parses the persisted form. Returns `None` if it is malformed.
     #[must_use]
-    pub fn of(text: &str, boot_id: &str) -> Option<Self> {
+    pub fn of(text: &str) -> Option<Self> {
         let (hand, life) = text.split_once(' ')?;
         let hand = match hand {
             "fence" => Hand::Fence,
             "copy" => Hand::Copy,
             _ => return None,
         };
-        life.strip_prefix(boot_id)?.starts_with('/').then(|| Self { hand, life: life.to_owned() })
+        Some(Self { hand, life: life.to_owned() })
+    }
+
+    /// Returns whether the incarnation ran in this boot.
+    #[must_use]
+    pub fn is_from(&self, boot_id: &str) -> bool {
+        self.life.strip_prefix(boot_id).is_some_and(|process| process.starts_with('/'))
     }
 }
 
@@ -170,14 +176,15 @@ mod tests {
 
     #[test]
     fn a_note_counts_in_its_boot_alone() {
+        let of = |text: &str, boot_id| OwnEnd::of(text).filter(|end| end.is_from(boot_id));
         for hand in [Hand::Fence, Hand::Copy] {
             let end = OwnEnd { hand, life: "boot/7/9".into() };
-            assert_eq!(OwnEnd::of(&end.text(), "boot"), Some(end.clone()));
-            assert_eq!(OwnEnd::of(&end.text(), "boo"), None);
-            assert_eq!(OwnEnd::of(&end.text(), "another"), None);
+            assert_eq!(of(&end.text(), "boot"), Some(end.clone()));
+            assert_eq!(of(&end.text(), "boo"), None);
+            assert_eq!(of(&end.text(), "another"), None);
         }
         for text in ["", "fence", "hand boot/7/9", "fence boot"] {
-            assert_eq!(OwnEnd::of(text, "boot"), None, "{text}");
+            assert_eq!(of(text, "boot"), None, "{text}");
         }
     }
 

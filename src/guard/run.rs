@@ -14,7 +14,6 @@ use crate::core::guard::{Action, Answer, Ended, LeaseId, Marker, Memory, Sight, 
 use crate::core::reason::Reason;
 use crate::core::time::{Moment, in_ms};
 use crate::host::exit::{End, Exit};
-use crate::host::killed::KilledNote;
 use crate::host::notify::{self, Notifier};
 use crate::host::presence::{self, Presence};
 use crate::host::process::is_dying;
@@ -25,6 +24,7 @@ use crate::local::reload::reloads;
 use crate::local::target::own_target;
 use crate::mysql::fault::Fault;
 use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, Report, limit_of_use};
+use crate::store::ExitRecord;
 
 /// The probe timeout, including any login.
 const ASK: Duration = KEEP_OPEN;
@@ -104,7 +104,7 @@ struct Guard {
     files: Files,
     fence: Fence,
     /// Records that a fence killed mysqld.
-    killed: KilledNote,
+    killed: ExitRecord,
     memory: Memory,
     presence: Option<Presence>,
     notifier: Notifier,
@@ -131,7 +131,7 @@ impl Guard {
         Self {
             files: Files::new(config, &boot_id),
             fence,
-            killed: KilledNote::new(&config.run_dir, config.state_dir.clone(), &config.cluster, &config.name),
+            killed: ExitRecord::new(config),
             memory: Memory { told: told.clone(), ..Memory::default() },
             presence,
             notifier: Notifier::default(),
@@ -284,7 +284,7 @@ impl Guard {
         };
         self.memory.fence_ended(ended, lease, clock::now());
         if let Some(life) = &report.killed {
-            self.killed.note_beside(clock::now());
+            self.killed.write_in_background(clock::now());
             self.memory.killed(life.in_boot(&self.boot_id), clock::now());
         }
         // Without the report, the agent would assume that an operator set read-only.

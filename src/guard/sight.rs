@@ -11,7 +11,7 @@ use crate::core::time::Moment;
 use crate::host::beside::Beside;
 use crate::host::clock;
 use crate::host::lease_file::{self, LeaseFile};
-use crate::host::state_dir::{StateDirError, copy, holder, member_in};
+use crate::store::{self, StoreError};
 
 /// The polling interval for the lease file, and for probing a server that has no lease.
 pub const LOOK: Duration = Duration::from_millis(250);
@@ -30,7 +30,7 @@ pub struct Files {
     marker: Marker,
     /// The agent's pid: the process that has locked `state_dir`.
     agent: Option<u32>,
-    reading: Beside<(Result<Marker, StateDirError>, Option<u32>)>,
+    reading: Beside<(Result<Marker, StoreError>, Option<u32>)>,
     complained: bool,
     complained_of_marker: bool,
 }
@@ -134,7 +134,7 @@ impl Files {
     /// Rereads the marker. Returns the last known value if the disk hangs or fails.
     pub async fn marker(&mut self) -> Marker {
         let (folder, cluster) = (self.state_dir.clone(), self.cluster.clone());
-        let read = move || (read_marker(&folder, &cluster), holder(&folder));
+        let read = move || (read_marker(&folder, &cluster), store::lock_holder(&folder));
         if let Some((marker, agent)) = self.reading.run(read).await {
             let complained = std::mem::replace(&mut self.complained_of_marker, marker.is_err());
             match marker {
@@ -149,16 +149,16 @@ impl Files {
     }
 }
 
-fn read_marker(state_dir: &std::path::Path, cluster: &str) -> Result<Marker, StateDirError> {
+fn read_marker(state_dir: &std::path::Path, cluster: &str) -> Result<Marker, StoreError> {
     // A clone clears `super_read_only` to drop tables, and must not be fenced. The server was read-only and had no
     // lease when it began (`core::rejoin`). Even a malformed clone record counts.
-    match copy(state_dir) {
+    match store::clone_state(state_dir).try_read() {
         Ok(None) => {}
         // An I/O error proves nothing, so keep the last known marker.
-        Err(error @ StateDirError::Io { .. }) => return Err(error),
+        Err(error @ StoreError::Io { .. }) => return Err(error),
         Ok(Some(_)) | Err(_) => return Ok(Marker::Absent),
     }
-    let member = member_in(state_dir)?.filter(|member| member.adopted && member.cluster == cluster);
+    let member = store::member(state_dir).try_read()?.filter(|member| member.adopted && member.cluster == cluster);
     Ok(member.map_or(Marker::Absent, |member| Marker::Of(member.server_uuid)))
 }
 

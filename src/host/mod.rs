@@ -3,7 +3,7 @@
 //! - Time: [`clock`].
 //! - mysqld: [`process`] finds, watches and kills it. [`systemctl`] controls its unit.
 //! - Binlog files: [`datadir`], [`decrypted`], [`rewind`] and [`diverged`].
-//! - State files: [`state_dir`], [`lease_file`] and [`presence`]. [`private`] checks their permissions.
+//! - Files that are written in place: [`lease_file`] and [`presence`]. [`private`] checks permissions.
 //! - Non-blocking I/O: [`beside`] for files, [`queue`] for messages, [`notify`] for systemd.
 //! - Child processes: [`command`] and [`hook`].
 //! - This process: its [`exit`] code.
@@ -21,7 +21,6 @@ pub mod diverged;
 pub mod exit;
 pub mod hint;
 pub mod hook;
-pub mod killed;
 pub mod lease_file;
 pub mod limits;
 pub mod memory;
@@ -32,6 +31,5 @@ pub mod process;
 pub mod queue;
 pub mod rewind;
 pub mod shutdown;
-pub mod state_dir;
 pub mod systemctl;
 mod untrusted;

@@ -114,7 +114,7 @@ fn writers(found: &Metadata) -> bool {
 ///
 /// # Errors
 /// Any I/O error.
-pub(super) fn create_folder(path: &Path) -> io::Result<()> {
+pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
 }
 
@@ -122,7 +122,7 @@ pub(super) fn create_folder(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// The file is a symbolic link or cannot be opened.
-pub(super) fn open(path: &Path) -> io::Result<File> {
+pub(crate) fn open(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
     options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)
@@ -132,7 +132,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 ///
 /// # Errors
 /// Any I/O error.
-pub(super) fn create_new(path: &Path) -> io::Result<File> {
+pub(crate) fn create_new(path: &Path) -> io::Result<File> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

@@ -1,5 +1,4 @@
-//! Files in `state_dir` for `prestart`: the last observed server state, the binlog that mysqld last started with, and
-//! copies of rewound transactions.
+//! Saves rewound transactions in `state_dir/rewound`.
 
 use std::fs::{self, File};
 use std::io;
@@ -7,63 +6,12 @@ use std::path::{Path, PathBuf};
 
 use super::datadir::{copy_budget, excerpt};
 use super::private;
-use super::state_dir::write_whole;
-use crate::core::rewind::{Cut, LastSeen, StartedOn};
+use crate::core::rewind::Cut;
 
 /// How many of the newest copies are kept.
 const COPIES: usize = 20;
 /// Size limit of all earlier copies together when a new one is made. Unit: bytes.
 const EARLIER_BYTES: u64 = 512 << 20;
-
-fn note(state_dir: &Path) -> PathBuf {
-    state_dir.join("server.json")
-}
-
-/// Reads the server state that the agent last recorded, if any.
-///
-/// # Errors
-/// The file is unreadable or invalid. The message includes its path.
-pub fn last_seen(state_dir: &Path) -> io::Result<Option<LastSeen>> {
-    let path = note(state_dir);
-    let named = |kind, why: String| io::Error::new(kind, format!("{}: {why}", path.display()));
-    match fs::read(&path) {
-        Ok(text) => serde_json::from_slice(&text)
-            .map(Some)
-            .map_err(|error| named(io::ErrorKind::InvalidData, error.to_string())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(named(error.kind(), error.to_string())),
-    }
-}
-
-/// Records the server state atomically and durably.
-///
-/// # Errors
-/// Any I/O error.
-pub fn note_last_seen(state_dir: &Path, seen: &LastSeen) -> io::Result<()> {
-    write_whole(&note(state_dir), &serde_json::to_vec(seen)?)
-}
-
-fn marker(state_dir: &Path) -> PathBuf {
-    state_dir.join("started_on")
-}
-
-/// Returns the binlog file that was newest when `prestart` last let mysqld start.
-#[must_use]
-pub fn started_on(state_dir: &Path) -> Option<StartedOn> {
-    let text = fs::read_to_string(marker(state_dir)).ok()?;
-    // Earlier versions stored only the path.
-    let path_alone = |_| StartedOn { path: text.trim().to_owned(), id: None };
-    Some(serde_json::from_str(&text).unwrap_or_else(path_alone))
-}
-
-/// Durably records that mysqld starts with `file`. From then on, mysqld may commit the transactions in it.
-///
-/// # Errors
-/// Any I/O error.
-pub fn note_started_on(state_dir: &Path, file: &StartedOn) -> io::Result<()> {
-    private::create_folder(state_dir)?;
-    write_whole(&marker(state_dir), &serde_json::to_vec(file)?)
-}
 
 /// Durably saves the transactions that `cut` removes from `file`, and returns the copy's path. The copy includes the
 /// binlog's header events, so `mysqlbinlog` can read it.
@@ -109,7 +57,6 @@ mod tests {
     use super::super::datadir::FLAGS;
     use super::*;
     use crate::core::gtid::GtidSet;
-    use crate::core::rewind::FileId;
 
     #[test]
     fn a_copy_has_the_head_and_what_is_cut_and_the_newest_are_kept() {
@@ -136,21 +83,5 @@ mod tests {
         File::create(&large).unwrap().set_len(EARLIER_BYTES + 1).unwrap();
         let error = keep_copy(folder.path(), "next", &file, &Cut { whole: 1 << 60, ..cut }, &|| false).unwrap_err();
         assert_eq!((error.kind(), large.exists()), (io::ErrorKind::StorageFull, false));
-    }
-
-    #[test]
-    fn notes_are_found_again_and_a_spoilt_one_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(started_on(folder.path()), None);
-        let mut file = StartedOn { path: "/data/binlog.000007".into(), id: Some(FileId { inode: 1, born: 2 }) };
-        note_started_on(folder.path(), &file).unwrap();
-        assert_eq!(started_on(folder.path()).as_ref(), Some(&file));
-        // The format of earlier versions.
-        fs::write(folder.path().join("started_on"), "/data/binlog.000007\n").unwrap();
-        file.id = None;
-        assert_eq!(started_on(folder.path()), Some(file));
-        assert_eq!(last_seen(folder.path()).unwrap(), None);
-        fs::write(folder.path().join("server.json"), "{").unwrap();
-        assert!(last_seen(folder.path()).unwrap_err().to_string().contains("server.json"));
     }
 }

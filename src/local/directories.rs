@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::host::exit::{End, Exit};
 use crate::host::private;
-use crate::host::state_dir::belongs_elsewhere;
+use crate::store::belongs_elsewhere;
 
 /// Checks that `state_dir` belongs to this cluster, and that no other user can have written to it or to our files in
 /// `run_dir`. Agents of several clusters may share `run_dir`.

@@ -3,8 +3,7 @@
 //! An existing channel needs nothing: `CHANGE REPLICATION SOURCE` keeps the options that it does not name.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,10 +17,8 @@ use super::connect::{Connection, Line, Row, STEP, Target, literal};
 use super::fault::Fault;
 use super::outcome::{ControlError, Doing};
 use crate::core::view::Ensemble;
-use crate::host::state_dir;
+use crate::store::{self, StateFile, StoreError};
 
-/// The file in `state_dir` that holds the options while the server has no channel.
-pub const STATE_FILE: &str = "channel.json";
 /// How long to wait for another member or for the disk. Either may hang.
 const OPTIONAL_STEP: Duration = Duration::from_secs(1);
 
@@ -150,43 +147,39 @@ pub(super) fn parse_account(text: &str) -> Option<(String, String)> {
 pub(super) struct OptionStore {
     /// A copy of the state file, in case the disk fails.
     saved: Option<ChannelOptions>,
-    file: Option<PathBuf>,
+    file: Option<StateFile<ChannelOptions>>,
     cluster: Option<watch::Receiver<Arc<Ensemble>>>,
 }
 
 impl OptionStore {
     pub(super) fn new(state_dir: &Path, cluster: watch::Receiver<Arc<Ensemble>>) -> Self {
-        Self { saved: None, file: Some(state_dir.join(STATE_FILE)), cluster: Some(cluster) }
+        Self { saved: None, file: Some(store::channel_options(state_dir)), cluster: Some(cluster) }
     }
 
     async fn load(&self) -> Option<ChannelOptions> {
         match &self.saved {
             Some(saved) => Some(saved.clone()),
-            None => self.access_file(|file| Ok(serde_json::from_slice(&std::fs::read(file)?)?)).await,
+            None => self.access_file(StateFile::try_read).await.flatten(),
         }
     }
 
     /// Drops the saved options once the server has a channel again. They would become stale.
     pub(super) async fn clear(&mut self) {
         self.saved = None;
-        self.access_file(|file| std::fs::remove_file(file)).await;
+        self.access_file(StateFile::remove).await;
     }
 
     /// A failing disk must not stop a role change, so errors are only logged.
     async fn access_file<T: Send + 'static>(
         &self,
-        access: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+        access: impl FnOnce(&StateFile<ChannelOptions>) -> Result<T, StoreError> + Send + 'static,
     ) -> Option<T> {
         let file = self.file.clone()?;
-        let error = match timeout(OPTIONAL_STEP, tokio::task::spawn_blocking(move || access(&file))).await {
-            Ok(Ok(Ok(value))) => return Some(value),
-            Ok(Ok(Err(error))) => error,
-            _ => io::ErrorKind::TimedOut.into(),
-        };
-        if error.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(event = "channel_options", %error, "cannot access {STATE_FILE}; hint: check state_dir");
+        let result = store::with_timeout(OPTIONAL_STEP, move || access(&file)).await;
+        if let Err(error) = &result {
+            tracing::warn!(event = "channel_options", %error, "cannot access channel.json; hint: check state_dir");
         }
-        None
+        result.ok()
     }
 
     fn member_addresses(&self) -> Vec<String> {
@@ -202,7 +195,7 @@ pub(super) async fn save(store: &mut OptionStore, line: &mut Line, status: &Row)
     let connection = line.open(STEP).await.doing(DOING)?;
     if let Some(options) = ChannelOptions::read(connection, channel::name(status)).await.doing(DOING)? {
         store.saved = Some(options.clone());
-        store.access_file(move |file| state_dir::replace(file, &serde_json::to_vec(&options)?, true)).await;
+        store.access_file(move |file| file.write(&options)).await;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -12,14 +12,14 @@ use tracing::warn;
 
 use crate::datasource::{DataSource, DsChangeEvent, GroupDataSource, LastTopology, ZkWatcher};
 use crate::host::private;
-use crate::host::state_dir::{StateDir, replace};
+use crate::store::{self, StateDir, StateFile};
 
 /// How often an unchanged cache's modification time is refreshed.
 const CONFIRMED_EVERY: Duration = Duration::from_secs(60);
 
 /// The cache file. Its modification time is when it was last known to be current.
 pub(super) struct Kept {
-    path: PathBuf,
+    file: StateFile<LastTopology>,
     holds: Option<LastTopology>,
     _folder: StateDir,
 }
@@ -30,7 +30,7 @@ impl Kept {
         // Check only our files. Other routers may have subdirectories here, owned by other users.
         let taken = private::look(folder, "topology").map_err(|exposed| exposed.to_string());
         match taken.and_then(|()| StateDir::take(folder).map_err(|error| error.to_string())) {
-            Ok(folder) => Some(Self { path: folder.path().join("topology.json"), holds: None, _folder: folder }),
+            Ok(lock) => Some(Self { file: store::topology_cache(folder), holds: None, _folder: lock }),
             Err(why) => {
                 warn!(event = "not_kept", "{WITHOUT}: route.state_dir is unusable: {why}");
                 None
@@ -40,21 +40,12 @@ impl Kept {
 
     /// Returns the cached topology and the time since it was last confirmed.
     pub(super) fn read(&mut self) -> Option<(LastTopology, Duration)> {
-        let read = || {
-            let age = fs::metadata(&self.path)?.modified()?.elapsed().unwrap_or_default();
-            io::Result::Ok((serde_json::from_slice::<LastTopology>(&fs::read(&self.path)?)?, age))
-        };
-        match read() {
-            Ok((last, age)) => {
-                self.holds = Some(last.clone());
-                Some((last, age))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => {
-                warn!(event = "not_kept", %error, "ignoring the unreadable topology cache {}", self.path.display());
-                None
-            }
-        }
+        let unreadable =
+            |error: &store::StoreError| warn!(event = "not_kept", %error, "ignoring the unreadable topology cache");
+        let last = self.file.try_read().inspect_err(unreadable).ok()??;
+        let age = fs::metadata(self.file.path()).ok()?.modified().ok()?.elapsed().unwrap_or_default();
+        self.holds = Some(last.clone());
+        Some((last, age))
     }
 
     /// Saves the topology from `watcher` whenever `group` reports a change. Never returns.
@@ -68,7 +59,7 @@ impl Kept {
             if let Some(last) = watcher.last_topology().filter(|_| watcher.age().is_zero()) {
                 let written = tokio::task::block_in_place(|| self.confirm(last));
                 if let (Err(error), false) = (&written, complained) {
-                    warn!(event = "not_kept", %error, "{WITHOUT}: cannot write {}", self.path.display());
+                    warn!(event = "not_kept", %error, "{WITHOUT}: cannot write {}", self.file.path().display());
                 }
                 complained = written.is_err();
             }
@@ -78,13 +69,13 @@ impl Kept {
 
     fn confirm(&mut self, last: LastTopology) -> io::Result<()> {
         if self.holds.as_ref() == Some(&last) {
-            match File::options().write(true).open(&self.path) {
+            match File::options().write(true).open(self.file.path()) {
                 // Recreate a deleted file.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 file => return file?.set_modified(SystemTime::now()),
             }
         }
-        replace(&self.path, &serde_json::to_vec(&last)?, true)?;
+        self.file.write(&last).map_err(io::Error::other)?;
         self.holds = Some(last);
         Ok(())
     }
@@ -110,7 +101,7 @@ mod tests {
         let last: LastTopology = serde_json::from_value(last).unwrap();
         for _ in 0..2 {
             kept.confirm(last.clone()).unwrap();
-            fs::remove_file(&kept.path).expect("it is there");
+            fs::remove_file(kept.file.path()).expect("it is there");
         }
     }
 }

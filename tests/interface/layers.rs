@@ -15,20 +15,35 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("binlog", &["core"]),
     ("host", &["core"]),
     ("http", &["core"]),
+    ("store", &["config", "core", "host"]),
     ("zookeeper", &["core", "tls"]),
     // Fencing needs `host` for the clock and for SIGKILL.
-    ("mysql", &["core", "driver", "host", "tls"]),
+    ("mysql", &["core", "driver", "host", "store", "tls"]),
     ("datasource", &["core", "driver", "tls", "zookeeper"]),
     // No ZooKeeper in these two: a failure that blocks the agent must not block the guard.
-    ("local", &["config", "host", "mysql", "tls"]),
-    ("guard", &["config", "core", "host", "local", "mysql"]),
+    ("local", &["config", "host", "mysql", "store", "tls"]),
+    ("guard", &["config", "core", "host", "local", "mysql", "store"]),
     // `binlog` looks up errant transactions in the running server's files.
-    ("agent", &["binlog", "config", "core", "driver", "host", "http", "local", "mysql", "tls", "zookeeper"]),
+    ("agent", &["binlog", "config", "core", "driver", "host", "http", "local", "mysql", "store", "tls", "zookeeper"]),
     // No MySQL: the router only forwards bytes.
-    ("router", &["config", "datasource", "host", "http"]),
+    ("router", &["config", "datasource", "host", "http", "store"]),
     (
         "cli",
-        &["agent", "binlog", "config", "core", "guard", "host", "http", "local", "mysql", "router", "tls", "zookeeper"],
+        &[
+            "agent",
+            "binlog",
+            "config",
+            "core",
+            "guard",
+            "host",
+            "http",
+            "local",
+            "mysql",
+            "router",
+            "store",
+            "tls",
+            "zookeeper",
+        ],
     ),
 ];
 

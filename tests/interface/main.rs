@@ -10,3 +10,4 @@ mod imports;
 mod layers;
 mod probe;
 mod settings;
+mod state_files;

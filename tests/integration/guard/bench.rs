@@ -11,7 +11,7 @@ use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::host::clock;
 use mysql_ha_agent::host::lease_file::LeaseFile;
 use mysql_ha_agent::host::presence;
-use mysql_ha_agent::host::state_dir::{Member, StateDir};
+use mysql_ha_agent::store::{self, Member, StateDir};
 use support::mysqld::{LONG, Server};
 use support::{Unread, binary};
 
@@ -49,7 +49,9 @@ impl Bench {
 
     pub(crate) fn mark(&self, server_uuid: &str) {
         let marker = Member { cluster: "c".into(), server_uuid: server_uuid.into(), adopted: true };
-        StateDir::take(&self.folder.path().join("state")).unwrap().set_member(&marker).unwrap();
+        let state_dir = self.folder.path().join("state");
+        let _lock = StateDir::take(&state_dir).unwrap();
+        store::member(&state_dir).write(&marker).unwrap();
     }
 
     pub(crate) fn configure(&self, password: &str) {

@@ -14,11 +14,12 @@ use mysql_ha_agent::core::divergence::Examined;
 use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::records::Topology;
 use mysql_ha_agent::core::rewind::{LastSeen, Wrote};
+use mysql_ha_agent::host::datadir;
 use mysql_ha_agent::host::decrypted::Client;
-use mysql_ha_agent::host::{datadir, rewind};
 use mysql_ha_agent::mysql::connect::Connection;
 use mysql_ha_agent::mysql::control::Done;
 use mysql_ha_agent::mysql::facts::{Reader, Reading};
+use mysql_ha_agent::store;
 use support::mysqld::{LONG, Server, encrypted};
 
 use super::control::{act, executed, follow};
@@ -64,7 +65,7 @@ impl Bed {
             ending: false,
             former: None,
         };
-        rewind::note_last_seen(state_dir.path(), &seen).unwrap();
+        store::last_seen(state_dir.path()).write(&seen).unwrap();
         let server_uuid = facts.server_uuid.clone();
         let asked = Asked { extra: GtidSet::new(), server_uuid, files: Some(files), schema: "mysql_ha".into() };
         let tool = format!("exec {} \"$@\"", program("mysqlbinlog"));

@@ -6,20 +6,19 @@ use std::sync::atomic::AtomicU64;
 
 use mysql_ha_agent::agent::fencer::{Fencer, PanicFlag, on_panic};
 use mysql_ha_agent::agent::hooks::Order;
-use mysql_ha_agent::agent::note::{self, Note};
 use mysql_ha_agent::agent::run::own;
-use mysql_ha_agent::agent::shared::{Deadline, GuardsFile, Notes, ServerCell, Shared};
+use mysql_ha_agent::agent::shared::{Deadline, GuardsFile, ServerCell, ServerWriters, Shared};
 use mysql_ha_agent::config;
 use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::holdings::Holdings;
 use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::host::killed::KilledNote;
+use mysql_ha_agent::store::{self, ExitRecord, FenceState};
 use support::mysqld::Server;
 use tokio::sync::{mpsc, watch};
 
 use super::fence::fence_of;
 
-fn configuration(server: &Server) -> config::Config {
+fn configuration(server: &Server, folder: &Path) -> config::Config {
     let socket = server.socket();
     let text = format!(
         "cluster: c\nname: db1\nzookeeper: {{hosts: ['127.0.0.1:1'], session_timeout: 1m}}\nfailover: {{durability: async}}\n\
@@ -28,7 +27,9 @@ fn configuration(server: &Server) -> config::Config {
          replication: {{user: repl, password: repl-secret}}}}\n",
         socket.display()
     );
-    config::parse(&text, "test", &|_| None).unwrap()
+    let mut config = config::parse(&text, "test", &|_| None).unwrap();
+    (config.state_dir, config.run_dir) = (folder.to_owned(), folder.to_owned());
+    config
 }
 
 /// Returns an unstarted fencing task, a sender for fence requests and a receiver for hook events. `folder` holds its
@@ -36,18 +37,13 @@ fn configuration(server: &Server) -> config::Config {
 async fn fencing_task(
     server: &Server,
     folder: &Path,
-    noted: Option<&str>,
+    noted: Option<FenceState>,
     panic: PanicFlag,
 ) -> (Fencer, mpsc::Sender<Reason>, mpsc::Receiver<Order>) {
-    let notes = Notes {
-        fence: note::keep(Note::of_fence(folder)),
-        holdings: note::keep(Note::of_holdings(folder)),
-        own_end: note::keep(Note::of_own_end(folder)),
-        left_out: note::keep(Note::of_left_out(folder)),
-    };
+    let config = configuration(server, folder);
     let shared = Shared {
-        own: watch::channel(Arc::new(own(&configuration(server), "instance", true).unwrap())).1,
-        server: ServerCell::new(noted, Holdings::default(), Some(notes)),
+        own: watch::channel(Arc::new(own(&config, "instance", true).unwrap())).1,
+        server: ServerCell::new(noted, Holdings::default(), Some(ServerWriters::start(&config))),
         decision: watch::channel(None).1,
         watermark: watch::channel(GtidSet::new()).1,
         guard: GuardsFile::new(folder.join("none"), "boot"),
@@ -62,7 +58,7 @@ async fn fencing_task(
         deadline: Deadline::new(Arc::new(AtomicU64::new(u64::MAX))),
         orders: ordered,
         panic,
-        killed: KilledNote::new(folder, folder.to_owned(), "c", "db1"),
+        killed: ExitRecord::new(&config),
         hooks,
         last: None,
     };
@@ -80,7 +76,7 @@ async fn a_panic_in_another_thread_makes_the_server_read_only() {
     assert!(std::thread::spawn(|| panic!("on purpose")).join().is_err());
     running.await.unwrap();
     assert_eq!(server.value("@@global.super_read_only").await, "1");
-    assert_eq!(Note::of_fence(folder.path()).read().as_deref(), Some("fenced"));
+    assert_eq!(store::fenced(&configuration(&server, folder.path())).read(), Some(FenceState::Fenced(Reason::Fenced)));
 }
 
 /// The `fence` subcommand can act before the agent, but runs no hooks. The agent runs them once, even if the request is
@@ -90,7 +86,7 @@ async fn a_panic_in_another_thread_makes_the_server_read_only() {
 async fn hooks_are_told_once_of_what_the_verb_has_closed() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
-    for (noted, tells) in [(None, true), (Some("fenced_by_hand"), false)] {
+    for (noted, tells) in [(None, true), (Some(FenceState::Fenced(Reason::FencedByHand)), false)] {
         let folder = tempfile::tempdir().unwrap();
         let (fencer, orders, mut told) = fencing_task(&server, folder.path(), noted, PanicFlag::default()).await;
         let mut seen = fencer.shared.server.changes();

@@ -14,9 +14,10 @@ use mysql_ha_agent::binlog::tail;
 use mysql_ha_agent::cli::rewind::{Done, Keep, Scene, Successor, find};
 use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::rewind::{LastSeen, Leave, Tail, Wrote};
-use mysql_ha_agent::host::{datadir, rewind};
+use mysql_ha_agent::host::datadir;
 use mysql_ha_agent::mysql::connect::Connection;
 use mysql_ha_agent::mysql::facts::{Reader, Reading};
+use mysql_ha_agent::store;
 use support::mysqld::{LONG, Server, encrypted};
 
 use super::control::executed;
@@ -76,7 +77,7 @@ impl Bed {
             ending: false,
             former: None,
         };
-        rewind::note_last_seen(self.state_dir.path(), &seen).unwrap();
+        store::last_seen(self.state_dir.path()).write(&seen).unwrap();
     }
 
     /// Runs each statement in its own session and leaves its commit waiting.

@@ -1,0 +1,118 @@
+//! Restores the agent's state from the state files ([`crate::store`]), and keeps the two in step.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::shared::{ServerCell, ServerWriters};
+use crate::config::Config;
+use crate::core::memory::OpenedEpoch;
+use crate::core::records::Mode;
+use crate::core::rejoin::Copy;
+use crate::core::time::Moment;
+use crate::store::{self, InBoot, Member, Persisted, StateFile};
+
+/// Restores the server state that the previous process persisted. Call before any task runs, so that a restarted agent
+/// cannot lift a manual fence.
+#[must_use]
+pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
+    let fence = store::fenced(config).read();
+    let holdings = store::holdings(config).read().unwrap_or_default();
+    let left_out = store::left_out(config).read();
+    let own_end = store::ended(config).read().filter(|end| end.is_from(boot_id));
+    let marker = store::manual_fence(&config.state_dir);
+    let fenced_by_hand = marker.path().try_exists().unwrap_or_else(|error| {
+        warn!(
+            event = "marker_unreadable", %error, marker = %marker.path().display(),
+            "cannot check for a manual fence; assuming there is none"
+        );
+        false
+    });
+    let copy = store::clone_state(&config.state_dir).try_read().unwrap_or_else(|error| {
+        warn!(
+            event = "note_unreadable", %error,
+            "cannot read the clone state file; treating this server's data as incomplete"
+        );
+        Some(Copy::unknown())
+    });
+    // `observe` mode must persist nothing that a later run in another mode would rely on.
+    let writers = (config.failover.mode != Mode::Observe).then(|| ServerWriters::start(config));
+    let cell = ServerCell::new(fence, holdings, writers);
+    cell.change(|server| {
+        server.left_out = left_out;
+        server.own_end = own_end;
+        server.fenced_by_hand = fenced_by_hand;
+        server.copy = copy;
+    });
+    cell
+}
+
+/// Polling interval for the manual fence marker. `fence` makes the server read-only itself. Within this time the agent
+/// learns that it must keep it so and release the lease.
+const LOOK: Duration = Duration::from_millis(100);
+
+/// Polls the manual fence marker. This is a separate task, so that a stalled `state_dir` cannot block decisions. They
+/// use the last known value meanwhile.
+pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
+    let marker = store::manual_fence(&state_dir).path().to_owned();
+    let mut complained = false;
+    loop {
+        match tokio::fs::try_exists(&marker).await {
+            Ok(there) => {
+                complained = false;
+                // Compare with the view, so that each poll corrects a wrong value. Update only on a difference, because
+                // an update clones the view twice.
+                if server.is_fenced_by_hand() != there {
+                    info!(event = "fence_marker", there, "the manual fence was set or cleared");
+                    server.change(|server| server.fenced_by_hand = there);
+                }
+            }
+            Err(error) if !complained => {
+                complained = true;
+                warn!(
+                    event = "marker_unreadable", %error, marker = %marker.display(),
+                    "cannot check for a manual fence; keeping the last known state"
+                );
+            }
+            Err(_) => {}
+        }
+        sleep(LOOK).await;
+    }
+}
+
+/// Starts the only writer of the managed-server marker. Must run within tokio.
+#[must_use]
+pub fn member_writer(config: &Config) -> Persisted<Member> {
+    Persisted::start_with_warning(store::member(&config.state_dir), |error| {
+        warn!(
+            event = "not_marked", %error,
+            "cannot mark this server as managed, retrying; until then, neither the guard nor an agent \
+             started without ZooKeeper will fence it; hint: make state_dir writable"
+        );
+    })
+}
+
+/// Interval for persisting the GTID high-water mark. If the agent is killed, the loss of newer GTIDs goes unnoticed.
+const HOLDINGS: Duration = Duration::from_secs(10);
+
+/// Periodically persists the GTID high-water mark.
+pub async fn keep_holdings(server: ServerCell) {
+    loop {
+        sleep(HOLDINGS).await;
+        server.persist_holdings();
+    }
+}
+
+/// Reads the persisted epoch. A timestamp from another boot is meaningless and is replaced by the later `now`.
+#[must_use]
+pub fn opened_epoch(file: &StateFile<InBoot<OpenedEpoch>>, boot_id: &str, now: Moment) -> Option<OpenedEpoch> {
+    let stored = file.read()?;
+    Some(if stored.boot_id == boot_id { stored.value } else { OpenedEpoch { at: now, ..stored.value } })
+}
+
+/// Persists the epoch for the next process.
+pub fn keep_opened_epoch(writer: &Persisted<InBoot<OpenedEpoch>>, boot_id: &str, opened: &OpenedEpoch) {
+    writer.set(Some(InBoot { boot_id: boot_id.to_owned(), value: opened.clone() }));
+}

@@ -1,0 +1,60 @@
+//! Records when mysqld went down, so that `prestart` can delay its restart. The agent and the guard write the record
+//! when a fence kills mysqld. After any other exit, `prestart` writes it when it first delays the start.
+//!
+//! It is in `run_dir`, because the guard cannot write to `state_dir` and a fence must not delay a start after a reboot.
+//! It names the incarnation from `state_dir/server.json`, so it never applies to a later one.
+
+use super::error::StoreError;
+use super::file::StateFile;
+use super::files;
+use super::formats::Killed;
+use crate::config::Config;
+use crate::core::rewind::{FileId, LastSeen};
+use crate::core::successor::{Down, Noted};
+use crate::core::time::Moment;
+
+/// A handle to the exit record.
+#[derive(Debug, Clone)]
+pub struct ExitRecord {
+    last_seen: StateFile<LastSeen>,
+    file: StateFile<Killed>,
+}
+
+impl ExitRecord {
+    /// Creates the handle without touching the disk.
+    #[must_use]
+    pub fn new(config: &Config) -> Self {
+        Self { last_seen: files::last_seen(&config.state_dir), file: files::killed(config) }
+    }
+
+    /// Records that mysqld was killed or found dead at `now`. Does nothing if the agent has never seen the server.
+    /// Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// An I/O error. mysqld then starts without delay, even with in-flight commits.
+    pub fn write(&self, now: Moment, noted: Noted) -> Result<(), StoreError> {
+        let Some(seen) = self.last_seen.try_read()? else { return Ok(()) };
+        self.file.write(&Killed { life: seen.life, at: now.0, noted })
+    }
+
+    /// Records a kill by a fence. A hung disk cannot block the caller. Requires tokio.
+    pub fn write_in_background(&self, now: Moment) {
+        let record = self.clone();
+        drop(tokio::task::spawn_blocking(move || {
+            if let Err(error) = record.write(now, Noted::Fenced) {
+                tracing::warn!(
+                    event = "not_noted", %error,
+                    "cannot record that fencing killed mysqld; 'prestart' will not delay its restart"
+                );
+            }
+        }));
+    }
+
+    /// Returns the recorded exit of incarnation `life`, if any.
+    #[must_use]
+    pub fn down(&self, life: FileId, now: Moment) -> Option<Down> {
+        // A time in the future must be from another boot.
+        let killed = self.file.read().filter(|killed| killed.life == life && killed.at <= now.0)?;
+        Some(Down { ago: now.since(Moment(killed.at)), noted: killed.noted })
+    }
+}

@@ -1,0 +1,210 @@
+//! Reads, replaces and removes state files. These calls block on the disk.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tracing::warn;
+
+use super::error::StoreError;
+use crate::config::Config;
+use crate::host::private;
+
+/// Whether a change must survive a power failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Durability {
+    /// The file and its directory are synced.
+    Synced,
+    /// For state that concerns only this boot. Syncing it would delay a promotion.
+    Unsynced,
+}
+
+/// An untyped file that is replaced atomically.
+#[derive(Debug, Clone)]
+pub(super) struct RawFile {
+    path: PathBuf,
+    /// The configuration key of the directory, for hints.
+    key: &'static str,
+    durability: Durability,
+    creates_directory: bool,
+}
+
+impl RawFile {
+    pub(super) fn in_state_dir(state_dir: &Path, name: &str, durability: Durability) -> Self {
+        Self { path: state_dir.join(name), key: "state_dir", durability, creates_directory: false }
+    }
+
+    /// Several agents may share `run_dir`, so the name starts with `<cluster>-<name>.`.
+    pub(super) fn in_run_dir(config: &Config, suffix: &str, durability: Durability) -> Self {
+        let path = config.run_dir.join(format!("{}-{}.{suffix}", config.cluster, config.name));
+        Self { path, key: "run_dir", durability, creates_directory: false }
+    }
+
+    /// For files that a subcommand may write before any agent has run.
+    pub(super) fn creating_directory(self) -> Self {
+        Self { creates_directory: true, ..self }
+    }
+
+    /// Returns `None` if the file does not exist.
+    pub(super) fn read(&self) -> Result<Option<Vec<u8>>, StoreError> {
+        match fs::read(&self.path) {
+            Ok(content) => Ok(Some(content)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(self.error("read", error)),
+        }
+    }
+
+    pub(super) fn write(&self, content: &[u8]) -> Result<(), StoreError> {
+        self.replace(content).map_err(|error| self.error("write", error))
+    }
+
+    fn replace(&self, content: &[u8]) -> io::Result<()> {
+        if let Some(directory) = self.path.parent().filter(|_| self.creates_directory) {
+            private::create_folder(directory)?;
+        }
+        let draft = self.draft().path;
+        let mut file = private::create_new(&draft)?;
+        file.write_all(content)?;
+        if self.durability == Durability::Synced {
+            // Otherwise some file systems persist the rename first, and a crash leaves an empty file.
+            file.sync_all()?;
+        }
+        fs::rename(&draft, &self.path)?;
+        self.sync_directory()
+    }
+
+    /// Returns whether the file existed.
+    pub(super) fn remove(&self) -> Result<bool, StoreError> {
+        let removed = match fs::remove_file(&self.path) {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            // On a read-only file system, unlinking fails even if the file does not exist.
+            Err(_) if matches!(self.path.try_exists(), Ok(false)) => Ok(false),
+            Err(error) => Err(error),
+        };
+        removed.map_err(|error| self.error("remove", error))
+    }
+
+    /// The temporary file of a write. An interrupted write leaves it behind.
+    pub(super) fn draft(&self) -> Self {
+        Self { path: self.path.with_extension("new"), ..*self }
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        match self.path.parent() {
+            Some(directory) if self.durability == Durability::Synced => File::open(directory)?.sync_all(),
+            _ => Ok(()),
+        }
+    }
+
+    fn error(&self, verb: &'static str, source: io::Error) -> StoreError {
+        StoreError::Io { verb, path: self.path.clone(), key: self.key, source }
+    }
+}
+
+pub(super) type Encode<T> = fn(&T) -> String;
+/// Gets trimmed text that is not empty. Returns `None` if it is malformed.
+pub(super) type Decode<T> = fn(&str) -> Option<T>;
+
+pub(super) fn to_json<T: Serialize>(value: &T) -> String {
+    serde_json::to_string(value).expect("the stored types have only string keys")
+}
+
+/// A state file that holds one `T`. Other users cannot read it, and it is never left partly written.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct StateFile<T> {
+    pub(super) raw: RawFile,
+    /// Holds an update that has not reached `raw` yet. An empty journal stands for a removal.
+    pub(super) journal: Option<RawFile>,
+    pub(super) encode: Encode<T>,
+    decode: Decode<T>,
+    /// How to repair a malformed file.
+    hint: Option<&'static str>,
+}
+
+impl<T: Serialize + DeserializeOwned> StateFile<T> {
+    pub(super) fn json(raw: RawFile) -> Self {
+        Self::text(raw, to_json, |text| serde_json::from_str(text).ok())
+    }
+}
+
+impl<T> StateFile<T> {
+    pub(super) fn text(raw: RawFile, encode: Encode<T>, decode: Decode<T>) -> Self {
+        Self { raw, journal: None, encode, decode, hint: None }
+    }
+
+    /// Write a file with a journal only through [`super::Persisted`].
+    pub(super) fn with_journal(self, journal: RawFile) -> Self {
+        Self { journal: Some(journal), ..self }
+    }
+
+    pub(super) fn with_hint(self, hint: &'static str) -> Self {
+        Self { hint: Some(hint), ..self }
+    }
+
+    /// Returns the file's path.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        &self.raw.path
+    }
+
+    /// Returns the latest value, or `None` if there is none.
+    ///
+    /// # Errors
+    /// The file is unreadable or malformed.
+    pub fn try_read(&self) -> Result<Option<T>, StoreError> {
+        let Some(content) = self.read_journal().map_or_else(|| self.raw.read(), Ok)? else { return Ok(None) };
+        let text = std::str::from_utf8(&content).ok().map(str::trim).filter(|text| !text.is_empty());
+        let malformed = || StoreError::Malformed { path: self.raw.path.clone(), hint: self.hint };
+        text.and_then(self.decode).map(Some).ok_or_else(malformed)
+    }
+
+    /// Like [`Self::try_read`], but logs an error and returns `None`. Only for state that is safe to lose.
+    #[must_use]
+    pub fn read(&self) -> Option<T> {
+        self.try_read().unwrap_or_else(|error| {
+            warn!(event = "note_unreadable", %error, "ignoring an unreadable state file");
+            None
+        })
+    }
+
+    /// Returns the pending update, if any. `Some(None)` is a removal.
+    pub(super) fn read_journal(&self) -> Option<Option<Vec<u8>>> {
+        let content = self.journal.as_ref()?.read().ok()??;
+        Some((!content.is_empty()).then_some(content))
+    }
+
+    /// Replaces the file atomically.
+    pub fn write(&self, value: &T) -> Result<(), StoreError> {
+        self.raw.write((self.encode)(value).as_bytes())
+    }
+
+    /// Removes the file and returns whether it existed.
+    pub fn remove(&self) -> Result<bool, StoreError> {
+        self.raw.remove()
+    }
+
+    /// Returns the file and its journal.
+    pub(super) fn into_raw(self) -> Vec<RawFile> {
+        [self.raw].into_iter().chain(self.journal).collect()
+    }
+}
+
+/// Runs `work` on a blocking thread and waits up to `limit` for it.
+///
+/// # Errors
+/// The error of `work`, or [`StoreError::TimedOut`].
+pub async fn with_timeout<T: Send + 'static>(
+    limit: Duration,
+    work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, StoreError> {
+    match tokio::time::timeout(limit, tokio::task::spawn_blocking(work)).await {
+        Ok(Ok(result)) => result,
+        // After a panic or a runtime shutdown, the outcome is unknown too.
+        _ => Err(StoreError::TimedOut(limit)),
+    }
+}

@@ -1,0 +1,157 @@
+//! Declares every state file. Other versions read these files during a rolling upgrade, so names and formats must not
+//! change. Add a new file of the agent to [`remove_all`] too.
+
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::error::StoreError;
+use super::file::Durability::{self, Synced, Unsynced};
+use super::file::{Decode, Encode, RawFile, StateFile, to_json};
+use super::formats::{FenceState, InBoot, Killed, Member, decode_epoch, decode_term, encode_epoch};
+use crate::config::Config;
+use crate::core::holdings::Holdings;
+use crate::core::left_out::LeftOut;
+use crate::core::memory::OpenedEpoch;
+use crate::core::rejoin::{Copy, Wish};
+use crate::core::rewind::{LastSeen, StartedOn};
+use crate::core::unit::OwnEnd;
+
+/// The file that [`super::StateDir`] locks. It contains the holder's pid.
+pub(super) const LOCK: &str = "lock";
+
+const CLONE_HINT: &str = "run 'mysql-ha-agent rejoin --clone' on this host";
+
+/// A text file in `state_dir` with a journal in `run_dir`.
+fn journaled<T>(
+    config: &Config,
+    name: &str,
+    durability: Durability,
+    encode: Encode<T>,
+    decode: Decode<T>,
+) -> StateFile<T> {
+    let journal = RawFile::in_run_dir(config, &format!("{name}.pending"), Unsynced);
+    StateFile::text(RawFile::in_state_dir(&config.state_dir, name, durability), encode, decode).with_journal(journal)
+}
+
+/// Tells a restarted agent that it, not an operator, made the server read-only.
+pub fn fenced(config: &Config) -> StateFile<FenceState> {
+    journaled(config, "fenced", Unsynced, FenceState::encode, FenceState::decode)
+}
+
+/// The mysqld incarnation on which writes were enabled. Lets a restarted agent detect a mysqld restart.
+pub fn opened(config: &Config) -> StateFile<String> {
+    journaled(config, "opened", Unsynced, String::clone, |text| Some(text.to_owned()))
+}
+
+/// The start of `failover.cooldown`.
+pub fn epoch(config: &Config) -> StateFile<InBoot<OpenedEpoch>> {
+    journaled(config, "epoch", Unsynced, encode_epoch, decode_epoch)
+}
+
+/// The mysqld incarnation that a fence or clone terminated ([`crate::core::unit`]).
+pub fn ended(config: &Config) -> StateFile<OwnEnd> {
+    journaled(config, "ended", Unsynced, OwnEnd::text, OwnEnd::of)
+}
+
+/// The epoch for which `post_promote` has run but `post_demote` has not.
+pub fn term(config: &Config) -> StateFile<InBoot<u64>> {
+    journaled(config, "term", Unsynced, |term| format!("{} {}", term.boot_id, term.value), decode_term)
+}
+
+/// The replicas for which the ack count is raised, one per line ([`crate::core::unmanaged`]).
+pub fn unmanaged_replicas(config: &Config) -> StateFile<String> {
+    journaled(config, "unmanaged_replicas", Unsynced, String::clone, |text| Some(text.to_owned()))
+}
+
+/// The GTID high-water mark ([`crate::core::holdings`]).
+pub fn holdings(config: &Config) -> StateFile<Holdings> {
+    journaled(config, "holdings", Synced, |mark| mark.text().unwrap_or_default(), |text| Some(Holdings::of(text)))
+}
+
+/// Records that replication filters skipped received changes ([`crate::core::left_out`]).
+pub fn left_out(config: &Config) -> StateFile<LeftOut> {
+    journaled(config, "left_out", Synced, LeftOut::text, LeftOut::of)
+}
+
+/// Tells the guard and a restarted agent that the server is managed, even if ZooKeeper is unavailable.
+pub fn member(state_dir: &Path) -> StateFile<Member> {
+    StateFile::json(RawFile::in_state_dir(state_dir, "member.json", Synced))
+        .with_hint("remove the file to have this server adopted again")
+}
+
+/// While this file exists, the agent does not enable writes. `fence` creates it before touching the server.
+pub fn manual_fence(state_dir: &Path) -> StateFile<()> {
+    let raw = RawFile::in_state_dir(state_dir, "fenced_by_hand", Synced).creating_directory();
+    StateFile::text(
+        raw,
+        |()| "set by 'mysql-ha-agent fence', removed by 'mysql-ha-agent unfence'\n".into(),
+        |_| Some(()),
+    )
+}
+
+/// The pending request of the `rejoin` subcommand. The agent removes it when it is finished.
+pub fn rejoin_request(state_dir: &Path) -> StateFile<Wish> {
+    StateFile::json(RawFile::in_state_dir(state_dir, "rejoin.json", Synced)).with_hint(CLONE_HINT)
+}
+
+/// A clone that has started but not finished.
+pub fn clone_state(state_dir: &Path) -> StateFile<Copy> {
+    StateFile::json(RawFile::in_state_dir(state_dir, "copy.json", Synced)).with_hint(CLONE_HINT)
+}
+
+/// What `prestart` needs to know about a server that is down.
+pub fn last_seen(state_dir: &Path) -> StateFile<LastSeen> {
+    StateFile::json(RawFile::in_state_dir(state_dir, "server.json", Synced))
+}
+
+/// The newest binlog when `prestart` last let mysqld start. mysqld may have committed the transactions in it.
+pub fn started_on(state_dir: &Path) -> StateFile<StartedOn> {
+    let raw = RawFile::in_state_dir(state_dir, "started_on", Synced).creating_directory();
+    // Earlier versions stored only the path.
+    let decode = |text: &str| serde_json::from_str(text).ok().or(Some(StartedOn { path: text.to_owned(), id: None }));
+    StateFile::text(raw, to_json, decode)
+}
+
+/// The channel options while the server has no channel. `T` is private to [`crate::mysql`], which uses this module.
+pub fn channel_options<T: Serialize + DeserializeOwned>(state_dir: &Path) -> StateFile<T> {
+    StateFile::json(RawFile::in_state_dir(state_dir, "channel.json", Synced))
+}
+
+/// The router's topology cache. `T` is the client library's `LastTopology`, which the store must not depend on.
+pub fn topology_cache<T: Serialize + DeserializeOwned>(state_dir: &Path) -> StateFile<T> {
+    StateFile::json(RawFile::in_state_dir(state_dir, "topology.json", Synced))
+}
+
+/// See [`super::ExitRecord`].
+pub(super) fn killed(config: &Config) -> StateFile<Killed> {
+    StateFile::json(RawFile::in_run_dir(config, "killed", Synced))
+}
+
+/// Removes the agent's state files and its lease file, and returns the failures. The caller must hold the lock.
+#[must_use]
+pub fn remove_all(config: &Config) -> Vec<StoreError> {
+    let state_dir = &config.state_dir;
+    let files = [
+        fenced(config).into_raw(),
+        opened(config).into_raw(),
+        epoch(config).into_raw(),
+        ended(config).into_raw(),
+        term(config).into_raw(),
+        unmanaged_replicas(config).into_raw(),
+        holdings(config).into_raw(),
+        left_out(config).into_raw(),
+        member(state_dir).into_raw(),
+        manual_fence(state_dir).into_raw(),
+        // A leftover rejoin request or clone state would make a future agent discard the data.
+        rejoin_request(state_dir).into_raw(),
+        clone_state(state_dir).into_raw(),
+        last_seen(state_dir).into_raw(),
+        started_on(state_dir).into_raw(),
+        channel_options::<()>(state_dir).into_raw(),
+        vec![RawFile::in_run_dir(config, "lease", Unsynced), RawFile::in_state_dir(state_dir, LOCK, Unsynced)],
+    ];
+    let files = files.into_iter().flatten().flat_map(|file| [file.draft(), file]);
+    files.filter_map(|file| file.remove().err()).collect()
+}

@@ -1,0 +1,123 @@
+//! Ownership of `state_dir`: one process at a time, and one cluster.
+//!
+//! Holding the lock proves that the previous agent in this directory is dead. The holder may therefore take over that
+//! agent's ZooKeeper nodes (`docs/protocol.md#agent-restart`).
+
+use std::fs::{self, File};
+use std::io::{self, Seek, Write};
+use std::path::Path;
+
+use rustix::fs::{FlockOperation, flock};
+use tracing::warn;
+
+use super::error::StoreError;
+use super::files::{LOCK, member};
+use crate::host::private;
+
+/// The directory, locked by this process.
+#[derive(Debug)]
+pub struct StateDir {
+    /// The kernel releases the lock however the process exits.
+    _lock: File,
+}
+
+impl StateDir {
+    /// Locks the directory, creating it if necessary.
+    ///
+    /// # Errors
+    /// [`StoreError::InUse`] if another process holds the lock, otherwise [`StoreError::Io`].
+    pub fn take(path: &Path) -> Result<Self, StoreError> {
+        let file = path.join(LOCK);
+        private::create_folder(path).map_err(|error| StoreError::io("create", path, error))?;
+        let mut lock = open_lock(&file).map_err(|error| StoreError::io("open", &file, error))?;
+        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
+            Ok(()) => {}
+            Err(rustix::io::Errno::WOULDBLOCK) => {
+                return Err(StoreError::InUse { path: path.to_owned(), pid: lock_holder(path) });
+            }
+            Err(error) => return Err(StoreError::io("lock", &file, error.into())),
+        }
+        // The pid is only informational. A full disk must not prevent startup.
+        let _ = lock.set_len(0).and_then(|()| lock.rewind()).and_then(|()| write!(lock, "{}", std::process::id()));
+        Ok(Self { _lock: lock })
+    }
+}
+
+/// Falls back to read-only access, because ext4 remounts itself read-only after an error. Otherwise the primary's agent
+/// could not restart, which would cause a failover.
+fn open_lock(file: &Path) -> io::Result<File> {
+    match private::open(file) {
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+            // Keep the first error. "Not found" would hide a cause such as `ProtectSystem=strict`.
+            let lock = File::open(file).map_err(|_| error)?;
+            warn!(
+                event = "state_dir_read_only",
+                lock = %file.display(),
+                "state_dir is read-only, so state cannot be persisted; \
+                 hint: check the disk and the unit's ReadWritePaths="
+            );
+            Ok(lock)
+        }
+        opened => opened,
+    }
+}
+
+/// Checks for disk failures by opening the lock file without locking it. Ignores a missing file and denied access.
+///
+/// # Errors
+/// An I/O error for which [`StoreError::may_pass`] is true.
+pub fn lock_opens(state_dir: &Path) -> Result<(), StoreError> {
+    let file = state_dir.join(LOCK);
+    match File::open(&file).map_err(|error| StoreError::io("open", &file, error)) {
+        Err(error) if error.may_pass() => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the pid that last locked the directory. That process may have exited.
+#[must_use]
+pub fn lock_holder(state_dir: &Path) -> Option<u32> {
+    fs::read_to_string(state_dir.join(LOCK)).ok()?.trim().parse().ok()
+}
+
+/// Returns an error message if the server belongs to a cluster other than `cluster`. Without this check, a typo in the
+/// name would get the server adopted as a separate cluster, next to the real primary.
+#[must_use]
+pub fn belongs_elsewhere(state_dir: &Path, cluster: &str) -> Option<String> {
+    let member = member(state_dir).try_read().ok()??;
+    (member.adopted && member.cluster != cluster).then(|| {
+        format!(
+            "this server belongs to cluster '{}' ({}/member.json), but `cluster` is '{cluster}'; \
+             hint: correct `cluster`, or give a second server its own `state_dir`; to move this server, run \
+             'mysql-ha-agent leave' with the old name, or remove member.json if the old cluster is gone",
+            member.cluster,
+            state_dir.display()
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_at_a_time_and_the_other_is_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("state");
+        let first = StateDir::take(&path).unwrap();
+        let error = StateDir::take(&path).unwrap_err();
+        assert!(matches!(error, StoreError::InUse { pid: Some(pid), .. } if pid == std::process::id()), "{error}");
+        drop(first);
+        StateDir::take(&path).unwrap();
+    }
+
+    #[test]
+    fn a_directory_that_cannot_be_made_says_what_to_do() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("file");
+        fs::write(&file, "").unwrap();
+        let error = StateDir::take(&file.join("state")).unwrap_err();
+        assert!(!error.may_pass(), "no restart cures it: {error}");
+        assert!(error.to_string().contains("state_dir must be a directory"), "{error}");
+    }
+}

@@ -1,0 +1,29 @@
+//! The state files. See `docs/state-files.md`.
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | `files` | declares each file: name, type, format and durability |
+//! | `formats` | the stored types that `core` does not define |
+//! | `file` | [`StateFile`]: blocking reads, atomic writes and removals |
+//! | `persisted` | [`Persisted`]: a background writer, for tasks that must not wait for a disk |
+//! | `lock` | [`StateDir`]: one process per directory |
+//! | `exit_record` | [`ExitRecord`]: when mysqld went down |
+//!
+//! The lease, guard and stop files are overwritten in place instead, so that they work on a full disk and keep their
+//! locks. See [`crate::host::lease_file`] and [`crate::host::presence`].
+
+mod error;
+mod exit_record;
+mod file;
+mod files;
+mod formats;
+mod lock;
+mod persisted;
+
+pub use error::StoreError;
+pub use exit_record::ExitRecord;
+pub use file::{StateFile, with_timeout};
+pub use files::*;
+pub use formats::{FenceState, InBoot, Member};
+pub use lock::{StateDir, belongs_elsewhere, lock_holder, lock_opens};
+pub use persisted::Persisted;

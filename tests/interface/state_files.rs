@@ -1,0 +1,119 @@
+//! The state files, whose names and formats other versions rely on during a rolling upgrade.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+use std::time::Duration;
+
+use mysql_ha_agent::agent::persistence::{keep_opened_epoch, opened_epoch};
+use mysql_ha_agent::config::{self, Config};
+use mysql_ha_agent::core::memory::OpenedEpoch;
+use mysql_ha_agent::core::rejoin::{Copy, Wish};
+use mysql_ha_agent::core::rewind::{FileId, StartedOn};
+use mysql_ha_agent::core::time::Moment;
+use mysql_ha_agent::host::lease_file::LeaseFile;
+use mysql_ha_agent::store::*;
+
+fn configuration(directory: &Path) -> Config {
+    let text = "cluster: c\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: lossless}\n\
+        mysql: {socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {user: r, password: s}}\n";
+    let mut config = config::parse(text, "agent.yaml", &|_| None).unwrap();
+    (config.state_dir, config.run_dir) = (directory.to_owned(), directory.to_owned());
+    config
+}
+
+const UUID: &str = "11111111-1111-1111-1111-111111111111";
+
+/// Checks that `file` is called `name`, and that it reads `content` and writes it back unchanged.
+fn round_trip<T>(file: StateFile<T>, name: &str, content: &str) -> T {
+    assert_eq!(file.try_read().unwrap().map(drop), None);
+    let path = file.path().with_file_name(name);
+    fs::write(&path, content).unwrap();
+    let value = file.try_read().unwrap().expect(name);
+    assert!(file.remove().unwrap());
+    file.write(&value).unwrap();
+    assert_eq!(fs::read_to_string(path).unwrap(), content);
+    value
+}
+
+#[test]
+fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let (config, dir) = (&configuration(directory.path()), directory.path());
+    assert_eq!(round_trip(fenced(config), "fenced", "begun"), FenceState::Begun);
+    fenced(config).remove().unwrap();
+    round_trip(fenced(config), "fenced", "lease_lost");
+    round_trip(opened(config), "opened", "boot/7/9");
+    round_trip(epoch(config), "epoch", "7 asked-for boot 5 db 1");
+    round_trip(ended(config), "ended", "copy boot/7/9");
+    round_trip(term(config), "term", "boot 7");
+    round_trip(unmanaged_replicas(config), "unmanaged_replicas", "a\nb");
+    round_trip(holdings(config), "holdings", &format!("2 {UUID} {UUID}:1-9"));
+    round_trip(left_out(config), "left_out", &format!("{UUID} Replicate_Do_DB: app"));
+    round_trip(member(dir), "member.json", r#"{"cluster":"c","server_uuid":"u","adopted":true}"#);
+    let marker = "set by 'mysql-ha-agent fence', removed by 'mysql-ha-agent unfence'\n";
+    round_trip(manual_fence(dir), "fenced_by_hand", marker);
+    let request = Wish { operation: "op".into(), clone: true, data_complete: false, from: None, epoch: None };
+    round_trip(rejoin_request(dir), "rejoin.json", &serde_json::to_string(&request).unwrap());
+    round_trip(clone_state(dir), "copy.json", &serde_json::to_string(&Copy::unknown()).unwrap());
+    let start = round_trip(started_on(dir), "started_on", r#"{"path":"/b.7","id":{"inode":1,"born":2}}"#);
+    assert_eq!(start.id, Some(FileId { inode: 1, born: 2 }));
+    round_trip(channel_options::<serde_json::Value>(dir), "channel.json", r#"{"name":""}"#);
+    for name in ["server.json", "server.new", "c-db1.opened.pending"] {
+        fs::write(dir.join(name), "{").unwrap();
+    }
+    assert!(last_seen(dir).try_read().unwrap_err().to_string().contains("server.json"));
+    assert_eq!(opened(config).read().as_deref(), Some("{"), "the journal takes precedence");
+    assert_eq!(topology_cache::<()>(dir).path(), dir.join("topology.json"));
+
+    fs::write(LeaseFile::path_in(dir, "c", "db1"), "").unwrap();
+    let _lock = StateDir::take(dir).unwrap();
+    assert!(remove_all(config).is_empty());
+    assert_eq!(fs::read_dir(dir).unwrap().count(), 0);
+}
+
+#[test]
+fn started_on_accepts_the_format_of_earlier_versions() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = started_on(directory.path());
+    fs::write(file.path(), "/data/binlog.000007\n").unwrap();
+    assert_eq!(file.read(), Some(StartedOn { path: "/data/binlog.000007".into(), id: None }));
+}
+
+#[test]
+fn a_file_is_private_and_links_are_not_followed() {
+    let directory = tempfile::tempdir().unwrap();
+    let (foreign, file) = (directory.path().join("foreign"), clone_state(directory.path()));
+    fs::write(&foreign, "not ours").unwrap();
+    symlink(&foreign, file.path()).unwrap();
+    symlink(&foreign, directory.path().join("copy.new")).unwrap();
+    file.write(&Copy::unknown()).unwrap();
+    let metadata = fs::symlink_metadata(file.path()).unwrap();
+    assert!(metadata.is_file() && metadata.permissions().mode() & 0o007 == 0, "{metadata:?}");
+    assert_eq!(fs::read_to_string(&foreign).unwrap(), "not ours");
+}
+
+#[test]
+fn a_malformed_file_is_named_and_can_be_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = member(directory.path());
+    fs::write(file.path(), "{").unwrap();
+    let error = file.try_read().unwrap_err().to_string();
+    assert!(error.contains("member.json") && error.contains("hint: remove the file"), "{error}");
+    let marker = Member { cluster: "c".into(), server_uuid: UUID.into(), adopted: true };
+    file.write(&marker).unwrap();
+    assert_eq!(file.read(), Some(marker));
+}
+
+#[tokio::test]
+async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = epoch(&configuration(directory.path()));
+    assert_eq!(opened_epoch(&file, "boot", Moment(9)), None);
+    let opened = OpenedEpoch { epoch: 7, primary: "db 1".into(), at: Moment(5), failover: true };
+    let writer = Persisted::start(file.clone());
+    keep_opened_epoch(&writer, "boot", &opened);
+    assert!(writer.recoverable_within(Duration::from_secs(60)).await);
+    assert_eq!(opened_epoch(&file, "boot", Moment(9)), Some(opened.clone()));
+    assert_eq!(opened_epoch(&file, "later", Moment(9)), Some(OpenedEpoch { at: Moment(9), ..opened }));
+}
