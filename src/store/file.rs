@@ -79,7 +79,7 @@ impl RawFile {
     /// Returns whether the file existed.
     pub(super) fn remove(&self) -> Result<bool, StoreError> {
         let removed = match fs::remove_file(&self.path) {
-            Ok(()) => Ok(true),
+            Ok(()) => self.sync_directory().map(|()| true),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             // On a read-only file system, unlinking fails even if the file does not exist.
             Err(_) if matches!(self.path.try_exists(), Ok(false)) => Ok(false),

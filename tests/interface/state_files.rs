@@ -13,6 +13,7 @@ use mysql_ha_agent::core::rewind::{FileId, StartedOn};
 use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::host::lease_file::LeaseFile;
 use mysql_ha_agent::store::*;
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
 fn configuration(directory: &Path) -> Config {
     let text = "cluster: c\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: lossless}\n\
@@ -116,4 +117,21 @@ async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
     assert!(writer.recoverable_within(Duration::from_secs(60)).await);
     assert_eq!(opened_epoch(&file, "boot", Moment(9)), Some(opened.clone()));
     assert_eq!(opened_epoch(&file, "later", Moment(9)), Some(OpenedEpoch { at: Moment(9), ..opened }));
+}
+
+/// Otherwise a power failure can bring back a withdrawn `rejoin --clone` request. inotify cannot report an fsync, but a
+/// removal has no other reason to open the directory.
+#[test]
+fn removing_a_durable_file_syncs_its_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let (durable, volatile) = (rejoin_request(directory.path()), opened(&configuration(directory.path())));
+    for path in [durable.path(), volatile.path()] {
+        fs::write(path, "content").unwrap();
+    }
+    let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
+    inotify::add_watch(&events, directory.path(), WatchFlags::OPEN).unwrap();
+    let synced = || rustix::io::read(&events, &mut [0u8; 1024][..]).is_ok();
+    assert!(volatile.remove().unwrap() && !synced());
+    assert!(durable.remove().unwrap() && synced());
+    assert!(!durable.remove().unwrap() && !synced());
 }
