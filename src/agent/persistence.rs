@@ -8,6 +8,8 @@ use tracing::{info, warn};
 
 use super::shared::{ServerCell, ServerWriters};
 use crate::config::Config;
+use crate::core::holdings::Holdings;
+use crate::core::left_out::LeftOut;
 use crate::core::memory::OpenedEpoch;
 use crate::core::records::Mode;
 use crate::core::rejoin::Copy;
@@ -19,8 +21,11 @@ use crate::store::{self, InBoot, Member, Persisted, StateFile};
 #[must_use]
 pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     let fence = store::fenced(config).read();
-    let holdings = store::holdings(config).read().unwrap_or_default();
-    let left_out = store::left_out(config).read();
+    // The time serves as a loss count that `topology` cannot contain yet.
+    let unknown_holdings = Holdings::unknown(jiff::Timestamp::now().as_millisecond().unsigned_abs());
+    let holdings = read_or(store::holdings(config), unknown_holdings, "not counting its vote until it has caught up");
+    let left_out = read_or(store::left_out(config), LeftOut::unknown(), "treating its data as filtered");
+    let copy = read_or(store::clone_state(&config.state_dir), Copy::unknown(), "treating its data as incomplete");
     let own_end = store::ended(config).read().filter(|end| end.is_from(boot_id));
     let marker = store::manual_fence(&config.state_dir);
     let fenced_by_hand = marker.path().try_exists().unwrap_or_else(|error| {
@@ -30,16 +35,9 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
         );
         false
     });
-    let copy = store::clone_state(&config.state_dir).try_read().unwrap_or_else(|error| {
-        warn!(
-            event = "note_unreadable", %error,
-            "cannot read the clone state file; treating this server's data as incomplete"
-        );
-        Some(Copy::unknown())
-    });
     // `observe` mode must persist nothing that a later run in another mode would rely on.
     let writers = (config.failover.mode != Mode::Observe).then(|| ServerWriters::start(config));
-    let cell = ServerCell::new(fence, holdings, writers);
+    let cell = ServerCell::new(fence, holdings.unwrap_or_default(), writers);
     cell.change(|server| {
         server.left_out = left_out;
         server.own_end = own_end;
@@ -47,6 +45,14 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
         server.copy = copy;
     });
     cell
+}
+
+/// Reads a file that can speak against the server's data. Assumes `worst_case` if it is unreadable.
+fn read_or<T>(file: StateFile<T>, worst_case: T, effect: &str) -> Option<T> {
+    file.try_read().unwrap_or_else(|error| {
+        warn!(event = "note_unreadable", %error, "cannot read a state file of this server; {effect}");
+        Some(worst_case)
+    })
 }
 
 /// Polling interval for the manual fence marker. `fence` makes the server read-only itself. Within this time the agent

@@ -117,8 +117,9 @@ impl ServerCell {
 
     /// Persists the GTID high-water mark.
     pub fn persist_holdings(&self) {
-        if let Some(writers) = &self.writers {
-            let holdings = self.look(|server| server.holdings.clone());
+        let holdings = self.look(|server| server.holdings.clone());
+        // Without a reading, keep an unreadable file: the next process must distrust the data too.
+        if let Some(writers) = self.writers.as_ref().filter(|_| holdings.is_known()) {
             writers.holdings.set(Some(holdings));
         }
     }

@@ -51,19 +51,30 @@ impl Holdings {
         self.losses
     }
 
-    /// Serializes the state, or returns `None` if there is none yet.
+    /// Returns whether there is a mark to persist.
     #[must_use]
-    pub fn text(&self) -> Option<String> {
-        (!self.uuid.is_empty()).then(|| format!("{} {} {}", self.losses, self.uuid, self.most))
+    pub fn is_known(&self) -> bool {
+        !self.uuid.is_empty()
     }
 
-    /// Parses the state file. A malformed one, as left by a full disk, counts as empty.
+    /// Serializes the mark for the state file.
     #[must_use]
-    pub fn of(text: &str) -> Self {
-        let mut words = text.splitn(3, ' ');
-        let known = || Some((words.next()?.parse().ok()?, words.next()?.to_owned(), words.next()?.parse().ok()?));
-        let Some((losses, uuid, most)) = { known }() else { return Self::default() };
-        Self { uuid, most, taken: None, losses }
+    pub fn text(&self) -> String {
+        format!("{} {} {}", self.losses, self.uuid, self.most)
+    }
+
+    /// Parses the state file. Returns `None` if it is malformed. The GTID set may be empty.
+    #[must_use]
+    pub fn of(text: &str) -> Option<Self> {
+        let (losses, rest) = text.split_once(' ')?;
+        let (uuid, most) = rest.split_once(' ').unwrap_or((rest, ""));
+        Some(Self { uuid: uuid.to_owned(), most: most.parse().ok()?, taken: None, losses: losses.parse().ok()? })
+    }
+
+    /// Replaces an unreadable mark, which may hide a loss. `losses` must differ from every earlier count.
+    #[must_use]
+    pub fn unknown(losses: u64) -> Self {
+        Self { losses, ..Self::default() }
     }
 }
 
@@ -103,14 +114,14 @@ mod tests {
     fn the_next_process_knows_what_was_held() {
         let mut before = Holdings::default();
         life(&mut before, &[9, 0, 7]);
-        let mut after = Holdings::of(&before.text().unwrap());
+        let mut after = Holdings::of(&before.text()).unwrap();
         assert_eq!(life(&mut after, &[8]), "boot+1");
-        let mut after = Holdings::of(&before.text().unwrap());
+        let mut after = Holdings::of(&before.text()).unwrap();
         assert_eq!(life(&mut after, &[6]), "boot+2");
         for text in ["", "1", "x y z", "1 uuid no-set"] {
-            assert_eq!(Holdings::of(text), Holdings::default(), "{text}");
+            assert_eq!(Holdings::of(text), None, "{text}");
         }
-        assert_eq!(Holdings::default().text(), None);
+        assert!(!Holdings::default().is_known());
     }
 
     #[test]

@@ -21,12 +21,13 @@
 //! A filter is missed if it exists only between two readings, or only while no agent runs.
 
 use super::case::Case;
+use super::gtid::is_uuid;
 use super::view::ServerFacts;
 
 /// Marks a server whose replication filters may have dropped data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeftOut {
-    /// The `server_uuid` of the affected data.
+    /// The `server_uuid` of the affected data. Empty until the first reading, if the state file was unreadable.
     pub uuid: String,
     /// Every set of filters that it has applied with, separated by ` | `.
     pub filters: String,
@@ -38,7 +39,8 @@ impl LeftOut {
     pub fn after(known: Option<Self>, facts: &ServerFacts) -> Option<Self> {
         // A filter drops nothing while the applier is stopped.
         let applies = facts.channel.as_ref().filter(|channel| channel.sql_running && !channel.filters.is_empty());
-        let known = known.filter(|known| known.uuid == facts.server_uuid);
+        let known = known.filter(|known| known.uuid.is_empty() || known.uuid == facts.server_uuid);
+        let known = known.map(|known| Self { uuid: facts.server_uuid.clone(), ..known });
         let Some(current) = applies.map(|channel| channel.filters.join(", ")) else { return known };
         // Keep earlier filters: changing to the cluster's shared filters does not restore what they dropped.
         let filters = match known {
@@ -66,7 +68,13 @@ impl LeftOut {
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
         let (uuid, filters) = text.split_once(' ').unwrap_or((text, "unknown"));
-        (!uuid.is_empty()).then(|| Self { uuid: uuid.to_owned(), filters: filters.to_owned() })
+        is_uuid(uuid).then(|| Self { uuid: uuid.to_owned(), filters: filters.to_owned() })
+    }
+
+    /// Replaces an unreadable mark. The file exists only for a marked server.
+    #[must_use]
+    pub fn unknown() -> Self {
+        Self { uuid: String::new(), filters: "unknown".to_owned() }
     }
 }
 

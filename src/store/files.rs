@@ -67,7 +67,7 @@ pub fn unmanaged_replicas(config: &Config) -> StateFile<String> {
 
 /// The GTID high-water mark ([`crate::core::holdings`]).
 pub fn holdings(config: &Config) -> StateFile<Holdings> {
-    journaled(config, "holdings", Synced, |mark| mark.text().unwrap_or_default(), |text| Some(Holdings::of(text)))
+    journaled(config, "holdings", Synced, Holdings::text, Holdings::of)
 }
 
 /// Records that replication filters skipped received changes ([`crate::core::left_out`]).

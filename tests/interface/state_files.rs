@@ -5,12 +5,13 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
-use mysql_ha_agent::agent::persistence::{keep_opened_epoch, opened_epoch};
+use mysql_ha_agent::agent::persistence::{keep_opened_epoch, opened_epoch, restore_server};
 use mysql_ha_agent::config::{self, Config};
 use mysql_ha_agent::core::memory::OpenedEpoch;
 use mysql_ha_agent::core::rejoin::{Copy, Wish};
 use mysql_ha_agent::core::rewind::{FileId, StartedOn};
 use mysql_ha_agent::core::time::Moment;
+use mysql_ha_agent::core::view::{Server, ServerFacts};
 use mysql_ha_agent::host::lease_file::LeaseFile;
 use mysql_ha_agent::store::*;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
@@ -134,4 +135,55 @@ fn removing_a_durable_file_syncs_its_directory() {
     assert!(volatile.remove().unwrap() && !synced());
     assert!(durable.remove().unwrap() && synced());
     assert!(!durable.remove().unwrap() && !synced());
+}
+
+/// Returns the state of a restarted agent after its first reading of an empty server.
+fn after_restart(config: &Config) -> Server {
+    let mut server = restore_server(config, "boot").get();
+    let facts = ServerFacts { server_uuid: UUID.into(), incarnation: "boot/7/9".into(), ..ServerFacts::default() };
+    server.take_reading(facts, Moment(1), None, Moment(1));
+    server
+}
+
+fn incarnation_after_restart(config: &Config) -> String {
+    after_restart(config).facts.unwrap().0.life()
+}
+
+/// An interrupted clone leaves the server empty. Its vote must not count under the incarnation from before the clone.
+#[tokio::test]
+async fn the_loss_count_of_an_empty_server_survives_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = configuration(directory.path());
+    assert_eq!(incarnation_after_restart(&config), "boot");
+    fs::write(holdings(&config).path(), format!("1 {UUID} {UUID}:1-9")).unwrap();
+    holdings(&config).write(&after_restart(&config).holdings).unwrap();
+    assert_eq!(incarnation_after_restart(&config), "boot+2");
+}
+
+#[tokio::test]
+async fn a_malformed_high_water_mark_starts_an_incarnation_that_topology_cannot_contain() {
+    for content in [&b""[..], b"\xff", b"\0\0\0", b"1", b"1 uuid no-set"] {
+        let directory = tempfile::tempdir().unwrap();
+        let config = configuration(directory.path());
+        fs::write(holdings(&config).path(), content).unwrap();
+        // An agent that stops before its first reading must leave the evidence in place.
+        restore_server(&config, "boot").settle().await;
+        let incarnation = incarnation_after_restart(&config);
+        let losses = incarnation.strip_prefix("boot+").map(|losses| losses.parse::<u64>().unwrap());
+        assert!(losses > Some(1_000_000), "{content:?}: {incarnation}");
+    }
+}
+
+#[tokio::test]
+async fn a_malformed_filter_mark_still_marks_the_server() {
+    for content in [&b""[..], b"\xff", b"\0\0\0", &UUID.as_bytes()[..20], UUID.as_bytes()] {
+        let directory = tempfile::tempdir().unwrap();
+        let config = configuration(directory.path());
+        fs::write(left_out(&config).path(), content).unwrap();
+        restore_server(&config, "boot").settle().await;
+        let mark = after_restart(&config).left_out.map(|mark| mark.text());
+        assert_eq!(mark, Some(format!("{UUID} unknown")), "{content:?}");
+    }
+    let directory = tempfile::tempdir().unwrap();
+    assert_eq!(after_restart(&configuration(directory.path())).left_out, None);
 }
