@@ -25,6 +25,8 @@ use crate::zookeeper::writer::Writer;
 
 /// Interval between checks for a running guard.
 const GUARD: std::time::Duration = std::time::Duration::from_secs(1);
+/// The delay before a failed write of the lease file is retried.
+const LEASE_FILE_RETRY: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// The renewal task.
 #[derive(Debug)]
@@ -216,6 +218,8 @@ pub async fn mirror(
     loop {
         tokio::select! {
             changed = held.changed() => if changed.is_err() { return },
+            // Retry a failed write. After a release, no renewal would.
+            () = sleep(LEASE_FILE_RETRY), if complained => {}
             // An acknowledged heartbeat moves the deadline only while the lease is not being renewed.
             Ok(()) = acknowledged.changed() => {
                 let lease = held.borrow().clone();

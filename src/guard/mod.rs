@@ -42,6 +42,8 @@
 //!    rebooted server is read-only because `super_read_only` is persisted.
 //! 9. **The file is torn, empty, deleted, truncated, replaced or unreadable.** The last lease read stays valid until it
 //!    expires. The guard reopens the path for each read, and the agent recreates a missing file at its next renewal.
+//!    Until that succeeds, both keep using the deleted file, so the guard still sees a lease that shrinks. If the agent
+//!    can write no file at all, the guard keeps the later deadline, and only the agent fences in time.
 //!    Case 8 applies if the guard *starts* without the file, or the agent could never write it (`/run` full at
 //!    startup).
 //! 10. **The lease was released or taken by another server.** The file says "no lease". The server should already be

@@ -10,7 +10,7 @@ use crate::core::guard::{Lease, Marker};
 use crate::core::time::Moment;
 use crate::host::beside::Beside;
 use crate::host::clock;
-use crate::host::lease_file::{self, LeaseFile};
+use crate::host::lease_file::{self, LeaseFile, LeaseReader};
 use crate::store::{self, StoreError};
 
 /// The polling interval for the lease file, and for probing a server that has no lease.
@@ -26,6 +26,7 @@ pub struct Files {
     state_dir: PathBuf,
     cluster: String,
     boot_id: String,
+    reader: LeaseReader,
     lease: Option<Lease>,
     marker: Marker,
     /// The agent's pid: the process that has locked `state_dir`.
@@ -46,6 +47,7 @@ impl Files {
             state_dir: config.state_dir.clone(),
             cluster: config.cluster.clone(),
             boot_id: boot_id.to_owned(),
+            reader: LeaseReader::default(),
             lease: None,
             marker: Marker::Unknown,
             agent: None,
@@ -63,7 +65,7 @@ impl Files {
 
     /// Returns the lease from the file, or the last known lease if the file has none (case 9 in [`crate::guard`]).
     pub fn lease(&mut self) -> Option<Lease> {
-        let trouble = match lease_file::read(&self.lease_path) {
+        let trouble = match self.reader.read(&self.lease_path) {
             Ok(Some(Ok(state))) if state.boot_id == self.boot_id => {
                 self.lease = Some(Lease { until: state.until, instance: state.instance });
                 None
@@ -108,17 +110,17 @@ impl Files {
     /// Whether the file shows a lease with more than `budget` left. Called during a fence.
     #[must_use]
     pub fn holds_again(&self, budget: Duration, now: Moment) -> bool {
-        let state = lease_file::read(&self.lease_path).ok().flatten().and_then(Result::ok);
+        let state = self.reader.clone().read(&self.lease_path).ok().flatten().and_then(Result::ok);
         let until = state.filter(|state| state.boot_id == self.boot_id).and_then(|state| state.until);
         until.is_some_and(|until| now < until - budget)
     }
 
     /// Completes when the lease file shows no more than `budget` of the lease left.
     pub fn fence_due(&self, budget: Duration) -> impl Future<Output = ()> + use<> {
-        let (path, boot_id) = (self.lease_path.clone(), self.boot_id.clone());
+        let (mut reader, path, boot_id) = (self.reader.clone(), self.lease_path.clone(), self.boot_id.clone());
         async move {
             loop {
-                let state = lease_file::read(&path).ok().flatten().and_then(Result::ok);
+                let state = reader.read(&path).ok().flatten().and_then(Result::ok);
                 let left = match state.filter(|state| state.boot_id == boot_id) {
                     Some(state) => state.until.map_or(Duration::ZERO, |until| (until - budget).until(clock::now())),
                     None => LOOK,
@@ -175,6 +177,7 @@ mod tests {
             state_dir: folder.to_owned(),
             cluster: "orders".into(),
             boot_id: BOOT.into(),
+            reader: LeaseReader::default(),
             lease: None,
             marker: Marker::Unknown,
             agent: None,

@@ -18,12 +18,13 @@
 //! by the checksum and retries. It uses `pread`, because a mapping needs `unsafe` and raises SIGBUS on truncation.
 //!
 //! The agent locks the file ([`super::presence`]), which shows the guard that it is running. If the file is deleted or
-//! replaced, the next write recreates it.
+//! replaced, the next write recreates it. Until that succeeds, the agent and the guard keep using the deleted file.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
@@ -139,6 +140,8 @@ pub struct LeaseFile {
     path: PathBuf,
     file: File,
     state: LeaseState,
+    /// The deadline in `file`.
+    stored: Option<Moment>,
 }
 
 impl LeaseFile {
@@ -159,7 +162,8 @@ impl LeaseFile {
             private::create_folder(folder).map_err(named)?;
         }
         let file = create(path).map_err(named)?;
-        let sequence = read_from(&file).ok().and_then(Result::ok).map_or(0, |old| old.sequence);
+        let (sequence, stored) =
+            read_from(&file).ok().and_then(Result::ok).map_or((0, None), |old| (old.sequence, old.until));
         let state = LeaseState {
             sequence,
             until: None,
@@ -167,39 +171,41 @@ impl LeaseFile {
             boot_id: boot_id.to_owned(),
             instance: instance.to_owned(),
         };
-        Ok(Self { path: path.to_owned(), file, state })
+        Ok(Self { path: path.to_owned(), file, state, stored })
     }
 
     /// Writes the deadline by which the server must be read-only. `None` means no lease: it is read-only or dead.
     ///
     /// # Errors
-    /// The write failed. Callers should report that and continue: after a missed renewal the guard only fences early.
+    /// The write failed. Callers should report that, continue and retry.
     pub fn write(&mut self, until: Option<Moment>) -> io::Result<()> {
         self.state.sequence += 1;
         self.state.until = until;
-        self.make_anew_if_gone()?;
-        let written = self.file.write_at(&self.state.encode(), 0);
-        match written {
-            Ok(SIZE) => Ok(()),
-            Ok(short) => Err(io::Error::new(
-                io::ErrorKind::WriteZero,
-                format!("lease file {}: only {short} of {SIZE} bytes written", self.path.display()),
-            )),
-            Err(error) => Err(io::Error::new(error.kind(), format!("lease file {}: {error}", self.path.display()))),
-        }
+        // Write even a deleted file: the guard still has it open, and its space is already allocated.
+        let written = self.file.write_all_at(&self.state.encode(), 0).map(|()| self.stored = until);
+        let result = match written {
+            _ if self.is_gone() => self.recreate(),
+            // A missed renewal only makes the guard fence early. A later deadline must not stay in place.
+            Err(_) if until < self.stored => fs::remove_file(&self.path).and_then(|()| self.recreate()),
+            written => written,
+        };
+        result.map_err(|error| io::Error::new(error.kind(), format!("lease file {}: {error}", self.path.display())))
     }
 
-    /// Reopens the file if an operator or a `/run` cleaner removed or replaced it. Writes would otherwise go unseen.
-    fn make_anew_if_gone(&mut self) -> io::Result<()> {
-        let same = |there: fs::Metadata, ours: fs::Metadata| (there.dev(), there.ino()) == (ours.dev(), ours.ino());
-        if fs::metadata(&self.path).and_then(|there| Ok(same(there, self.file.metadata()?))).unwrap_or(false) {
-            return Ok(());
-        }
+    /// Returns whether an operator or a `/run` cleaner removed or replaced the file.
+    fn is_gone(&self) -> bool {
+        let id = |metadata: io::Result<fs::Metadata>| metadata.ok().map(|found| (found.dev(), found.ino()));
+        id(fs::metadata(&self.path)).is_none_or(|there| Some(there) != id(self.file.metadata()))
+    }
+
+    /// Switches to a new file, but only once it holds the lease.
+    fn recreate(&mut self) -> io::Result<()> {
         if let Some(folder) = self.path.parent() {
             private::create_folder(folder)?;
         }
-        self.file = create(&self.path)
-            .map_err(|error| io::Error::new(error.kind(), format!("lease file {}: {error}", self.path.display())))?;
+        let file = create(&self.path)?;
+        file.write_all_at(&self.state.encode(), 0)?;
+        (self.file, self.stored) = (file, self.state.until);
         Ok(())
     }
 }
@@ -219,12 +225,33 @@ fn create(path: &Path) -> io::Result<File> {
 /// # Errors
 /// The outer error means that the file is unreadable. The inner error means that its content is invalid.
 pub fn read(path: &Path) -> io::Result<Option<Result<LeaseState, Invalid>>> {
-    match File::open(path) {
-        // The agent created the file but never wrote to it.
-        Ok(file) if is_blank(&file)? => Ok(None),
-        Ok(file) => read_from(&file).map(Some),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
+    LeaseReader::default().read(path)
+}
+
+/// Reads the lease file repeatedly, and keeps the last valid one open.
+#[derive(Debug, Clone, Default)]
+pub struct LeaseReader {
+    last: Option<Arc<File>>,
+}
+
+impl LeaseReader {
+    /// Like [`read`]. If `path` has no valid lease, reads the last valid file, which the agent may still be writing.
+    pub fn read(&mut self, path: &Path) -> io::Result<Option<Result<LeaseState, Invalid>>> {
+        let found = match File::open(path) {
+            // The agent created the file but never wrote to it.
+            Ok(file) if is_blank(&file).unwrap_or(false) => Ok(None),
+            Ok(file) => match read_from(&file) {
+                Ok(Ok(state)) => {
+                    self.last = Some(Arc::new(file));
+                    return Ok(Some(Ok(state)));
+                }
+                invalid => invalid.map(Some),
+            },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        };
+        let last = self.last.as_ref().and_then(|file| read_from(file).ok()?.ok());
+        last.map_or(found, |state| Ok(Some(Ok(state))))
     }
 }
 
@@ -300,6 +327,20 @@ mod tests {
         fs::write(&path, "").unwrap();
         file.write(Some(Moment(9))).unwrap();
         assert_eq!(read(&path).unwrap().unwrap().unwrap().until, Some(Moment(9)));
+    }
+
+    #[test]
+    fn a_failed_write_never_leaves_a_later_deadline_in_the_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("lease");
+        let mut file = LeaseFile::open(&path, BOOT, INSTANCE).unwrap();
+        file.write(Some(Moment(7))).unwrap();
+        // Writes to a read-only descriptor fail.
+        file.file = File::open(&path).unwrap();
+        for (until, expected) in [(8, 7), (5, 5)] {
+            let _ = file.write(Some(Moment(until)));
+            assert_eq!(read(&path).unwrap().unwrap().unwrap().until, Some(Moment(expected)));
+        }
     }
 
     #[test]

@@ -6,15 +6,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use mysql_ha_agent::agent::persistence::{keep_opened_epoch, opened_epoch, restore_server};
+use mysql_ha_agent::agent::renewal::mirror;
 use mysql_ha_agent::config::{self, Config};
 use mysql_ha_agent::core::memory::OpenedEpoch;
 use mysql_ha_agent::core::rejoin::{Copy, Wish};
 use mysql_ha_agent::core::rewind::{FileId, StartedOn};
 use mysql_ha_agent::core::time::Moment;
-use mysql_ha_agent::core::view::{Server, ServerFacts};
-use mysql_ha_agent::host::lease_file::LeaseFile;
+use mysql_ha_agent::core::view::{Held, Server, ServerFacts};
+use mysql_ha_agent::guard::sight::Files;
+use mysql_ha_agent::host::lease_file::{self, LeaseFile};
 use mysql_ha_agent::store::*;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use tokio::sync::watch;
 
 fn configuration(directory: &Path) -> Config {
     let text = "cluster: c\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: lossless}\n\
@@ -186,4 +189,41 @@ async fn a_malformed_filter_mark_still_marks_the_server() {
     }
     let directory = tempfile::tempdir().unwrap();
     assert_eq!(after_restart(&configuration(directory.path())).left_out, None);
+}
+
+/// Deletes the lease file and keeps the agent from recreating it, as a full `/run` would.
+fn block(lease: &Path) {
+    fs::remove_file(lease).unwrap();
+    fs::create_dir(lease).unwrap();
+}
+
+/// A lease shrinks when a pause ends.
+#[test]
+fn the_guard_sees_a_shortened_lease_although_the_file_cannot_be_recreated() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut guard = Files::new(&configuration(directory.path()), "boot");
+    let mut agent = LeaseFile::open(&guard.lease_path, "boot", "agent").unwrap();
+    agent.write(Some(Moment(3600))).unwrap();
+    assert_eq!(guard.lease().unwrap().until, Some(Moment(3600)));
+    block(&guard.lease_path);
+    for until in [Some(Moment(10)), None] {
+        assert!(agent.write(until).is_err());
+        assert_eq!(guard.lease().unwrap().until, until);
+    }
+}
+
+/// No renewal follows a release, so nothing else would write the file again.
+#[tokio::test]
+async fn a_failed_write_of_a_released_lease_is_retried() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("lease");
+    let file = LeaseFile::open(&path, "boot", "agent").unwrap();
+    let ((leases, held), (forward, mut forwarded)) = (watch::channel(None::<Held>), watch::channel(None));
+    tokio::spawn(mirror(held, watch::channel(None).1, Some(file), forward));
+    block(&path);
+    leases.send_replace(None);
+    forwarded.changed().await.unwrap();
+    fs::remove_dir(&path).unwrap();
+    tokio::time::timeout(Duration::from_secs(10), forwarded.changed()).await.expect("a retry").unwrap();
+    assert_eq!(lease_file::read(&path).unwrap().unwrap().unwrap().until, None);
 }
