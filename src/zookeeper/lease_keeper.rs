@@ -329,6 +329,10 @@ impl LeaseKeeper {
             Some(hold) => hold.pending = Some(attempt.clone()),
             None => *claim = keeps.then(|| Claim { attempt: attempt.clone(), version }),
         }
+        if keeps {
+            // Other agents may see a shorter TTL or failsafe window before the response arrives.
+            self.publish(slot.as_ref());
+        }
         let outcome = match self.writer.transact(&live, &ops).await {
             Outcome::Unknown { why } => self.read_back(&live, &ops, &attempt.record, version, why).await,
             outcome => outcome,

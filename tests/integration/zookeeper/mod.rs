@@ -10,7 +10,7 @@ use mysql_ha_agent::core::action::{Op, Path, Purpose, Record};
 use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::memory::PauseTerm;
 use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{AgentRecord, Incident, Progress, SwitchoverRequest, Vote};
+use mysql_ha_agent::core::records::{AgentRecord, Incident, Lease, Progress, SwitchoverRequest, Vote};
 use mysql_ha_agent::core::time::{Moment, Wall};
 use mysql_ha_agent::core::timing::lease_length;
 use mysql_ha_agent::core::view::{Ensemble, Node, Session};
@@ -631,4 +631,23 @@ async fn p_shrinks_from_sending_on_and_only_once_its_holder_has_opened() {
     a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.proof_ms == 1000)).await;
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), OPENED).await);
     assert_eq!(a.look().await.lease.record().unwrap().proof_ms, 1000, "not known: it stays");
+}
+
+/// A takeover rewrites the lease with the new session's timeout and failsafe window, which may both be shorter.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs servers"]
+async fn a_shorter_lease_in_a_takeover_applies_as_soon_as_it_is_sent() {
+    let (server, a) = patient_holder().await;
+    let wanted = Wanted { proof: Some(Duration::from_secs(2)), ..OPENED };
+    assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), wanted).await);
+    let shorter = Lease { opened: true, ttl_ms: 1000, proof_ms: 500, ..lease("db1", 1, 3) };
+    let takeover = write(Purpose::TakeOver, vec![Op::Set(Path::Lease, Record::Lease(shorter), 1)]);
+
+    server.freeze();
+    assert!(timeout(Duration::from_millis(50), a.keeper.commit(&takeover)).await.is_err());
+    let held = a.keeper.held().borrow().clone().unwrap();
+    server.thaw();
+    assert!(held.until < clock() + Duration::from_secs(1), "the others may have seen the shorter TTL: {held:?}");
+    assert_eq!(held.proof, Duration::from_millis(500));
+    assert_eq!(a.keeper.until().load(Ordering::Acquire), held.until.0);
 }
