@@ -48,7 +48,7 @@ impl World {
         self.power_fails();
     }
 
-    fn no_more_trouble(&mut self) {
+    pub(crate) fn no_more_trouble(&mut self) {
         self.say(0, "--- no more faults".into());
         self.faults = false;
         let soon = self.t + 10;
@@ -196,7 +196,7 @@ impl World {
         self.say(i, format!("--- {what}, until {until}"));
     }
 
-    fn freeze_agent(&mut self, i: usize, until: u64) {
+    pub(crate) fn freeze_agent(&mut self, i: usize, until: u64) {
         self.agents[i].frozen = true;
         self.hosts[i].back.agent_thaws = Some(until);
     }

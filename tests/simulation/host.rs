@@ -39,6 +39,8 @@ pub(crate) struct Host {
     pub(crate) up: bool,
     pub(crate) zookeeper_cut: bool,
     pub(crate) network_cut: bool,
+    /// The agent's calls are queued in ZooKeeper. Its session stays alive.
+    pub(crate) calls_delayed: bool,
     pub(crate) boot: u32,
     /// The clock's initial value. `rate` is its drift in parts per million.
     pub(crate) offset: u64,
@@ -66,6 +68,7 @@ impl Host {
             up: true,
             zookeeper_cut: false,
             network_cut: false,
+            calls_delayed: false,
             boot: 1,
             offset: chance.between(1, 1_000_000),
             // Two clocks differ by less than the 2 % that a lease allows for.

@@ -185,6 +185,9 @@ impl World {
 
     /// Delivers due calls to ZooKeeper, including those sent just before a partition or an agent stall.
     pub(crate) fn land(&mut self, i: usize) {
+        if self.hosts[i].calls_delayed {
+            return;
+        }
         for at in 0..self.agents[i].calls.len() {
             let call = &mut self.agents[i].calls[at];
             if call.result.is_none() && self.t >= call.apply_at {
@@ -219,6 +222,11 @@ impl World {
             self.agents[i].dirty = true;
         }
         self.agents[i].calls.retain(|call| call.purpose != Purpose::Forgotten || call.result.is_none());
+    }
+
+    /// Returns whether a transaction that ZooKeeper has yet to execute contains a matching operation.
+    pub(crate) fn is_in_transit(&self, i: usize, matches: impl Fn(&Op) -> bool) -> bool {
+        self.agents[i].calls.iter().any(|call| call.result.is_none() && call.ops.iter().any(&matches))
     }
 
     fn keeper_busy(&self, i: usize) -> bool {

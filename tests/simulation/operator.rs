@@ -37,7 +37,7 @@ impl World {
         self.say(any, format!("--- {what}"));
     }
 
-    fn write(&mut self, path: Path, record: Record) {
+    pub(super) fn write(&mut self, path: Path, record: Record) {
         let op = match self.zk.nodes.get(&path) {
             Some(node) => Op::Set(path, record, node.version),
             None => Op::Create(path, record),
@@ -46,7 +46,7 @@ impl World {
         let _ = self.zk.transact(session, &[op]);
     }
 
-    fn pause(&mut self, for_ms: Option<u64>) {
+    pub(super) fn pause(&mut self, for_ms: Option<u64>) {
         let operation = format!("pause{}", self.operation());
         let pause = Pause { operation, at: Wall::default(), for_ms, reason: String::new() };
         self.write(Path::Pause, Record::Pause(pause));
@@ -61,12 +61,18 @@ impl World {
     /// Requests a promotion. Like the subcommand, does so only if the primary or its agent is gone.
     fn promote_after_loss(&mut self, to: usize) {
         let Some(topology) = self.topology() else { return };
-        let (epoch, primary, last) = (topology.epoch, topology.primary.clone(), topology.last_writer.clone());
         let present = |name: &String| self.zk.nodes.contains_key(&Path::Agent(name.clone()));
-        if primary.as_ref().is_some_and(present) {
+        if topology.primary.as_ref().is_some_and(present) {
             return;
         }
         let force = self.plan.force && self.more.percent(50);
+        self.promote(to, force);
+    }
+
+    /// Requests a manual promotion. `force` is `--allow-data-loss`.
+    pub(super) fn promote(&mut self, to: usize, force: bool) {
+        let Some(topology) = self.topology() else { return };
+        let (epoch, last) = (topology.epoch, topology.last_writer.clone());
         if force {
             self.say(to, "--- with --allow-data-loss".into());
         }

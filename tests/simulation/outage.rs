@@ -15,7 +15,7 @@ use super::world::World;
 const PROMPT: u64 = 1_000;
 
 /// The longest brief partition, in milliseconds. It must be shorter than the failsafe window, or the primary would
-/// correctly fence itself. Replicas need the rest of the window to resume replication (seed 21007663).
+/// correctly fence itself. Replicas need the rest of the window to resume replication.
 const MOMENT: u64 = 600;
 
 /// The longest time an agent takes to reconnect after an outage, in milliseconds. It exceeds the time that the others
@@ -75,7 +75,7 @@ impl World {
             if outages.stands_still {
                 self.zk.sessions.values_mut().for_each(|heard| *heard = t);
             }
-            // If the outage was cut short, cancel a partition that has not begun (seeds 5063, 6401).
+            // If the outage was cut short, cancel a partition that has not begun.
             outages.moment = outages.moment.filter(|(begins, _)| *begins <= t);
             self.say(0, "--- the ensemble is back".into());
         } else if outages.until.is_none() && t >= outages.next && t < last {

@@ -48,11 +48,16 @@ pub(crate) enum Accounts {
 }
 
 impl Plan {
-    /// Three hosts with only the basic faults. The oldest regression seeds depend on this plan.
+    /// Three hosts with only the basic faults, usually in `lossless` mode.
     pub(crate) fn plain(chance: &mut Chance) -> Self {
+        Self::three_hosts(if chance.percent(85) { DurabilityMode::Lossless } else { DurabilityMode::Async })
+    }
+
+    /// Three hosts with automatic failover, an ack count of 1, and no guards.
+    pub(crate) fn three_hosts(durability: DurabilityMode) -> Self {
         Self {
             hosts: 3,
-            durability: if chance.percent(85) { DurabilityMode::Lossless } else { DurabilityMode::Async },
+            durability,
             k: 1,
             max_lag: Duration::from_secs(30),
             cooldown: Duration::ZERO,

@@ -13,7 +13,7 @@ use mysql_ha_agent::core::records::{DurabilityMode, Lease};
 
 use super::agent::BUDGET;
 use super::mysqld::Tx;
-use super::world::{TROUBLE, Transactions, World, host_of};
+use super::world::{Transactions, World, host_of};
 
 /// The history that the checks need.
 #[derive(Default)]
@@ -202,9 +202,6 @@ impl World {
 
     /// Returns whether there is one primary, and every server without errant transactions replicates from it.
     pub(crate) fn healed(&mut self) -> bool {
-        if self.t < TROUBLE || self.faults {
-            return false;
-        }
         let Some(p) = self.primary().filter(|p| self.servers[*p].accepts()) else { return false };
         let follows = |i: usize| {
             let server = &self.servers[i];

@@ -27,12 +27,12 @@ const TICK: u64 = 10;
 pub(crate) const TROUBLE: u64 = 25_000;
 /// The time by which the cluster must have recovered.
 const END: u64 = 75_000;
+/// How many lines of a failed run are printed.
+const LINES: usize = 200;
 
 /// A fault scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Story {
-    /// The basic faults, on three hosts.
-    Plain,
     /// All general faults, with random settings.
     Mixed,
     /// ZooKeeper outages, some with a brief partition of the primary.
@@ -48,7 +48,7 @@ pub(crate) enum Story {
 pub(crate) struct World {
     pub(crate) t: u64,
     pub(crate) chance: Chance,
-    /// A second generator for newer features, so that old regression seeds replay unchanged.
+    /// A second generator, for the settings, the fences and the less common faults.
     pub(crate) more: Chance,
     pub(crate) plan: Plan,
     pub(crate) files: Files,
@@ -97,7 +97,7 @@ impl World {
         let mut chance = Chance::new(seed);
         let mut more = Chance::new(seed ^ 0x5EED_0F07_4E12);
         let mut plan = match story {
-            Story::Plain | Story::Calm => Plan::plain(&mut chance),
+            Story::Calm => Plan::plain(&mut chance),
             Story::Mixed => Plan::mixed(&mut more),
             Story::Rooms => Plan::rooms(&mut more),
             Story::Power => Plan::lossless(&mut more),
@@ -105,6 +105,19 @@ impl World {
         };
         let hosts: Vec<Host> = (0..plan.hosts).map(|_| Host::new(&mut chance)).collect();
         plan.cooldown = Duration::from_secs(if chance.percent(20) { 4 } else { 0 });
+        Self::assemble(seed, story, plan, hosts, chance, more)
+    }
+
+    /// Creates a world for a script. The seed selects only latencies, clock drift and client writes.
+    pub(crate) fn scripted(seed: u64, plan: Plan) -> Self {
+        let mut chance = Chance::new(seed);
+        let hosts = (0..plan.hosts).map(|_| Host::new(&mut chance)).collect();
+        let mut world = Self::assemble(seed, Story::Mixed, plan, hosts, chance, Chance::new(!seed));
+        (world.purged, world.fetch_time, world.outages.account_refused) = (None, 0, false);
+        world
+    }
+
+    fn assemble(seed: u64, story: Story, plan: Plan, hosts: Vec<Host>, mut chance: Chance, mut more: Chance) -> Self {
         let ids = 0..plan.hosts;
         let mut world = Self {
             t: 0,
@@ -152,6 +165,13 @@ impl World {
         self.trace.push(format!("{:>6} db{}  {text}", self.t, i + 1));
     }
 
+    /// Returns the plan and the last lines of the trace.
+    pub(crate) fn recent_trace(&self) -> String {
+        let skip = self.trace.len().saturating_sub(LINES);
+        let plan = if skip > 0 { &self.trace[..1] } else { &[] };
+        [plan, &self.trace[skip..]].concat().join("\n")
+    }
+
     pub(crate) fn reaches(&self, a: usize, b: usize) -> bool {
         let open = |i: usize| self.hosts[i].up && !self.hosts[i].network_cut;
         let apart = self.apart.is_some_and(|(x, y, _)| (x, y) == (a, b) || (x, y) == (b, a));
@@ -172,25 +192,8 @@ impl World {
                 self.zk.expire(self.t);
             }
             self.trouble();
-            self.come_back();
-            self.clients();
-            self.replicate();
-            for i in 0..self.plan.hosts {
-                if self.agents[i].works() && self.hosts[i].up {
-                    self.agent(i);
-                    // Persist the fence state.
-                    let server = &self.agents[i].server;
-                    (self.hosts[i].fenced, self.hosts[i].fence_begun) = (server.fenced, server.fence_begun.is_some());
-                } else {
-                    // Requests sent before the agent stopped still arrive.
-                    self.land(i);
-                }
-                if self.guards[i].looks() && self.hosts[i].up {
-                    self.guard(i);
-                }
-            }
-            self.check();
-            if self.healed() {
+            self.run_components();
+            if self.t >= TROUBLE && !self.faults && self.healed() {
                 let since = *self.healed_since.get_or_insert(self.t);
                 if self.t - since > 1_000 {
                     return;
@@ -212,6 +215,35 @@ impl World {
             self.say(i, text);
         }
         panic!("not healed {} s after the last fault", (END - TROUBLE) / 1000);
+    }
+
+    /// Advances by one tick without injecting faults.
+    pub(crate) fn tick(&mut self) {
+        self.t += TICK;
+        self.zk.expire(self.t);
+        self.run_components();
+    }
+
+    /// Runs the clients, servers, agents and guards for one tick, then checks the invariants.
+    fn run_components(&mut self) {
+        self.come_back();
+        self.clients();
+        self.replicate();
+        for i in 0..self.plan.hosts {
+            if self.agents[i].works() && self.hosts[i].up {
+                self.agent(i);
+                // Persist the fence state.
+                let server = &self.agents[i].server;
+                (self.hosts[i].fenced, self.hosts[i].fence_begun) = (server.fenced, server.fence_begun.is_some());
+            } else {
+                // Requests sent before the agent stopped still arrive.
+                self.land(i);
+            }
+            if self.guards[i].looks() && self.hosts[i].up {
+                self.guard(i);
+            }
+        }
+        self.check();
     }
 
     fn clients(&mut self) {

@@ -1,0 +1,288 @@
+//! Hazards that random runs once found, as scripts. A hazard that a single decision shows is in `tests/decisions`.
+//!
+//! Scripts wait for states, not for times or rule ids, so they keep their meaning when the implementation changes.
+
+use mysql_ha_agent::core::action::{Action, MysqlAction, Op, Path, Record};
+use mysql_ha_agent::core::reason::Reason;
+use mysql_ha_agent::core::records::{DurabilityMode, Progress};
+use mysql_ha_agent::core::view::Health;
+
+use super::plan::Plan;
+use super::script::run;
+use super::world::World;
+
+const DB1: usize = 0;
+const DB2: usize = 1;
+const DB3: usize = 2;
+
+fn lossless() -> Plan {
+    Plan::three_hosts(DurabilityMode::Lossless)
+}
+
+fn asynchronous() -> Plan {
+    Plan::three_hosts(DurabilityMode::Async)
+}
+
+fn other_replica(replica: usize) -> usize {
+    if replica == DB2 { DB3 } else { DB2 }
+}
+
+fn replicas_have_stopped(w: &World) -> bool {
+    w.source(DB2).is_none() && w.source(DB3).is_none()
+}
+
+/// Commits a client's transaction on db1 that only db3 receives.
+fn write_past_db2(w: &mut World) {
+    w.partition(DB1, DB2);
+    let (tx, _) = w.servers[DB1].commit(w.t, true).expect("db1 is writable");
+    w.run_until("db3 has the transaction", |w| w.servers[DB3].has_received(tx));
+    assert!(!w.servers[DB2].has_received(tx));
+}
+
+/// The renewal uses a decision from before the claim, which did not ask for `opened`.
+#[test]
+fn renewal_right_after_a_claim_keeps_opened() {
+    run(lossless, |w| {
+        w.crash_mysqld(DB1);
+        let winner = w.run_until_claim_is_sent();
+        assert!(!w.agents[winner].decision.as_ref().unwrap().want_opened);
+        w.agents[winner].next_renewal = w.t;
+        w.run_until("the claim is applied", |w| w.epoch() == 2);
+        let claimed = w.lease().unwrap().sequence;
+        w.assert_for(500, "the lease is opened", |w| w.lease().unwrap().opened);
+        assert!(w.lease().unwrap().sequence > claimed);
+    });
+}
+
+/// The IO thread is still stopped, but not because an operator stopped it.
+#[test]
+fn dropped_source_change_is_repeated_at_once() {
+    run(lossless, |w| {
+        w.crash_mysqld(DB1);
+        w.run_until("a claim is applied", |w| w.epoch() == 2);
+        let winner = w.master().unwrap();
+        let replica = other_replica(winner);
+        w.occupy_executor(replica, 60_000);
+        w.run_until("the executor drops the source change", |w| {
+            let actions = &w.agents[replica].decision.as_ref().unwrap().outcome.actions;
+            actions.iter().any(|action| matches!(action, Action::Mysql(MysqlAction::Follow { .. })))
+        });
+        assert_eq!(w.source(replica), None);
+        w.occupy_executor(replica, 0);
+        w.run_for(400);
+        assert_eq!(w.source(replica), Some(winner));
+    });
+}
+
+#[test]
+fn errant_transactions_in_the_relay_log_are_detected() {
+    run(asynchronous, |w| {
+        w.servers[DB3].stalled = true;
+        w.run_for(200);
+        write_past_db2(w);
+        w.cut_power(DB1);
+        w.cut_zookeeper(DB3);
+        w.run_until("db2 is the primary", |w| w.primary() == Some(DB2));
+        assert!(w.servers[DB2].executed.gtids().contains(&w.servers[DB3].executed.gtids()));
+        w.reconnect(DB3);
+        w.run_until("db3 reports errant transactions", |w| w.is_diverged(DB3));
+        w.assert_for(1_000, "db3 does not replicate from db2", |w| w.source(DB3) != Some(DB2));
+    });
+}
+
+/// Every `master` has version 0, so that version cannot protect the next holder's node.
+#[test]
+fn late_removal_of_a_stray_master_spares_the_next_holder() {
+    let removal_is_in_transit = |w: &World| w.is_in_transit(DB1, |op| matches!(op, Op::Delete(Path::Master, _)));
+    run(lossless, |w| {
+        // A foreign write makes db1 lose the lease while it still owns `master`.
+        w.write(Path::Lease, Record::Lease(w.lease().unwrap().clone()));
+        w.run_until("db1 has lost the lease", |w| w.agents[DB1].keeper.held.is_none());
+        w.hosts[DB1].calls_delayed = true;
+        w.run_until("db1 removes its master node", removal_is_in_transit);
+        w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+        assert!(removal_is_in_transit(w));
+        let holder = w.master();
+        w.hosts[DB1].calls_delayed = false;
+        w.assert_for(500, "the new primary owns master", |w| w.master() == holder);
+        assert!(!removal_is_in_transit(w));
+    });
+}
+
+#[test]
+fn diverged_server_leaves_offline_mode() {
+    run(asynchronous, |w| {
+        w.isolate(DB1);
+        w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+        assert!(w.servers[DB1].offline);
+        w.reconnect(DB1);
+        w.run_until("db1 reports errant transactions", |w| w.is_diverged(DB1));
+        w.run_until("db1 accepts readers", |w| !w.servers[DB1].offline);
+        assert!(w.servers[DB1].super_read_only);
+    });
+}
+
+#[test]
+fn unresponsive_primary_stays_published_during_a_pause() {
+    let has_failed = |w: &World| matches!(w.agents[DB1].server.health, Health::Failed { .. });
+    run(lossless, |w| {
+        w.pause(None);
+        w.run_until("the lease is paused", |w| w.lease().unwrap().paused.is_some());
+        w.servers[DB1].frozen = true;
+        w.run_until("db1 has failed", has_failed);
+        w.assert_for(4_000, "db1 is the primary", |w| w.primary() == Some(DB1));
+        w.hosts[DB1].back.mysqld_thaws = Some(w.t);
+        w.run_until("db1 responds", |w| !has_failed(w));
+        w.recover();
+        assert_eq!(w.epoch(), 1);
+    });
+}
+
+/// The new agent never saw the server writable, and mysqld always starts read-only.
+#[test]
+fn restart_of_agent_and_mysqld_is_not_a_manual_read_only() {
+    run(lossless, |w| {
+        w.crash_agent(DB1);
+        w.crash_mysqld(DB1);
+        w.run_for(100);
+        w.restart_mysqld(DB1);
+        w.restart_agent(DB1);
+        w.tick();
+        w.run_until("the new agent holds the lease", |w| w.agents[DB1].keeper.held.is_some());
+        assert!(w.servers[DB1].super_read_only);
+        w.assert_for(1_000, "the read-only is not manual", |w| w.topology().unwrap().reason != Reason::ReadOnlyByHand);
+        assert!(w.servers[DB1].accepts());
+        assert_eq!(w.epoch(), 1);
+    });
+}
+
+/// The commits block read-only, so the remote fence ends at `offline_mode`. Only the local agent can escalate.
+#[test]
+fn commits_that_wait_on_a_remotely_fenced_server_are_ended() {
+    run(lossless, |w| {
+        w.crash_agent(DB1);
+        w.isolate(DB1);
+        w.servers[DB1].commit(w.t, true).expect("db1 is writable");
+        w.run_until("the replicas have stopped their IO threads", replicas_have_stopped);
+        w.reconnect(DB1);
+        w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+        let old = &w.servers[DB1];
+        assert!(old.offline && !old.super_read_only && !old.waiting.is_empty());
+        w.restart_agent(DB1);
+        w.run_until("db1 is read-only", |w| w.servers[DB1].super_read_only && w.servers[DB1].waiting.is_empty());
+    });
+}
+
+fn hand_over_to_db2(w: &mut World) {
+    w.ask_for_a_switch(DB2);
+    w.run_until("db1 has released the lease to db2", |w| w.switchover_progress() == Some(Progress::Released));
+    assert_eq!((w.epoch(), w.master()), (1, None));
+}
+
+/// The target is gone, and the old primary's new agent knows nothing of the switchover.
+#[test]
+fn switchover_ends_after_both_agents_crash() {
+    run(lossless, |w| {
+        hand_over_to_db2(w);
+        w.crash_agent(DB1);
+        w.crash_agent(DB2);
+        w.run_for(100);
+        w.restart_agent(DB1);
+        w.run_until("there is a primary", |w| w.primary().is_some());
+        assert_eq!(w.switchover_progress(), Some(Progress::Undone));
+    });
+}
+
+/// No replica's vote counts after the reboot, so the old primary's must.
+#[test]
+fn cluster_recovers_from_a_power_failure_during_a_switchover() {
+    run(lossless, |w| {
+        hand_over_to_db2(w);
+        [DB1, DB2, DB3].into_iter().for_each(|i| w.cut_power(i));
+        w.run_for(500);
+        assert_eq!((w.epoch(), w.primary()), (1, None));
+    });
+}
+
+#[test]
+fn agent_suspended_during_its_claim_publishes_in_its_next_session() {
+    run(lossless, |w| {
+        w.crash_mysqld(DB1);
+        let winner = w.run_until_claim_is_sent();
+        w.suspend_agent(winner);
+        w.run_until("the claim is applied", |w| w.master() == Some(winner));
+        w.restart_mysqld(DB1);
+        w.run_until("another server is the primary", |w| w.epoch() == 3 && w.primary().is_some());
+        w.run_until("the session has expired", |w| w.agent_node_version(winner).is_none());
+        w.resume_agent(winner);
+        w.run_until("the agent keeps publishing", |w| w.agent_node_version(winner) >= Some(5));
+        assert_eq!(w.agents[winner].keeper.held, None);
+    });
+}
+
+/// The replicas cannot wait for a renewal, because the primary's agent is the last to reconnect.
+#[test]
+fn replicas_resume_when_zookeeper_returns_during_a_brief_partition() {
+    run(lossless, |w| {
+        [DB1, DB2, DB3].into_iter().for_each(|i| w.cut_zookeeper(i));
+        w.run_for(600);
+        w.isolate(DB1);
+        w.run_until("the replicas have stopped their IO threads", replicas_have_stopped);
+        w.reconnect(DB2);
+        w.reconnect(DB3);
+        w.run_until("the replicas have reconnected", |w| [DB2, DB3].iter().all(|i| w.agents[*i].ensemble.is_usable()));
+        assert!(replicas_have_stopped(w));
+        w.hosts[DB1].network_cut = false;
+        w.run_until("the replicas have resumed", |w| w.source(DB2) == Some(DB1) && w.source(DB3) == Some(DB1));
+        assert!(!w.agents[DB1].connected);
+        w.recover();
+        assert_eq!(w.epoch(), 1);
+    });
+}
+
+/// Forces the promotion of db2, which lacks a transaction of db3 and crashes before it enables writes. Returns once db3
+/// has claimed the next epoch, while it still considers that transaction errant.
+fn claim_after_an_abandoned_forced_promotion(w: &mut World) {
+    write_past_db2(w);
+    w.cut_power(DB1);
+    w.cut_zookeeper(DB3);
+    w.run_until("there is no primary", |w| w.primary().is_none());
+    w.promote(DB2, true);
+    w.run_until("db2 has claimed the role", |w| w.master() == Some(DB2));
+    w.crash_agent(DB2);
+    w.reconnect(DB3);
+    w.run_until("db3 reports errant transactions", |w| w.is_diverged(DB3));
+    w.run_until("db2's session has expired", |w| w.master().is_none());
+    assert!(!w.lease().unwrap().opened);
+    w.restart_agent(DB2);
+    w.run_until("db3 has claimed the role", |w| w.master() == Some(DB3));
+    assert!(w.is_diverged(DB3));
+}
+
+/// They would otherwise exclude it from the election after its own epoch.
+#[test]
+fn primary_forgets_transactions_that_were_errant_against_an_abandoned_claim() {
+    run(lossless, |w| {
+        claim_after_an_abandoned_forced_promotion(w);
+        w.run_until("db3 is the primary", |w| w.primary() == Some(DB3));
+        assert!(!w.is_diverged(DB3));
+    });
+}
+
+/// db3 counts as the last writer, but never enabled writes and so still considers its transaction errant.
+#[test]
+fn transactions_in_the_floor_do_not_exclude_their_claimant() {
+    run(lossless, |w| {
+        claim_after_an_abandoned_forced_promotion(w);
+        w.crash_agent(DB2);
+        w.occupy_executor(DB3, 60_000);
+        w.run_until("the lease is opened", |w| w.lease().unwrap().opened);
+        w.cut_zookeeper(DB3);
+        w.run_until("db3's session has expired", |w| w.master().is_none());
+        assert!(w.is_diverged(DB3) && w.servers[DB3].super_read_only);
+        w.occupy_executor(DB3, 0);
+        w.reconnect(DB3);
+        w.run_until("db3 is the primary", |w| w.primary() == Some(DB3));
+        assert_eq!(w.epoch(), 4);
+    });
+}
