@@ -6,10 +6,12 @@
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, watch};
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use super::shared::{Shared, now};
+use crate::core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
+use crate::core::outcome::Decision;
 use crate::core::published::agent_record;
 use crate::core::records::AgentRecord;
 use crate::core::time::{Moment, in_ms};
@@ -19,7 +21,7 @@ use crate::host::clock;
 use crate::host::exit::{End, Exit};
 use crate::host::lease_file::LeaseFile;
 use crate::host::presence;
-use crate::zookeeper::lease_keeper::{LeaseKeeper, Renewal, Wanted};
+use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::name::{Name, NameError};
 use crate::zookeeper::writer::Writer;
 
@@ -58,28 +60,20 @@ pub struct Renewals {
 impl Renewals {
     /// Runs until the program ends.
     pub async fn run(mut self) {
-        let mut rhythm = interval(self.shared.own.borrow().renew_interval);
-        rhythm.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut woken = self.session;
+        let mut schedule = Schedule::new(self.shared.own.borrow().renew_interval, now());
         loop {
-            tokio::select! {
-                // Register immediately. Decisions wait for it, and after a restart the lease could expire before the
-                // next tick.
-                id = new_session(self.ensemble.clone(), woken) => woken = id,
-                _ = rhythm.tick() => {}
-                // Others are waiting for a change: `opened`, the role or the server's availability.
-                Some(()) = self.hurry.recv() => {
-                    // One renewal serves all queued requests.
-                    while self.hurry.try_recv().is_ok() {}
+            if let Some(trigger) = schedule.start(now()) {
+                let renewal = self.once().await;
+                schedule.finish(&renewal, now());
+                if trigger != Trigger::Retry {
+                    self.look_for_name();
                 }
+                continue;
             }
-            let retry = self.once().await;
-            self.look_for_name();
-            if retry {
-                // Retry early: the lease is running out, and the client may already have reconnected.
-                let pause = self.shared.own.borrow().renew_interval / 4;
-                sleep(pause).await;
-                let _ = self.once().await;
+            tokio::select! {
+                id = new_session(self.ensemble.clone(), schedule.session()) => schedule.on_session(id),
+                () = sleep(schedule.deadline().until(now())) => {}
+                Some(()) = self.hurry.recv() => schedule.request(),
             }
         }
     }
@@ -144,48 +138,32 @@ impl Renewals {
         }
     }
 
-    /// Renews the lease, or only publishes the observation if none is held. Returns whether to retry early.
-    async fn once(&mut self) -> bool {
+    /// Renews the lease, or only publishes the observation if none is held.
+    async fn once(&mut self) -> Renewal {
         let record = self.record();
         self.keep_name(&record).await;
         let decision = self.shared.decision.borrow().clone();
-        let wanted = decision.as_ref().map_or_else(Wanted::default, |decision| Wanted {
-            opened: decision.want_opened,
-            pause: decision.pause.as_ref(),
-            proof: decision.proof,
-        });
+        let wanted = decision.as_deref().map_or_else(Wanted::default, Decision::wanted);
         let watermark = self.shared.watermark.borrow().clone();
-        match self.keeper.renew(&record, &watermark, wanted).await {
+        let renewal = self.keeper.renew(&record, &watermark, wanted).await;
+        match &renewal {
             Renewal::Renewed { took } => {
-                self.shared.tally.renewals.observe(took.as_secs_f64());
-                debug!(ms = in_ms(took), "lease renewed");
-                false
+                self.shared.tally.renewals.observe(*took.as_secs_f64());
+                debug!(ms = in_ms(*took), "lease renewed");
             }
             Renewal::NotHeld => {
                 let outcome = self.name.publish(&record).await;
                 debug!(?outcome, "observation published");
-                false
             }
-            Renewal::OtherSession => {
-                info!(
-                    event = "new_session",
-                    "new ZooKeeper session; the master node must be recreated before the next lease renewal"
-                );
-                false
-            }
-            Renewal::Lost { why } => {
-                warn!(event = "lease_lost", "lost the lease: {why}");
-                false
-            }
-            Renewal::Unknown { why } => {
-                info!(event = "renewal_unknown", "no response to a lease renewal: {why}");
-                true
-            }
-            Renewal::NotDone { why } => {
-                debug!("lease not renewed: {why}");
-                true
-            }
+            Renewal::OtherSession => info!(
+                event = "new_session",
+                "new ZooKeeper session; the master node must be recreated before the next lease renewal"
+            ),
+            Renewal::Lost { why } => warn!(event = "lease_lost", "lost the lease: {why}"),
+            Renewal::Unknown { why } => info!(event = "renewal_unknown", "no response to a lease renewal: {why}"),
+            Renewal::NotDone { why } => debug!("lease not renewed: {why}"),
         }
+        renewal
     }
 }
 
@@ -223,7 +201,7 @@ pub async fn mirror(
             // An acknowledged heartbeat moves the deadline only while the lease is not being renewed.
             Ok(()) = acknowledged.changed() => {
                 let lease = held.borrow().clone();
-                if later_end(lease.as_ref(), *acknowledged.borrow_and_update()) == written {
+                if writable_until(lease.as_ref(), *acknowledged.borrow_and_update()) == written {
                     continue;
                 }
             }
@@ -233,7 +211,7 @@ pub async fn mirror(
         if known {
             on.send_replace(lease.clone());
         }
-        written = later_end(lease.as_ref(), *acknowledged.borrow_and_update());
+        written = writable_until(lease.as_ref(), *acknowledged.borrow_and_update());
         match file.as_mut().map_or(Ok(()), |file| file.write(written)) {
             Ok(()) => complained = false,
             Err(error) if !complained => {
@@ -249,12 +227,6 @@ pub async fn mirror(
             on.send_replace(lease);
         }
     }
-}
-
-/// Returns the time until which the server may be writable, or `None` without an `opened` lease.
-fn later_end(lease: Option<&Held>, acknowledged: Option<Moment>) -> Option<Moment> {
-    let until = lease.filter(|held| held.opened)?.until;
-    Some(acknowledged.map_or(until, |acknowledged| until.max(acknowledged)))
 }
 
 fn allows_no_more(new: &Held, old: &Held) -> bool {

@@ -237,8 +237,6 @@ impl Turn {
             super::log::in_epoch(topology.epoch);
         }
         let last = self.decisions.borrow().clone();
-        let changed =
-            last.as_ref().is_none_or(|last| last.row != decision.row || last.outcome.reason != decision.outcome.reason);
         if self.reported.update(decision) {
             self.untold = true;
             self.notifier.status(&format!("{}: {}", decision.outcome.role, decision.outcome.detail));
@@ -250,22 +248,12 @@ impl Turn {
             self.untold = false;
             self.tell(decision, view);
         }
-        let opened = view.held.as_ref().is_some_and(|held| !held.inherited && decision.want_opened != held.opened);
-        // The old primary's `prestart` waits for a reading from the new epoch.
-        let read_in = last.as_ref().is_some_and(|last| last.read_in != decision.read_in);
-        // A promotion waits for `opened` to be recorded before it enables writes. In a switchover, the primary waits
-        // for our `pre_promote` result.
-        let permitted = last.as_ref().is_some_and(|last| last.permission != decision.permission);
-        // A replica starts acknowledging only after its record announces it.
-        let acknowledges = last.as_ref().is_some_and(|last| last.may_acknowledge != decision.may_acknowledge);
         let unmanaged = last.as_ref().is_some_and(|last| last.unmanaged != decision.unmanaged);
         if let Some(report) = decision.unmanaged.as_ref().filter(|_| unmanaged) {
             warn!(event = "unmanaged_replica", hint = HINT, "{}", report.describe());
         }
-        let hurry =
-            opened || unmanaged || read_in || permitted || acknowledges || (changed && !decision.outcome.urgent);
         self.decisions.send_replace(Some(Arc::new(decision.clone())));
-        if hurry {
+        if decision.needs_renewal(last.as_deref(), view.held.as_ref()) {
             let _ = self.hurry.try_send(());
         }
     }

@@ -390,6 +390,14 @@ pub enum Path {
 }
 
 impl Op {
+    /// Returns the node that the operation refers to.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        match self {
+            Op::Check(path, _) | Op::Create(path, _) | Op::Set(path, ..) | Op::Delete(path, _) => path,
+        }
+    }
+
     /// Replaces this version of `topology`.
     #[must_use]
     pub fn set_topology(next: Topology, version: i32) -> Op {

@@ -26,7 +26,7 @@
 //! - The pause ends while the primary has lost ZooKeeper. The others wait for a release, the end of `ttl_ms`, or one
 //!   TTL after a renewal without the pause. A manual promotion can instead fence the primary remotely before its claim.
 //! - The reply to the first renewal after `resume` is lost. The holder assumes the shorter lease from the moment it
-//!   sends the renewal (`LeaseKeeper`).
+//!   sends the renewal ([`super::lease::Keeper::held`]).
 //! - The agent restarts or its session expires. The holder of the unexpired paused lease recreates `master` in the same
 //!   epoch (rule O1). The `topology` version proves that no other epoch has started.
 //! - The host reboots. Rule O1 applies again, and the agent re-enables writes on the restarted server.
@@ -45,7 +45,8 @@ use std::time::Duration;
 
 use super::case::Case;
 use super::fitness;
-use super::memory::{Memory, OpenedEpoch, PauseTerm};
+use super::lease::PauseTerm;
+use super::memory::{Memory, OpenedEpoch};
 use super::reason::Reason;
 use super::records::{AgentRecord, Lease, Mode, Pause, Progress, SwitchoverRequest};
 use super::time::Moment;

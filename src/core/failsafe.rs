@@ -20,7 +20,7 @@
 //! 5. **P shrinks after a configuration change, and the reply is lost.** The holder assumes the smaller P from the
 //!    moment it sends it ([`super::view::Held::proof`]). **A winner replaces the lease of a still writable primary and
 //!    dies.** The next winner reads the new lease, so that keeps the larger P until its holder enables writes
-//!    ([`super::rows::lead`], `LeaseKeeper`).
+//!    ([`super::rows::lead`], [`super::lease::Renew`]).
 //! 6. **The primary reconnects after its lease expired.** If its session survived, it just renews. Otherwise rule P12
 //!    rewrites `topology` and recreates `master` in the same epoch, in one transaction that checks the `topology` and
 //!    `lease` versions. If a claim comes first, the primary sees the new epoch and fences (S4). It publishes nothing

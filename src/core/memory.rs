@@ -9,6 +9,7 @@ use super::bounds::Bounds;
 use super::degrade::Counters;
 use super::fitness::Progress;
 use super::gtid::GtidSet;
+use super::lease::PauseTerm;
 use super::reason::Reason;
 use super::records::{Phases, Topology};
 use super::rows::repair::Fault;
@@ -250,15 +251,6 @@ pub struct Early {
     pub silent: bool,
     /// Whether that was decided without a ZooKeeper session. If so, it can also be undone without one.
     pub blind: bool,
-}
-
-/// A pause to record in the lease at the next renewal.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PauseTerm {
-    /// Its operation id.
-    pub operation: String,
-    /// When the pause expires.
-    pub until: Moment,
 }
 
 /// This agent's state in an election.

@@ -26,6 +26,7 @@ pub mod guard;
 pub mod health;
 pub mod holdings;
 pub mod hooks;
+pub mod lease;
 pub mod left_out;
 pub mod memory;
 pub mod no_ops;

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use super::action::{Action, MysqlAction, Op, Purpose, Write};
 use super::fitness::Unfit;
-use super::memory::PauseTerm;
+use super::lease::{PauseTerm, Wanted};
 use super::permission::PermissionRecord;
 use super::reason::Reason;
 use super::records::Role;
 use super::time::Moment;
+use super::view::Held;
 
 /// The result of a rule.
 #[derive(Debug, Clone, PartialEq)]
@@ -100,6 +101,33 @@ pub struct Decision {
     pub proof: Option<Duration>,
     /// Until when the failsafe allows writes. The later of this and the lease expiry applies.
     pub acknowledged_until: Option<Moment>,
+}
+
+impl Decision {
+    /// Returns the values for the next lease renewal.
+    #[must_use]
+    pub fn wanted(&self) -> Wanted<'_> {
+        Wanted { opened: self.want_opened, pause: self.pause.as_ref(), proof: self.proof }
+    }
+
+    /// Returns whether to renew the lease or publish the agent record now, because something waits for it. `last` is
+    /// the previous decision.
+    #[must_use]
+    pub fn needs_renewal(&self, last: Option<&Decision>, held: Option<&Held>) -> bool {
+        // A promotion waits for `opened` to be recorded before it enables writes.
+        let opened = held.is_some_and(|held| !held.inherited && self.want_opened != held.opened);
+        let changed = last.is_none_or(|last| last.row != self.row || last.outcome.reason != self.outcome.reason);
+        let awaited = last.is_some_and(|last| {
+            // The old primary's `prestart` waits for a reading from the new epoch.
+            last.read_in != self.read_in
+                // In a switchover, the primary waits for our `pre_promote` result.
+                || last.permission != self.permission
+                // A replica starts acknowledging only after its record announces it.
+                || last.may_acknowledge != self.may_acknowledge
+                || last.unmanaged != self.unmanaged
+        });
+        opened || awaited || (changed && !self.outcome.urgent)
+    }
 }
 
 /// The last rule and reason that were reported to the log and to systemd.

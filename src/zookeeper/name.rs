@@ -196,7 +196,9 @@ impl Name {
         };
         match self.writer.transact(&live, &[set]).await {
             Outcome::Rejected { why: Refusal::NoNode, .. } => {
-                self.writer.transact(&live, &[self.created(record)]).await
+                // The node was deleted manually.
+                let create = Op::Create(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())));
+                self.writer.transact(&live, &[create]).await
             }
             outcome => outcome,
         }
@@ -206,11 +208,6 @@ impl Name {
     pub(super) fn carried(&self, record: &AgentRecord, live: &Live) -> Option<Op> {
         let taken = self.session.load(Ordering::Acquire) == live.id;
         taken.then(|| Op::Set(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())), ANY))
-    }
-
-    /// Returns the operation that recreates a manually deleted node.
-    pub(super) fn created(&self, record: &AgentRecord) -> Op {
-        Op::Create(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())))
     }
 }
 

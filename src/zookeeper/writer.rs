@@ -1,7 +1,5 @@
 //! Executes the core's [`Write`] as one ZooKeeper transaction.
 
-use std::fmt;
-
 use tracing::{debug, warn};
 use zookeeper_client::{CreateMode, Error, MultiWriteError, MultiWriteResult, MultiWriter};
 
@@ -9,90 +7,7 @@ use super::acl::Policy;
 use super::session::{CallError, Link, Live};
 use super::tree::{Tree, encode};
 use crate::core::action::{Op, Path, Write};
-
-/// The result of a write.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Outcome {
-    /// All operations were applied.
-    Done {
-        /// The created nodes, except incidents. Locks have their sequence number. They are missing if the write was
-        /// confirmed by reading back, and must then be found in the snapshot.
-        created: Vec<Path>,
-        /// The new versions of the written nodes.
-        versions: Vec<(Path, i32)>,
-    },
-    /// The server refused one operation, and so nothing took effect.
-    Rejected {
-        /// The operation's index in [`Write::ops`].
-        op: usize,
-        /// Its node.
-        path: Path,
-        /// The cause.
-        why: Refusal,
-    },
-    /// The write may have been applied, or still may be. Call `Viewer::refresh_all` before doing anything else.
-    Unknown {
-        /// The cause.
-        why: String,
-    },
-    /// The write was never sent, or reading back showed that it was not applied.
-    NotDone {
-        /// The cause.
-        why: String,
-    },
-}
-
-impl Outcome {
-    /// Returns the new version of `path`, if this write created or updated it.
-    #[must_use]
-    pub fn version(&self, path: &Path) -> Option<i32> {
-        match self {
-            Outcome::Done { versions, .. } => versions.iter().find(|(at, _)| at == path).map(|(_, version)| *version),
-            _ => None,
-        }
-    }
-
-    /// Returns the paths to reread so that the snapshot includes `write`.
-    #[must_use]
-    pub fn touched(&self, write: &Write) -> Vec<Path> {
-        let created = match self {
-            Outcome::Done { created, .. } => created.as_slice(),
-            _ => &[],
-        };
-        let named = write.ops.iter().map(path_of).filter(|path| !matches!(path, Path::NewLock | Path::NewIncident));
-        let mut paths: Vec<Path> = named.chain(created).cloned().collect();
-        paths.sort();
-        paths.dedup();
-        paths
-    }
-}
-
-/// Why the server rejected an operation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
-    /// No such node (or no parent to create it in).
-    NoNode,
-    /// Another client changed the node's version.
-    BadVersion,
-    /// The node already exists.
-    NodeExists,
-    /// Permission denied: `zookeeper.auth` is missing or wrong.
-    NoAuth,
-    /// Any other error. The details are logged.
-    Other,
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NoNode => "no such node",
-            Self::BadVersion => "version conflict with a concurrent write",
-            Self::NodeExists => "the node already exists",
-            Self::NoAuth => "permission denied; hint: check zookeeper.auth and the node's ACL",
-            Self::Other => "refused by the server",
-        })
-    }
-}
+pub use crate::core::lease::{Outcome, Refusal};
 
 /// Writes to one cluster's tree; cheap to clone.
 #[derive(Debug, Clone)]
@@ -179,7 +94,7 @@ impl Writer {
         let mut transaction = live.client.new_multi_writer();
         for op in ops {
             if let Err(error) = self.add(&mut transaction, op, in_transition) {
-                return Outcome::NotDone { why: format!("{}: {error}", self.tree.node(path_of(op))) };
+                return Outcome::NotDone { why: format!("{}: {error}", self.tree.node(op.path())) };
             }
         }
         match live.limited(async { Ok(transaction.commit().await) }).await {
@@ -191,7 +106,7 @@ impl Writer {
     }
 
     fn add(&self, transaction: &mut MultiWriter<'_>, op: &Op, in_transition: bool) -> Result<(), Error> {
-        let node = self.tree.node(path_of(op));
+        let node = self.tree.node(op.path());
         match op {
             Op::Check(_, version) => transaction.add_check_version(&node, *version),
             Op::Set(_, record, version) => transaction.add_set_data(&node, &encode(record), Some(*version)),
@@ -225,7 +140,7 @@ impl Writer {
         let Some(op) = ops.get(index) else {
             return Outcome::Unknown { why: format!("response to an unknown operation: {error}") };
         };
-        let path = path_of(op).clone();
+        let path = op.path().clone();
         let why = match error {
             Error::NoNode => Refusal::NoNode,
             Error::BadVersion => Refusal::BadVersion,
@@ -237,12 +152,6 @@ impl Writer {
             }
         };
         Outcome::Rejected { op: index, path, why }
-    }
-}
-
-pub(super) fn path_of(op: &Op) -> &Path {
-    match op {
-        Op::Check(path, _) | Op::Create(path, _) | Op::Set(path, ..) | Op::Delete(path, _) => path,
     }
 }
 

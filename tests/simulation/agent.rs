@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Action, MysqlAction, Op, Path, Purpose, Record, Write};
+use mysql_ha_agent::core::action::{Action, MysqlAction, Path, Purpose, Record, Write};
 use mysql_ha_agent::core::degrade::Policy;
 use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::guard::Lease;
 use mysql_ha_agent::core::health::{Config, Judge, Next, Outcome};
+use mysql_ha_agent::core::lease::{Keeper, Schedule, writable_until};
 use mysql_ha_agent::core::memory::Memory;
 use mysql_ha_agent::core::outcome::Decision;
 use mysql_ha_agent::core::published::agent_record;
@@ -14,15 +15,16 @@ use mysql_ha_agent::core::table::step;
 use mysql_ha_agent::core::time::{Moment, Wall};
 use mysql_ha_agent::core::view::{Ensemble, Heartbeat, Held, Own, Process, Server, Session, View};
 
+use super::client::Call;
 use super::ensemble::GRANTED;
 use super::fence::Fencing;
-use super::keeper::{Call, Keeper};
+use super::lease::{QueuedRenewal, Running};
 use super::mysqld::{Tx, address};
 use super::plan::Plan;
 use super::world::World;
 
 /// `zookeeper.renew_interval`, `zookeeper.op_timeout`, `fencing.budget`, `heartbeat.interval`: milliseconds.
-pub(crate) const RENEW: u64 = 300;
+const RENEW: u64 = 300;
 pub(crate) const OP_TIMEOUT: u64 = 300;
 pub(crate) const BUDGET: u64 = 500;
 const PROBE: u64 = 200;
@@ -64,6 +66,11 @@ pub(crate) struct Agent {
     pub(crate) refresh_at: Option<u64>,
     pub(crate) seen_revision: u64,
     pub(crate) keeper: Keeper,
+    pub(crate) running: Option<Running>,
+    pub(crate) schedule: Schedule,
+    pub(crate) queued_renewal: Option<QueuedRenewal>,
+    /// The lease as the core and the fencing task see it.
+    pub(crate) held: Option<Held>,
     pub(crate) inherited: Option<Held>,
     pub(crate) calls: Vec<Call>,
     /// A ZooKeeper write that is waiting for the lease mutex or is in flight.
@@ -74,7 +81,6 @@ pub(crate) struct Agent {
     pub(crate) doing: Option<Doing>,
     probe: Option<Waiting>,
     next_probe: u64,
-    pub(crate) next_renewal: u64,
     pub(crate) watermark: GtidSet,
     pub(crate) decision: Option<Decision>,
     pub(crate) dirty: bool,
@@ -119,6 +125,7 @@ impl Agent {
             pre_promote: false,
             managed: false,
         };
+        let keeper = Keeper::new(own.name.clone(), own.instance.clone(), own.cluster.clone());
         Self {
             alive: true,
             frozen: false,
@@ -139,7 +146,11 @@ impl Agent {
             since: Moment(0),
             refresh_at: None,
             seen_revision: 0,
-            keeper: Keeper::default(),
+            keeper,
+            running: None,
+            schedule: Schedule::new(ms(RENEW), Moment(0)),
+            queued_renewal: None,
+            held: None,
             inherited: None,
             calls: vec![],
             lane: None,
@@ -149,7 +160,6 @@ impl Agent {
             doing: None,
             probe: None,
             next_probe: now,
-            next_renewal: now,
             watermark: GtidSet::new(),
             decision: None,
             dirty: true,
@@ -162,7 +172,7 @@ impl Agent {
 
     /// Like `shared::Deadline`: the end of the lease or of the failsafe window, whichever is later.
     pub(crate) fn deadline(&self) -> Option<Moment> {
-        let lease = self.keeper.held.as_ref()?.until;
+        let lease = self.held.as_ref()?.until;
         let acknowledged = self.decision.as_ref().and_then(|decision| decision.acknowledged_until);
         Some(acknowledged.map_or(lease, |until| until.max(lease)))
     }
@@ -184,8 +194,9 @@ impl World {
     pub(crate) fn agent(&mut self, i: usize) {
         self.link(i);
         self.answers(i);
-        self.renew(i);
+        // The lease mutex is fair, so a write that waited for a renewal precedes the next one.
         self.start_write(i);
+        self.renew(i);
         self.watch_server(i);
         self.fencer(i);
         self.act(i);
@@ -196,7 +207,8 @@ impl World {
     /// Writes the deadline to the lease file for the guard and the next agent. Without `opened`, it allows no writes.
     fn mirror(&mut self, i: usize) {
         let agent = &mut self.agents[i];
-        let until = agent.keeper.held.as_ref().filter(|held| held.opened).and_then(|_| agent.deadline());
+        let failsafe = agent.decision.as_ref().and_then(|decision| decision.acknowledged_until);
+        let until = writable_until(agent.held.as_ref(), failsafe);
         if until != agent.mirrored {
             agent.mirrored = until;
             self.hosts[i].lease_file = Some(Lease { until, instance: agent.own.instance.clone() });
@@ -212,7 +224,7 @@ impl World {
         }
         agent.dirty = false;
         agent.next_step = t + REST;
-        if agent.keeper.held.is_some() {
+        if agent.held.is_some() {
             agent.inherited = None;
         }
         agent.server.fenced_by_hand = self.hosts[i].fenced_by_hand;
@@ -221,7 +233,7 @@ impl World {
             own: agent.own.clone(),
             ensemble: std::mem::take(&mut agent.ensemble),
             server: std::mem::take(&mut agent.server),
-            held: agent.keeper.held.clone().or_else(|| agent.inherited.clone()),
+            held: agent.held.clone().or_else(|| agent.inherited.clone()),
             wall: Wall::default(),
         };
         let decision = step(&mut agent.memory, &view, now);
@@ -231,11 +243,10 @@ impl World {
         let last = agent.decision.as_ref();
         let changed =
             last.is_none_or(|last| last.row != decision.row || last.outcome.reason != decision.outcome.reason);
-        let opened = view.held.as_ref().is_some_and(|held| !held.inherited && held.opened != decision.want_opened);
-        (agent.ensemble, agent.server) = (view.ensemble, view.server);
-        if opened || (changed && !decision.outcome.urgent) {
-            agent.next_renewal = t;
+        if decision.needs_renewal(last, view.held.as_ref()) {
+            agent.schedule.request();
         }
+        (agent.ensemble, agent.server) = (view.ensemble, view.server);
         let (row, outcome) = (decision.row, decision.outcome.clone());
         agent.decision = Some(decision);
         if changed {
@@ -390,12 +401,5 @@ impl World {
 
     pub(crate) fn own_node(&self, i: usize) -> Path {
         Path::Agent(self.agents[i].own.name.clone())
-    }
-
-    pub(crate) fn publish(&mut self, i: usize) {
-        let op = Op::Set(self.own_node(i), self.observation(i), -1);
-        if let Some(session) = self.agents[i].session {
-            let _ = self.zk.transact(session, &[op]);
-        }
     }
 }

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use mysql_ha_agent::core::action::{Op, Path, Record};
+use mysql_ha_agent::core::lease::{LeaseNode, Outcome, ReadResult, Refusal};
 use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::core::timing::sent_by;
 use mysql_ha_agent::core::view::{Ensemble, Node, Seen, Session};
@@ -21,9 +22,6 @@ pub(crate) struct ZNode {
     pub(crate) owner: i64,
     created: i64,
 }
-
-/// The path of a rejected operation, and the reason.
-pub(crate) type Refused = (Path, &'static str);
 
 #[derive(Default)]
 pub(crate) struct Zookeeper {
@@ -55,46 +53,64 @@ impl Zookeeper {
     }
 
     /// Applies `ops` atomically. Version -1 matches any version.
-    pub(crate) fn transact(&mut self, session: i64, ops: &[Op]) -> Result<(), Refused> {
+    pub(crate) fn transact(&mut self, session: i64, ops: &[Op]) -> Outcome {
         if !self.sessions.contains_key(&session) {
-            return Err((Path::Topology, "expired"));
+            return Outcome::Unknown { why: "session expired".into() };
         }
         let mut nodes = self.nodes.clone();
-        let zxid = self.zxid + 1;
-        for op in ops {
-            match op {
-                Op::Check(path, version) => drop(at(&nodes, path, *version)?),
-                Op::Set(path, record, version) => {
-                    let old = at(&nodes, path, *version)?;
-                    let new = ZNode { record: record.clone(), version: old.version + 1, ..(*old).clone() };
-                    nodes.insert(path.clone(), Rc::new(new));
-                }
-                Op::Delete(path, version) => {
-                    at(&nodes, path, *version)?;
-                    nodes.remove(path);
-                }
-                Op::Create(Path::NewIncident, _) => {}
-                Op::Create(path, record) => {
-                    let path = match path {
-                        Path::NewLock => {
-                            self.next_lock += 1;
-                            Path::Lock(self.next_lock)
-                        }
-                        path => path.clone(),
-                    };
-                    if nodes.contains_key(&path) {
-                        return Err((path, "exists"));
-                    }
-                    let ephemeral = matches!(path, Path::Master | Path::Agent(_) | Path::Lock(_));
-                    let owner = if ephemeral { session } else { 0 };
-                    nodes.insert(path, Rc::new(ZNode { record: record.clone(), version: 0, owner, created: zxid }));
-                }
+        for (index, op) in ops.iter().enumerate() {
+            if let Err(why) = self.apply(&mut nodes, session, op) {
+                return Outcome::Rejected { op: index, path: op.path().clone(), why };
             }
         }
         self.nodes = nodes;
-        self.zxid = zxid;
+        self.zxid += 1;
         self.revision += 1;
+        // Simulated agents reread all nodes, so they need no list of changes.
+        Outcome::Done { created: Vec::new(), versions: Vec::new() }
+    }
+
+    fn apply(&mut self, nodes: &mut BTreeMap<Path, Rc<ZNode>>, session: i64, op: &Op) -> Result<(), Refusal> {
+        match op {
+            Op::Check(path, version) => drop(at(nodes, path, *version)?),
+            Op::Set(path, record, version) => {
+                let old = at(nodes, path, *version)?;
+                let new = ZNode { record: record.clone(), version: old.version + 1, ..(*old).clone() };
+                nodes.insert(path.clone(), Rc::new(new));
+            }
+            Op::Delete(path, version) => {
+                at(nodes, path, *version)?;
+                nodes.remove(path);
+            }
+            Op::Create(Path::NewIncident, _) => {}
+            Op::Create(path, record) => {
+                let path = match path {
+                    Path::NewLock => {
+                        self.next_lock += 1;
+                        Path::Lock(self.next_lock)
+                    }
+                    path => path.clone(),
+                };
+                if nodes.contains_key(&path) {
+                    return Err(Refusal::NodeExists);
+                }
+                let ephemeral = matches!(path, Path::Master | Path::Agent(_) | Path::Lock(_));
+                let owner = if ephemeral { session } else { 0 };
+                nodes
+                    .insert(path, Rc::new(ZNode { record: record.clone(), version: 0, owner, created: self.zxid + 1 }));
+            }
+        }
         Ok(())
+    }
+
+    pub(crate) fn read_lease(&self, session: i64) -> ReadResult {
+        if !self.sessions.contains_key(&session) {
+            return Err("session expired".into());
+        }
+        Ok(self.nodes.get(&Path::Lease).map(|node| {
+            let Record::Lease(lease) = &node.record else { panic!("the lease node holds another record") };
+            LeaseNode { record: Ok(lease.clone()), version: node.version }
+        }))
     }
 
     /// Returns an agent's snapshot at `now`. Nodes unchanged since `before` keep their `first_seen` time.
@@ -131,9 +147,9 @@ impl Zookeeper {
     }
 }
 
-fn at(nodes: &BTreeMap<Path, Rc<ZNode>>, path: &Path, version: i32) -> Result<Rc<ZNode>, Refused> {
-    let node = nodes.get(path).ok_or((path.clone(), "no node"))?;
-    if version != -1 && node.version != version { Err((path.clone(), "version")) } else { Ok(node.clone()) }
+fn at(nodes: &BTreeMap<Path, Rc<ZNode>>, path: &Path, version: i32) -> Result<Rc<ZNode>, Refusal> {
+    let node = nodes.get(path).ok_or(Refusal::NoNode)?;
+    if version != -1 && node.version != version { Err(Refusal::BadVersion) } else { Ok(node.clone()) }
 }
 
 fn seen<R: Clone>(node: &ZNode, record: &R, before: Option<Seen<R>>, now: Moment) -> Seen<R> {

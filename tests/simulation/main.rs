@@ -14,6 +14,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod agent;
+mod client;
 mod ensemble;
 mod faults;
 mod fence;
@@ -21,7 +22,7 @@ mod files;
 mod guard;
 mod hands;
 mod host;
-mod keeper;
+mod lease;
 mod mysqld;
 mod operator;
 mod outage;

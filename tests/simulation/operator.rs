@@ -43,7 +43,7 @@ impl World {
             None => Op::Create(path, record),
         };
         let session = self.zk.open_session(self.t);
-        let _ = self.zk.transact(session, &[op]);
+        self.zk.transact(session, &[op]);
     }
 
     pub(super) fn pause(&mut self, for_ms: Option<u64>) {
@@ -55,7 +55,7 @@ impl World {
     pub(super) fn resume(&mut self) {
         let Some(version) = self.zk.nodes.get(&Path::Pause).map(|node| node.version) else { return };
         let session = self.zk.open_session(self.t);
-        let _ = self.zk.transact(session, &[Op::Delete(Path::Pause, version)]);
+        self.zk.transact(session, &[Op::Delete(Path::Pause, version)]);
     }
 
     /// Requests a promotion. Like the subcommand, does so only if the primary or its agent is gone.

@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::action::{Op, Path, Purpose, Record};
 use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::memory::PauseTerm;
+use mysql_ha_agent::core::lease::{PauseTerm, Renewal, Wanted};
 use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{AgentRecord, Incident, Lease, Progress, SwitchoverRequest, Vote};
 use mysql_ha_agent::core::time::{Moment, Wall};
 use mysql_ha_agent::core::timing::lease_length;
 use mysql_ha_agent::core::view::{Ensemble, Node, Session};
 use mysql_ha_agent::zookeeper::archive::KEPT_INCIDENTS;
-use mysql_ha_agent::zookeeper::lease_keeper::{Renewal, Wanted};
 use mysql_ha_agent::zookeeper::name::{Name, NameError};
 use mysql_ha_agent::zookeeper::session::{Link, State};
 use mysql_ha_agent::zookeeper::tree::Tree;

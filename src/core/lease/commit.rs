@@ -1,0 +1,134 @@
+//! A transaction of the controller that writes the lease: a claim, a takeover or a release.
+
+use super::keeper::{Attempt, Connection, Event, Keeper, Operation, ReadResult, Resolved, Step};
+use super::outcome::Outcome;
+use crate::core::action::{Op, Path, Record};
+use crate::core::records::Lease;
+use crate::core::time::Moment;
+
+/// Returns whether a transaction writes the lease, and so must run as a [`Commit`].
+#[must_use]
+pub fn writes_lease(ops: &[Op]) -> bool {
+    ops.iter()
+        .any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(_), _) | Op::Create(Path::Lease, Record::Lease(_))))
+}
+
+/// A transaction in progress. On success it acquires, extends or releases the local lease.
+///
+/// After a lost response the node is read back. If that is inconclusive, usually because the connection is down, the
+/// result is [`Outcome::Unknown`] and the next operation resolves it.
+#[derive(Debug)]
+pub struct Commit {
+    session: i64,
+    ops: Vec<Op>,
+    /// The lease record and its resulting version. `None` while an earlier write is being resolved.
+    sent: Option<(Lease, i32)>,
+    /// Why the transaction got no response.
+    unanswered: String,
+}
+
+impl Commit {
+    /// Starts a transaction for which [`writes_lease`] holds.
+    pub fn start(keeper: &mut Keeper, connection: Connection, ops: Vec<Op>, now: Moment) -> Step<Self> {
+        let commit = Self { session: connection.session, ops, sent: None, unanswered: String::new() };
+        if keeper.has_pending() { Step::Read(commit) } else { commit.send(keeper, now) }
+    }
+
+    fn send(mut self, keeper: &mut Keeper, now: Moment) -> Step<Self> {
+        let Some((record, version)) = complete_lease_write(&mut self.ops, keeper, now) else {
+            return Step::Done(Outcome::NotDone { why: "the lease can only be created or updated".to_owned() });
+        };
+        let creates_master = self.ops.iter().any(|op| matches!(op, Op::Create(Path::Master, _)));
+        let session = keeper.confirmed().filter(|_| !creates_master).map_or(self.session, |last| last.session);
+        self.sent = Some((record.clone(), version));
+        keeper.begin(Attempt { record, sent: now, version, session });
+        let ops = self.ops.clone();
+        Step::Write(self, ops)
+    }
+
+    fn resolve_earlier_write(self, keeper: &mut Keeper, result: ReadResult, now: Moment) -> Step<Self> {
+        let why = match result.map(|node| keeper.resolve(node.as_ref())) {
+            Ok(Resolved::Applied | Resolved::NotApplied) => return self.send(keeper, now),
+            // The controller planned this write without knowing that we hold the lease.
+            Ok(Resolved::Acquired) => "an earlier transaction already acquired the lease".to_owned(),
+            Ok(Resolved::Lost(why)) => format!("the lease was already lost: {why}"),
+            Err(why) => {
+                let write = if keeper.confirmed().is_some() { "renewal" } else { "acquisition" };
+                format!("the outcome of the last lease {write} is unknown: {why}")
+            }
+        };
+        Step::Done(Outcome::NotDone { why })
+    }
+}
+
+impl Operation for Commit {
+    type Output = Outcome;
+
+    fn on_read(self, keeper: &mut Keeper, result: ReadResult, now: Moment) -> Step<Self> {
+        let Some((record, version)) = &self.sent else { return self.resolve_earlier_write(keeper, result, now) };
+        let not_applied = || Outcome::NotDone { why: format!("the lease update was not applied: {}", self.unanswered) };
+        let outcome = match result {
+            Ok(Some(node)) if node.is(record, *version) => {
+                keeper.report(Event::CommitConfirmed);
+                confirmed_outcome(&self.ops)
+            }
+            // The node still has the previous version, or is still missing, so nothing was written.
+            Ok(Some(node)) if node.version == version - 1 => not_applied(),
+            Ok(None) if *version == 0 => not_applied(),
+            // The read failed, or another agent has written since, possibly after our write.
+            _ => return Step::Done(Outcome::Unknown { why: self.unanswered }),
+        };
+        self.on_write(keeper, outcome, now)
+    }
+
+    fn on_write(self, keeper: &mut Keeper, outcome: Outcome, _: Moment) -> Step<Self> {
+        match &outcome {
+            Outcome::Done { .. } => keeper.confirm(),
+            Outcome::Rejected { path: Path::Lease, why, .. } if keeper.confirmed().is_some() => {
+                keeper.lose(&format!("lease: {why}"));
+            }
+            Outcome::Rejected { .. } | Outcome::NotDone { .. } => keeper.discard(),
+            Outcome::Unknown { why } => {
+                keeper.report(Event::CommitUnanswered(why.clone()));
+                return Step::Read(Self { unanswered: why.clone(), ..self });
+            }
+        }
+        Step::Done(outcome)
+    }
+}
+
+/// Sets the send time of the lease write in `ops`. While we hold the lease, also sets its version and sequence number,
+/// because renewals have continued since the controller's snapshot. Returns the record and its resulting version.
+fn complete_lease_write(ops: &mut [Op], keeper: &Keeper, now: Moment) -> Option<(Lease, i32)> {
+    ops.iter_mut().find_map(|op| match op {
+        Op::Set(Path::Lease, Record::Lease(lease), version) => {
+            if let Some(last) = keeper.confirmed() {
+                *version = last.version;
+                lease.sequence = lease.sequence.max(last.record.sequence + 1);
+            }
+            lease.sent = keeper.stamp(now);
+            Some((lease.clone(), *version + 1))
+        }
+        Op::Create(Path::Lease, Record::Lease(lease)) => {
+            lease.sent = keeper.stamp(now);
+            Some((lease.clone(), 0))
+        }
+        _ => None,
+    })
+}
+
+/// Builds the outcome for `ops` that were confirmed by reading back.
+fn confirmed_outcome(ops: &[Op]) -> Outcome {
+    let (mut created, mut versions) = (Vec::new(), Vec::new());
+    for op in ops {
+        match op {
+            Op::Create(Path::NewLock | Path::NewIncident, _) | Op::Check(..) | Op::Delete(..) => {}
+            Op::Create(path, _) => {
+                created.push(path.clone());
+                versions.push((path.clone(), 0));
+            }
+            Op::Set(path, _, version) => versions.push((path.clone(), version + 1)),
+        }
+    }
+    Outcome::Done { created, versions }
+}

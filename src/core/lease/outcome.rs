@@ -1,0 +1,89 @@
+//! The result of a ZooKeeper transaction.
+
+use std::fmt;
+
+use crate::core::action::{Op, Path, Write};
+
+/// The result of a write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// All operations were applied.
+    Done {
+        /// The created nodes, except incidents. Locks have their sequence number. They are missing if the write was
+        /// confirmed by reading back, and must then be found in the snapshot.
+        created: Vec<Path>,
+        /// The new versions of the written nodes.
+        versions: Vec<(Path, i32)>,
+    },
+    /// The server refused one operation, and so nothing took effect.
+    Rejected {
+        /// The operation's index in [`Write::ops`].
+        op: usize,
+        /// Its node.
+        path: Path,
+        /// The cause.
+        why: Refusal,
+    },
+    /// The write may have been applied, or still may be. Call `Viewer::refresh_all` before doing anything else.
+    Unknown {
+        /// The cause.
+        why: String,
+    },
+    /// The write was never sent, or reading back showed that it was not applied.
+    NotDone {
+        /// The cause.
+        why: String,
+    },
+}
+
+impl Outcome {
+    /// Returns the new version of `path`, if this write created or updated it.
+    #[must_use]
+    pub fn version(&self, path: &Path) -> Option<i32> {
+        match self {
+            Outcome::Done { versions, .. } => versions.iter().find(|(at, _)| at == path).map(|(_, version)| *version),
+            _ => None,
+        }
+    }
+
+    /// Returns the paths to reread so that the snapshot includes `write`.
+    #[must_use]
+    pub fn touched(&self, write: &Write) -> Vec<Path> {
+        let created = match self {
+            Outcome::Done { created, .. } => created.as_slice(),
+            _ => &[],
+        };
+        let named = write.ops.iter().map(Op::path).filter(|path| !matches!(path, Path::NewLock | Path::NewIncident));
+        let mut paths: Vec<Path> = named.chain(created).cloned().collect();
+        paths.sort();
+        paths.dedup();
+        paths
+    }
+}
+
+/// Why the server rejected an operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// No such node (or no parent to create it in).
+    NoNode,
+    /// Another client changed the node's version.
+    BadVersion,
+    /// The node already exists.
+    NodeExists,
+    /// Permission denied: `zookeeper.auth` is missing or wrong.
+    NoAuth,
+    /// Any other error. The details are logged.
+    Other,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoNode => "no such node",
+            Self::BadVersion => "version conflict with a concurrent write",
+            Self::NodeExists => "the node already exists",
+            Self::NoAuth => "permission denied; hint: check zookeeper.auth and the node's ACL",
+            Self::Other => "refused by the server",
+        })
+    }
+}

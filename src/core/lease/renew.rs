@@ -1,0 +1,215 @@
+//! One renewal of the lease.
+
+use std::time::Duration;
+
+use super::keeper::{Attempt, Connection, Event, Keeper, Operation, ReadResult, Resolved, Step, describe_loss};
+use super::outcome::{Outcome, Refusal};
+use crate::core::action::{Op, Path, Record};
+use crate::core::gtid::GtidSet;
+use crate::core::records::Lease;
+use crate::core::time::Moment;
+
+/// `master` is created and deleted, never rewritten.
+const MASTER_VERSION: i32 = 0;
+
+/// A pause to record in the lease at the next renewal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PauseTerm {
+    /// Its operation id.
+    pub operation: String,
+    /// When the pause expires.
+    pub until: Moment,
+}
+
+/// The values that the controller wants in the next renewal.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Wanted<'a> {
+    /// The server is writable, or is about to be.
+    pub opened: bool,
+    /// The pause to record in the lease.
+    pub pause: Option<&'a PauseTerm>,
+    /// The failsafe window (`proof_ms`). `None` keeps the current one.
+    pub proof: Option<Duration>,
+}
+
+/// The result of a renewal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Renewal {
+    /// Confirmed by the response or by reading the node back.
+    Renewed {
+        /// Time from sending to confirmation.
+        took: Duration,
+    },
+    /// We hold no lease. The driver must publish the agent record itself.
+    NotHeld,
+    /// The lease is definitely lost. [`Keeper::held`] is now `None`.
+    Lost {
+        /// The cause.
+        why: String,
+    },
+    /// An earlier session owns our `master` node. Renewals resume once a transaction recreates it and writes the lease.
+    /// The lease stays valid until it expires. The driver must publish the agent record itself.
+    OtherSession,
+    /// No response. The lease stays valid until it expires. The next renewal first resolves this one.
+    Unknown {
+        /// The cause.
+        why: String,
+    },
+    /// Definitely not applied. The lease stays valid until it expires.
+    NotDone {
+        /// The cause.
+        why: String,
+    },
+}
+
+/// A renewal in progress. One transaction checks that `master` exists, requires the `lease` version of our last write,
+/// and updates `agents/<name>`.
+///
+/// A pause extends the TTL to the rest of the pause. The next renewal without it restores the normal TTL.
+#[derive(Debug)]
+pub struct Renew {
+    connection: Connection,
+    opened: bool,
+    pause: Option<PauseTerm>,
+    proof: Option<Duration>,
+    watermark: GtidSet,
+    agent_update: Option<Op>,
+    /// When the transaction was last sent.
+    sent: Moment,
+    reading: Reading,
+}
+
+/// Why the renewal reads the node.
+#[derive(Debug)]
+enum Reading {
+    /// The outcome of an earlier write is unknown.
+    EarlierWrite,
+    /// The session that held the lease has ended. No renewal can detect a takeover, because none is sent until we own
+    /// `master` again. Without this read, the local lease would stay stale forever.
+    Takeover,
+    /// This renewal got no response, for this reason.
+    OwnWrite(String),
+}
+
+impl Renew {
+    /// Starts a renewal. `agent_update` writes our agent record, and is `None` until this session has registered it.
+    pub fn start(
+        keeper: &mut Keeper,
+        connection: Connection,
+        wanted: Wanted<'_>,
+        watermark: GtidSet,
+        agent_update: Option<Op>,
+        now: Moment,
+    ) -> Step<Self> {
+        let Wanted { opened, pause, proof } = wanted;
+        let (pause, reading) = (pause.cloned(), Reading::EarlierWrite);
+        let renew = Self { connection, opened, pause, proof, watermark, agent_update, sent: now, reading };
+        if keeper.has_pending() { Step::Read(renew) } else { renew.send(keeper, now) }
+    }
+
+    fn send(self, keeper: &mut Keeper, now: Moment) -> Step<Self> {
+        let Some(last) = keeper.confirmed() else { return Step::Done(Renewal::NotHeld) };
+        if last.session != self.connection.session {
+            // Another session owns `master` (`docs/hazards.md#1-stale-renewal`).
+            return Step::Read(Self { reading: Reading::Takeover, ..self });
+        }
+        // Count from before the call. Other agents may start their wait before the response arrives.
+        let record = Lease { sent: keeper.stamp(now), ..self.next_record(&last.record, now) };
+        let mut ops = vec![
+            Op::Check(Path::Master, MASTER_VERSION),
+            Op::Set(Path::Lease, Record::Lease(record.clone()), last.version),
+        ];
+        ops.extend(self.agent_update.clone());
+        let attempt = Attempt { record, sent: now, version: last.version + 1, session: last.session };
+        keeper.begin(attempt);
+        Step::Write(Self { sent: now, ..self }, ops)
+    }
+
+    fn next_record(&self, last: &Lease, now: Moment) -> Lease {
+        let ms = |length: Duration| u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
+        // The granted timeout can change with `session_timeout` or the ensemble's limits.
+        let granted = self.connection.granted;
+        let ttl = self.pause.as_ref().map_or(granted, |pause| pause.until.until(now).max(granted));
+        let proof_ms = match self.proof.map(ms) {
+            None => last.proof_ms,
+            Some(wanted) if last.opened => wanted,
+            // The previous holder may still be in failsafe mode, and our successor must wait for that too.
+            Some(wanted) => wanted.max(last.proof_ms),
+        };
+        Lease {
+            sequence: last.sequence + 1,
+            ttl_ms: ms(ttl).min(Lease::FOREVER_MS),
+            proof_ms,
+            // Never clear `opened`: the request may predate the acquisition.
+            opened: last.opened || self.opened,
+            // Earlier acknowledgements still count, even if this process has seen no heartbeat yet.
+            watermark: last.watermark.union(&self.watermark),
+            paused: self.pause.as_ref().map(|pause| pause.operation.clone()),
+            ..last.clone()
+        }
+    }
+}
+
+impl Operation for Renew {
+    type Output = Renewal;
+
+    fn on_read(self, keeper: &mut Keeper, result: ReadResult, now: Moment) -> Step<Self> {
+        Step::Done(match (&self.reading, result) {
+            (Reading::OwnWrite(why), Err(_)) => Renewal::Unknown { why: why.clone() },
+            (_, Err(why)) => Renewal::Unknown { why },
+            (Reading::EarlierWrite, Ok(node)) => match keeper.resolve(node.as_ref()) {
+                Resolved::Lost(why) => Renewal::Lost { why },
+                Resolved::Acquired | Resolved::Applied | Resolved::NotApplied => return self.send(keeper, now),
+            },
+            (Reading::Takeover, Ok(Some(node)))
+                if keeper.confirmed().is_some_and(|last| last.version == node.version) =>
+            {
+                Renewal::OtherSession
+            }
+            (Reading::Takeover, Ok(node)) => {
+                let why = describe_loss(node.as_ref());
+                keeper.lose(&why);
+                Renewal::Lost { why }
+            }
+            (Reading::OwnWrite(why), Ok(node)) => match keeper.resolve(node.as_ref()) {
+                Resolved::Acquired | Resolved::Applied => Renewal::Renewed { took: now.since(self.sent) },
+                Resolved::NotApplied => Renewal::NotDone { why: format!("the renewal was not applied: {why}") },
+                Resolved::Lost(why) => Renewal::Lost { why },
+            },
+        })
+    }
+
+    fn on_write(mut self, keeper: &mut Keeper, outcome: Outcome, now: Moment) -> Step<Self> {
+        Step::Done(match outcome {
+            Outcome::Done { .. } => {
+                keeper.confirm();
+                Renewal::Renewed { took: now.since(self.sent) }
+            }
+            // The agent record must not cost the lease. Recreate it if it was deleted, or else leave it out.
+            Outcome::Rejected { path: Path::Agent(_), why, .. } => {
+                keeper.report(Event::AgentRecordRejected(why.to_string()));
+                self.agent_update = match (self.agent_update.take(), why) {
+                    (Some(Op::Set(path, record, _)), Refusal::NoNode) => Some(Op::Create(path, record)),
+                    _ => None,
+                };
+                return self.send(keeper, now);
+            }
+            Outcome::Rejected { path, why: refusal, .. } => {
+                let node = if path == Path::Master { "master" } else { "lease" };
+                let why = format!("{}/{node}: {refusal}", keeper.directory());
+                if matches!(refusal, Refusal::NoNode | Refusal::BadVersion) {
+                    keeper.lose(&why);
+                    Renewal::Lost { why }
+                } else {
+                    keeper.discard();
+                    Renewal::NotDone { why }
+                }
+            }
+            Outcome::NotDone { why } => {
+                keeper.discard();
+                Renewal::NotDone { why }
+            }
+            Outcome::Unknown { why } => return Step::Read(Self { reading: Reading::OwnWrite(why), ..self }),
+        })
+    }
+}

@@ -1,0 +1,186 @@
+use std::time::Duration;
+
+use super::*;
+use crate::core::action::{Op, Path, Record};
+use crate::core::gtid::GtidSet;
+use crate::core::records::Lease;
+use crate::core::time::Moment;
+
+const CONNECTION: Connection = Connection { session: 1, granted: Duration::from_secs(10) };
+
+fn at(ms: u64) -> Moment {
+    Moment(0) + Duration::from_millis(ms)
+}
+
+fn lease() -> Lease {
+    Lease {
+        name: "db1".into(),
+        epoch: 1,
+        sequence: 0,
+        ttl_ms: 10_000,
+        proof_ms: 4_000,
+        opened: true,
+        watermark: GtidSet::new(),
+        released: false,
+        paused: None,
+        sent: None,
+    }
+}
+
+fn applied() -> Outcome {
+    Outcome::Done { created: Vec::new(), versions: Vec::new() }
+}
+
+fn unanswered() -> Outcome {
+    Outcome::Unknown { why: "timeout".into() }
+}
+
+/// Expects a write, and returns the operation and the `lease` node that the write would produce.
+fn expect_write<O: Operation>(step: Step<O>) -> (O, LeaseNode) {
+    let Step::Write(operation, ops) = step else { panic!("expected a write") };
+    let node = ops.into_iter().find_map(|op| match op {
+        Op::Set(Path::Lease, Record::Lease(lease), version) => {
+            Some(LeaseNode { record: Ok(lease), version: version + 1 })
+        }
+        _ => None,
+    });
+    (operation, node.unwrap())
+}
+
+fn expect_read<O: Operation>(step: Step<O>) -> O {
+    let Step::Read(operation) = step else { panic!("expected a read") };
+    operation
+}
+
+fn expect_done<O: Operation>(step: Step<O>) -> O::Output {
+    let Step::Done(output) = step else { panic!("expected a result") };
+    output
+}
+
+fn commit(keeper: &mut Keeper, lease: Lease, now: Moment) -> Step<Commit> {
+    Commit::start(keeper, CONNECTION, vec![Op::Set(Path::Lease, Record::Lease(lease), 0)], now)
+}
+
+fn renew(keeper: &mut Keeper, connection: Connection, now: Moment) -> Step<Renew> {
+    Renew::start(keeper, connection, Wanted::default(), GtidSet::new(), None, now)
+}
+
+fn new_keeper() -> Keeper {
+    Keeper::new("db1".into(), "first".into(), "/mysql-ha/orders".into())
+}
+
+/// Returns a keeper that acquired the lease at time 0, and the resulting node.
+fn holder() -> (Keeper, LeaseNode) {
+    let mut keeper = new_keeper();
+    let (claim, node) = expect_write(commit(&mut keeper, lease(), at(0)));
+    expect_done(claim.on_write(&mut keeper, applied(), at(10)));
+    (keeper, node)
+}
+
+fn until(keeper: &Keeper) -> Option<Moment> {
+    keeper.held().map(|held| held.until)
+}
+
+#[test]
+fn renewal_counts_from_its_sending_once_confirmed() {
+    let (mut keeper, _) = holder();
+    let (renewal, _) = expect_write(renew(&mut keeper, CONNECTION, at(1_000)));
+    assert_eq!(until(&keeper), Some(at(9_800)));
+    let result = expect_done(renewal.on_write(&mut keeper, applied(), at(1_500)));
+    assert_eq!(result, Renewal::Renewed { took: Duration::from_millis(500) });
+    assert_eq!(until(&keeper), Some(at(10_800)));
+    assert!(keeper.held().unwrap().opened, "the renewal did not ask for it, but must keep it");
+}
+
+#[test]
+fn unanswered_renewal_is_resolved_by_reading_the_node() {
+    let (_, before) = holder();
+    let (_, ours) = expect_write(renew(&mut holder().0, CONNECTION, at(1_000)));
+    let theirs = LeaseNode { record: Ok(Lease { name: "db2".into(), ..lease() }), version: ours.version };
+    for (read, expected) in [
+        (Ok(Some(ours)), Some(at(10_800))),
+        (Ok(Some(before)), Some(at(9_800))),
+        (Err("timeout".to_owned()), Some(at(9_800))),
+        (Ok(Some(theirs)), None),
+        (Ok(None), None),
+    ] {
+        let (mut keeper, _) = holder();
+        let (renewal, _) = expect_write(renew(&mut keeper, CONNECTION, at(1_000)));
+        let renewal = expect_read(renewal.on_write(&mut keeper, unanswered(), at(1_300)));
+        let result = expect_done(renewal.on_read(&mut keeper, read, at(1_400)));
+        assert_eq!(until(&keeper), expected, "{result:?}");
+    }
+}
+
+#[test]
+fn shorter_lease_applies_as_soon_as_it_is_sent() {
+    let (mut keeper, _) = holder();
+    expect_write(commit(&mut keeper, Lease { ttl_ms: 1_000, proof_ms: 500, ..lease() }, at(100)));
+    let held = keeper.held().unwrap();
+    assert_eq!((held.until, held.proof), (at(1_080), Duration::from_millis(500)));
+}
+
+#[test]
+fn release_suspends_the_lease_until_it_is_known_to_have_failed() {
+    let (mut keeper, before) = holder();
+    expect_write(commit(&mut keeper, Lease { released: true, ..lease() }, at(100)));
+    assert_eq!(keeper.held(), None);
+    let renewal = expect_read(renew(&mut keeper, CONNECTION, at(200)));
+    expect_write(renewal.on_read(&mut keeper, Ok(Some(before)), at(300)));
+    assert_eq!(until(&keeper), Some(at(9_800)));
+}
+
+#[test]
+fn abandoned_claim_is_picked_up_and_voids_the_next_transaction() {
+    let mut keeper = new_keeper();
+    let (_, node) = expect_write(commit(&mut keeper, lease(), at(0)));
+    assert_eq!(keeper.held(), None);
+    let second = expect_read(commit(&mut keeper, lease(), at(500)));
+    let outcome = expect_done(second.on_read(&mut keeper, Ok(Some(node)), at(600)));
+    assert!(matches!(outcome, Outcome::NotDone { .. }), "{outcome:?}");
+    assert_eq!(until(&keeper), Some(at(9_800)));
+    assert_eq!(keeper.poll_event(), Some(Event::ClaimConfirmed));
+}
+
+#[test]
+fn new_session_only_checks_for_a_takeover() {
+    let (mut keeper, node) = holder();
+    let new_session = Connection { session: 2, ..CONNECTION };
+    let mut read = |node| {
+        let renewal = expect_read(renew(&mut keeper, new_session, at(100)));
+        expect_done(renewal.on_read(&mut keeper, Ok(Some(node)), at(200)))
+    };
+    assert_eq!(read(node.clone()), Renewal::OtherSession);
+    assert!(matches!(read(LeaseNode { version: node.version + 1, ..node }), Renewal::Lost { .. }));
+    assert_eq!(keeper.held(), None);
+}
+
+#[test]
+fn requests_do_not_postpone_periodic_renewals() {
+    let mut schedule = Schedule::new(Duration::from_secs(1), at(0));
+    assert_eq!(schedule.start(at(0)), Some(Trigger::Interval));
+    schedule.on_session(7);
+    assert_eq!(schedule.start(at(5)), None, "one is running");
+    schedule.finish(&Renewal::NotHeld, at(10));
+    assert_eq!(schedule.start(at(10)), Some(Trigger::Request));
+    schedule.finish(&Renewal::NotHeld, at(20));
+    schedule.on_session(7);
+    assert_eq!(schedule.start(at(999)), None);
+    for (now, next) in [(1_002, 2_000), (4_500, 5_500)] {
+        assert_eq!(schedule.start(at(now)), Some(Trigger::Interval));
+        schedule.finish(&Renewal::NotHeld, at(now));
+        assert_eq!(schedule.deadline(), at(next));
+    }
+}
+
+#[test]
+fn failed_renewal_is_retried_once() {
+    let failed = Renewal::Unknown { why: "timeout".into() };
+    let mut schedule = Schedule::new(Duration::from_secs(1), at(0));
+    schedule.start(at(0));
+    schedule.finish(&failed, at(100));
+    assert_eq!((schedule.start(at(349)), schedule.deadline()), (None, at(350)));
+    assert_eq!(schedule.start(at(350)), Some(Trigger::Retry));
+    schedule.finish(&failed, at(450));
+    assert_eq!((schedule.start(at(999)), schedule.deadline()), (None, at(1_000)));
+}
