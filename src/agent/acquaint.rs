@@ -50,11 +50,11 @@ pub async fn acquaint(config: Config, mut ensemble: watch::Receiver<Arc<Ensemble
                 Ok(()) => drop(refused.remove(other)),
                 Err(fault @ Fault::RefusedPassword { .. }) => {
                     if refused.insert(other.clone()) {
-                        warn!(event = "replication_account", server = %other, %fault,
+                        warn!(event = "replication_account", server = %other, error = %fault,
                             "{other} rejects this server's replication account");
                     }
                 }
-                Err(fault) => debug!(%fault, "cannot test the replication account"),
+                Err(fault) => debug!(error = %fault, "cannot test the replication account"),
             }
         }
     }

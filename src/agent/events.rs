@@ -43,7 +43,7 @@ pub async fn note_events(shared: Shared, target: Target, schema: String) {
             Ok(true) => {}
             Ok(false) => (left, refused) = (false, false),
             Err(fault) => {
-                debug!(%fault, "cannot record which scheduled events are disabled");
+                debug!(error = %fault, "cannot record which scheduled events are disabled");
                 sleep(AGAIN).await;
             }
         }

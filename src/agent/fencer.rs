@@ -123,15 +123,15 @@ impl Fencer {
         if !report.trouble.is_empty() {
             warn!(
                 event = "fence_slow",
-                rung,
-                trouble = report.trouble.join("; "),
+                step = rung,
+                details = report.trouble.join("; "),
                 "the server did not become read-only immediately"
             );
         }
         self.last = Some(now());
         let ms = in_ms(now().since(started));
         match &report.fenced {
-            Fenced::ReadOnly => info!(event = "fenced", %reason, ms, rung, "the server is read-only"),
+            Fenced::ReadOnly => info!(event = "fenced", %reason, ms, step = rung, "the server is read-only"),
             Fenced::Dead if report.killed.is_none() => info!(event = "fenced", %reason, ms, "mysqld is down"),
             Fenced::Dead => {
                 warn!(event = "fenced", %reason, ms, "mysqld did not become read-only in time and was killed")
@@ -174,7 +174,7 @@ async fn keep_open(shared: &Shared, fence: &mut Fence, deadline: &Deadline) {
     if let Some(limit) = limit_of_use(time_before_fence(shared, deadline), 2)
         && let Err(fault) = fence.keep_open(limit).await
     {
-        debug!(%fault, "cannot open the fencing connections");
+        debug!(error = %fault, "cannot open the fencing connections");
     }
 }
 

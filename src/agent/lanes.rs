@@ -77,15 +77,15 @@ impl ZookeeperLane {
         let started = now();
         let outcome = self.keeper.commit(&write).await;
         let took = now().since(started);
-        let (purpose, ms) = (write.purpose, in_ms(took));
+        let (purpose, ms) = (write.purpose.name(), in_ms(took));
         // A failed refresh marks the view incomplete, so no decision uses it until it is fully reread.
         match &outcome {
             Outcome::Done { .. } => {
                 // The decision's log line already gave the details.
                 if took >= SLOW {
-                    info!(event = "written", ?purpose, ms, "ZooKeeper write completed slowly");
+                    info!(event = "written", purpose, ms, "ZooKeeper write completed slowly");
                 } else {
-                    debug!(event = "written", ?purpose, ms, "wrote to ZooKeeper");
+                    debug!(event = "written", purpose, ms, "wrote to ZooKeeper");
                 }
                 self.refused.store(0, Ordering::Relaxed);
                 let _ = self.viewer.refresh(outcome.touched(&write)).await;
@@ -94,13 +94,13 @@ impl ZookeeperLane {
                 // Another writer was first. The next step sees its change.
                 let text = "ZooKeeper rejected a write; refreshing the cluster state";
                 match why {
-                    Refusal::BadVersion => debug!(event = "rejected", ?purpose, ?path, %why, "{text}"),
-                    _ => info!(event = "rejected", ?purpose, ?path, %why, "{text}"),
+                    Refusal::BadVersion => debug!(event = "rejected", purpose, %path, %why, "{text}"),
+                    _ => info!(event = "rejected", purpose, %path, %why, "{text}"),
                 }
                 let _ = self.viewer.refresh_all().await;
                 let refused = self.refused.fetch_add(1, Ordering::Relaxed).saturating_add(1);
                 if refused.is_multiple_of(DOUBTED_AFTER) {
-                    self.writer.doubt(&format!("{path:?}: {why}, {refused} times in a row"));
+                    self.writer.doubt(&format!("{path}: {why}, {refused} times in a row"));
                 }
                 tokio::time::sleep(pause_after(refused)).await;
             }
@@ -108,13 +108,13 @@ impl ZookeeperLane {
                 // The write may have been applied, or may still be. Read everything again before deciding
                 // (`docs/hazards.md#20-ambiguous-write`).
                 warn!(
-                    event = "unknown", ?purpose, %why,
+                    event = "unknown", purpose, %why,
                     "no response to a ZooKeeper write; refreshing the cluster state"
                 );
                 let _ = self.viewer.refresh_all().await;
             }
             Outcome::NotDone { why } => {
-                info!(event = "not_done", ?purpose, %why, "a ZooKeeper write was not applied");
+                info!(event = "not_done", purpose, %why, "a ZooKeeper write was not applied");
                 tokio::time::sleep(Duration::from_millis(50)).await; // no connection: the next step would ask again at once
             }
         }
@@ -130,14 +130,14 @@ pub async fn write_notes(writer: Writer, mut notes: mpsc::Receiver<Write>) {
                 Outcome::Done { .. } => break,
                 Outcome::Rejected { why, .. } => {
                     info!(
-                        event = "note_refused", %why, purpose = ?note.purpose,
+                        event = "note_refused", %why, purpose = note.purpose.name(),
                         "ZooKeeper rejected an incident or history record"
                     );
                     break;
                 }
                 Outcome::Unknown { why } | Outcome::NotDone { why } if attempt == NOTE_TRIES => {
                     warn!(
-                        event = "note_dropped", %why, purpose = ?note.purpose,
+                        event = "note_dropped", %why, purpose = note.purpose.name(),
                         "giving up on writing an incident or history record"
                     );
                 }
@@ -293,15 +293,17 @@ impl MysqlLane {
         match result {
             // `Diverged` is always slow, because the check waits for the primary's commits.
             Ok(done) if took >= SLOW && !matches!(done, Done::Diverged { .. }) => {
-                info!(event = "done", action = ?kind, peer, ms, "MySQL action completed slowly")
+                info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed slowly")
             }
             // No decision logs these, and their success is the last news of an old primary.
-            Ok(_) if TOLD.contains(&kind) => info!(event = "done", action = ?kind, peer, ms, "MySQL action completed"),
-            Ok(_) => debug!(event = "done", action = ?kind, peer, ms, "MySQL action completed"),
-            Err(error) if self.shared.server.look(|server| fails_again(server, kind)) => {
-                debug!(event = "failed", action = ?kind, peer, ms, %error, "MySQL action failed again")
+            Ok(_) if TOLD.contains(&kind) => {
+                info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed")
             }
-            Err(error) => warn!(event = "failed", action = ?kind, peer, ms, %error, "MySQL action failed"),
+            Ok(_) => debug!(event = "done", action = kind.name(), peer, ms, "MySQL action completed"),
+            Err(error) if self.shared.server.look(|server| fails_again(server, kind)) => {
+                debug!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed again")
+            }
+            Err(error) => warn!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed"),
         }
     }
 

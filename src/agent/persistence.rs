@@ -71,7 +71,7 @@ pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
                 // Compare with the view, so that each poll corrects a wrong value. Update only on a difference, because
                 // an update clones the view twice.
                 if server.is_fenced_by_hand() != there {
-                    info!(event = "fence_marker", there, "the manual fence was set or cleared");
+                    info!(event = "fence_marker", fenced = there, "the manual fence was set or cleared");
                     server.change(|server| server.fenced_by_hand = there);
                 }
             }

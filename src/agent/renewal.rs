@@ -148,7 +148,7 @@ impl Renewals {
         let renewal = self.keeper.renew(&record, &watermark, wanted).await;
         match &renewal {
             Renewal::Renewed { took } => {
-                self.shared.tally.renewals.observe(*took.as_secs_f64());
+                self.shared.tally.renewals.observe(took.as_secs_f64());
                 debug!(ms = in_ms(*took), "lease renewed");
             }
             Renewal::NotHeld => {

@@ -497,7 +497,7 @@ async fn watch_timing(link: Link, config: Config, fatal: mpsc::Sender<End>) {
                     return;
                 }
                 Err(fault) => {
-                    error!(event = "timing", %fault, "ZooKeeper now grants a session timeout that is too short")
+                    error!(event = "timing", error = %fault, "ZooKeeper now grants a session timeout that is too short")
                 }
             }
             first = false;

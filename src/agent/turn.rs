@@ -227,7 +227,8 @@ impl Turn {
         let epoch = view.ensemble.topology.record().map_or(0, |topology| topology.epoch);
         if self.is_news(decision, epoch) {
             let outcome = &decision.outcome;
-            info!(event = "decided", row = decision.row, reason = %outcome.reason, role = %outcome.role, epoch, "{}", outcome.detail);
+            info!(event = "decided", rule = decision.row, reason = %outcome.reason, role = %outcome.role, epoch,
+                "{}", outcome.detail);
         }
     }
 

@@ -91,7 +91,7 @@ impl Units {
         if end != known {
             tracing::debug!(
                 event = "own_end",
-                ?end,
+                process = end.as_ref().map(|end| end.life.as_str()),
                 "updated the record of which mysqld process a fence or clone stopped"
             );
             self.shared.server.change(|server| {

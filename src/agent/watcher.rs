@@ -82,7 +82,7 @@ impl Hands {
             Ok(Reading::Facts(facts)) => Some(*facts),
             Ok(Reading::Unsupported(_)) => None,
             Err(fault) => {
-                debug!(%fault, "cannot read the server's state after an action");
+                debug!(error = %fault, "cannot read the server's state after an action");
                 None
             }
         }

@@ -34,6 +34,7 @@ use crate::host::exit::Exit;
 use crate::local::target::own_target;
 use crate::mysql::executed;
 use crate::store::ExitRecord;
+use crate::zookeeper::writer::Outcome;
 
 /// Time limit for a step that only touches small files.
 const STEP: Duration = Duration::from_secs(5);
@@ -336,10 +337,13 @@ async fn tell(config: &Config, tree: &Tree, report: &Report) -> Result<(), Strin
         detail: report.text.clone(),
     };
     let write = tree.write(Op::Create(action::Path::NewIncident, Record::Incident(incident)));
-    match timeout(TELL, write).await {
-        Ok(crate::zookeeper::writer::Outcome::Done { .. }) => Ok(()),
-        other => Err(format!("cannot record the rewind incident in ZooKeeper: {other:?}")),
-    }
+    let why = match timeout(TELL, write).await {
+        Ok(Outcome::Done { .. }) => return Ok(()),
+        Ok(Outcome::Rejected { why, .. }) => why.to_string(),
+        Ok(Outcome::Unknown { why } | Outcome::NotDone { why }) => why,
+        Err(_) => "timed out".to_owned(),
+    };
+    Err(format!("cannot record the rewind incident in ZooKeeper: {why}"))
 }
 
 /// Runs a short step on the disk, for at most [`STEP`].

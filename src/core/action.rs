@@ -244,6 +244,46 @@ pub enum MysqlKind {
     ForgetCopied,
 }
 
+impl MysqlKind {
+    /// Returns the name for logs and for `observe` mode.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::StopIo => "stop IO thread",
+            Self::StartApplier => "start applier",
+            Self::WaitApplied => "wait for applier",
+            Self::LiftDelay => "clear SOURCE_DELAY",
+            Self::Fetch => "fetch transactions",
+            Self::Follow => "replicate from primary",
+            Self::Compare => "check for errant transactions",
+            Self::FollowTarget => "replicate from switchover target",
+            Self::GiveHeartbeats => "reconcile errant heartbeats",
+            Self::ReconcileNoOps => "inject empty transactions",
+            Self::Acknowledge => "configure replica semi-sync",
+            Self::AwaitAcknowledgements => "configure source semi-sync",
+            Self::LoadSemiSync => "install semi-sync plugins",
+            Self::CommitMarker => "commit marker",
+            Self::ForgetSource => "remove replication source",
+            Self::Open => "enable writes",
+            Self::LookBeforeClose => "check for blocking sessions",
+            Self::Close => "disable writes",
+            Self::FenceRemote => "fence old primary",
+            Self::Reach => "test connection",
+            Self::FlushBinaryLog => "rotate binary log",
+            Self::PersistReadOnly => "persist read-only",
+            Self::CreateHeartbeatTable => "create heartbeat table",
+            Self::EndClientConnections => "disconnect clients",
+            Self::ShutOut => "evict member",
+            Self::LetIn => "readmit member",
+            Self::DisconnectReplicas => "disconnect replicas",
+            Self::FindLocked => "find locked accounts",
+            Self::Clone => "start clone",
+            Self::EndCopy => "cancel clone",
+            Self::ForgetCopied => "clean up after clone",
+        }
+    }
+}
+
 impl MysqlAction {
     /// Returns whether the action enables replica-side semi-sync.
     #[must_use]
@@ -349,6 +389,28 @@ pub enum Purpose {
     Incident,
     /// Record a completed role change.
     History,
+}
+
+impl Purpose {
+    /// Returns the name for logs and for `observe` mode.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Adopt => "adopt cluster",
+            Self::TakeOver => "take over lease",
+            Self::TakeBack => "recreate master znode",
+            Self::Vote => "vote",
+            Self::Withdraw => "withdraw vote",
+            Self::Claim => "claim primary role",
+            Self::Publish => "publish primary",
+            Self::Release => "release lease",
+            Self::DropStrayMaster => "delete unused master znode",
+            Self::Members => "update topology",
+            Self::Progress => "update switchover request",
+            Self::Incident => "record incident",
+            Self::History => "record role change",
+        }
+    }
 }
 
 /// One operation of a transaction.

@@ -58,8 +58,8 @@ fn in_words(action: &Action) -> String {
     match action {
         Action::Fence(_) => "make this server read-only".to_owned(),
         Action::Mysql(MysqlAction::Follow { address, .. }) => format!("replicate from {address}"),
-        Action::Mysql(action) => format!("{:?} on MySQL", action.kind()),
-        Action::Write(write) => format!("{:?} in ZooKeeper", write.purpose),
+        Action::Mysql(action) => action.kind().name().to_owned(),
+        Action::Write(write) => write.purpose.name().to_owned(),
         Action::Rejoined(_) => "finish the rejoin".to_owned(),
         Action::AskHook(_) => "run hooks.pre_promote".to_owned(),
         Action::StartUnit => "start mysqld's systemd unit".to_owned(),

@@ -107,6 +107,17 @@ impl Unit {
     }
 }
 
+impl std::fmt::Display for Unit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Silent(text) | Self::Unusable(text) | Self::Busy(text) => text,
+            Self::Active => "active",
+            Self::Failed => "failed",
+            Self::Inactive => "inactive",
+        })
+    }
+}
+
 /// An observation of the unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitSeen {

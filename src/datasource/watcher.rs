@@ -400,7 +400,7 @@ impl Following {
     /// Publishes the new snapshot, which wakes waiting callers, and then notifies the listeners.
     fn take(&self, stamp: Stamp, topology: &Topology) {
         let (picture, changes) = self.picture.borrow().next(stamp, topology);
-        info!(cluster = topology.cluster, %picture, "the topology has changed");
+        info!(cluster = topology.cluster, topology = %picture, "the topology has changed");
         self.picture.send_replace(Arc::new(picture));
         for sink in self.concerned.living().iter().filter_map(Weak::upgrade) {
             changes.iter().for_each(|change| sink.process(&Handle::current(), change));

@@ -309,40 +309,41 @@ impl Guard {
         answer: Option<&Answer>,
     ) {
         let ms = in_ms(took);
-        let before = std::mem::replace(&mut self.row, verdict.row);
-        let rung = report.rung.map_or("none", |rung| rung.code());
-        let trouble = report.trouble.join("; ");
+        let previous = std::mem::replace(&mut self.row, verdict.row);
+        let step = report.rung.map_or("none", |rung| rung.code());
+        let details = report.trouble.join("; ");
+        let server = if report.fenced == Fenced::Dead { "down" } else { "read-only" };
         match &report.fenced {
             Fenced::Failed(why) => {
-                error!(event = "fence_failed", %reason, row = verdict.row, rung, ms, %why, trouble,
+                error!(event = "fence_failed", %reason, rule = verdict.row, step, ms, %why, details,
                     "cannot make the server read-only, retrying: {}", verdict.says);
                 return;
             }
             Fenced::Withdrawn => {
                 info!(
-                    event = "fence_withdrawn", %reason, row = verdict.row, rung, ms,
+                    event = "fence_withdrawn", %reason, rule = verdict.row, step, ms,
                     "fencing cancelled: the lease was renewed"
                 );
                 return;
             }
             // The agent was faster, or there was nothing to do: not worth a warning.
-            fenced if report.rung.is_none() => {
+            _ if report.rung.is_none() => {
                 info!(
-                    event = "fenced", %reason, row = verdict.row, rung, ms, ?fenced,
+                    event = "fenced", %reason, rule = verdict.row, step, ms, server,
                     "the server is already read-only or down: {}",
                     verdict.says
                 );
             }
-            fenced => warn!(
+            _ => warn!(
                 event = "fenced",
                 %reason,
-                row = verdict.row,
-                before,
-                rung,
+                rule = verdict.row,
+                previous,
+                step,
                 ms,
-                ?fenced,
+                server,
                 answer = answer.map(tracing::field::display),
-                trouble,
+                details,
                 "the guard fenced the server: {}",
                 verdict.says
             ),
@@ -375,8 +376,8 @@ impl Guard {
         self.notifier.status(verdict.says);
         let answer = answer.map(tracing::field::display);
         match verdict.row {
-            "G5" | "G8" | "G9" => warn!(event = "guard", row = verdict.row, answer, "{}", verdict.says),
-            _ => info!(event = "guard", row = verdict.row, answer, "{}", verdict.says),
+            "G5" | "G8" | "G9" => warn!(event = "guard", rule = verdict.row, answer, "{}", verdict.says),
+            _ => info!(event = "guard", rule = verdict.row, answer, "{}", verdict.says),
         }
     }
 

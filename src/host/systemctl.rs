@@ -51,7 +51,7 @@ impl Systemctl {
     pub async fn start(&self, unit: &str, may: impl Fn(&Unit) -> bool) -> Result<(), String> {
         let seen = self.look(unit).await;
         if !may(&seen) {
-            return Err(format!("the unit's state has changed ({seen:?})"));
+            return Err(format!("the unit's state has changed ({seen})"));
         }
         // Ignore errors here. `start` reports any real problem.
         let _ = self.said(&["reset-failed", unit], ASK).await;

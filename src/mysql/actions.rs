@@ -71,7 +71,8 @@ impl Control {
             MysqlAction::Close { limit } => {
                 // An event that was just disabled must not run on the new primary.
                 if let Err(fault) = events::note_disabled(&mut self.line, &self.settings.schema, BEFORE_CLOSING).await {
-                    tracing::warn!(event = "scheduled_events", %fault, "events disabled within the last second may run on the new primary");
+                    tracing::warn!(event = "scheduled_events", error = %fault,
+                        "events disabled within the last second may run on the new primary");
                 }
                 close::close_for_switch(self, *limit).await
             }

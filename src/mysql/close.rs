@@ -151,7 +151,7 @@ pub(crate) async fn fence_remote(
             // heartbeat would hang and block read-only.
             let mut killer = killer_for(control, address)?;
             if let Err(fault) = connection.run_or_kill(READ_ONLY, limit / 2, &mut killer).await {
-                tracing::debug!(%fault, "cannot make the old primary read-only; enabling offline_mode");
+                tracing::debug!(error = %fault, "cannot make the old primary read-only; enabling offline_mode");
             }
         }
         // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do

@@ -195,7 +195,7 @@ async fn start_clone(
             }
             // mysqld restarts itself at the end.
             Ok(()) | Err(Fault::Lost { .. }) => tracing::info!(event = "copied", "clone ended; mysqld is restarting"),
-            Err(fault) => tracing::warn!(event = "copy_failed", %fault, "clone failed"),
+            Err(fault) => tracing::warn!(event = "copy_failed", error = %fault, "clone failed"),
         }
         let _ = tell.send(result);
     });

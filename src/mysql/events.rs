@@ -122,7 +122,7 @@ pub async fn enable(target: Target, schema: String) -> bool {
     let (mut connection, events, notes) = match found.await {
         Ok(found) => found,
         Err(fault) => {
-            tracing::warn!(event = "scheduled_events", %fault, "cannot list replica-side disabled events");
+            tracing::warn!(event = "scheduled_events", error = %fault, "cannot list replica-side disabled events");
             return true;
         }
     };
@@ -135,17 +135,18 @@ pub async fn enable(target: Target, schema: String) -> bool {
                  hint: recreate the event in utf8mb4"
             ),
             Ok(true) if off => {
-                tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event left disabled, as it was on the old primary")
+                tracing::info!(event = "scheduled_events", %db, scheduled = %event,
+                    "event left disabled, as it was on the old primary")
             }
             Ok(true) => {
                 tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event enabled on this primary")
             }
             Err(fault @ Fault::Server { .. }) => tracing::warn!(event = "scheduled_events",
-                %db, scheduled = %event, %fault,
+                %db, scheduled = %event, error = %fault,
                 "event not enabled; hint: run ALTER DEFINER=… EVENT … ENABLE, and grant the agent SET_ANY_DEFINER"
             ),
             Err(fault) => {
-                tracing::warn!(event = "scheduled_events", %db, scheduled = %event, %fault,
+                tracing::warn!(event = "scheduled_events", %db, scheduled = %event, error = %fault,
                     "event not enabled yet; will retry the remaining events");
                 return true;
             }

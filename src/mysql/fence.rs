@@ -254,7 +254,7 @@ impl Fence {
     /// Sets `offline_mode` after a fence that is [`Report::unmarked`] and could not be recorded.
     pub async fn mark(&mut self) {
         if let Err(fault) = self.hand.run(OFFLINE, AFTERWARDS).await {
-            tracing::warn!(event = "fence_unmarked", %fault,
+            tracing::warn!(event = "fence_unmarked", error = %fault,
                 "cannot set offline_mode; a restarted agent may mistake this fence for a manual change");
         }
     }

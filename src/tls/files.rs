@@ -196,7 +196,8 @@ impl Files {
         match (read, &*last) {
             (Ok(material), _) => Ok(last.insert(Arc::new(material)).clone()),
             (Err(bad), Some(last)) => {
-                warn!(event = "tls_files", %bad, "cannot reload the TLS files; using the previous certificates");
+                warn!(event = "tls_files", error = %bad,
+                    "cannot reload the TLS files; using the previous certificates");
                 Ok(last.clone())
             }
             (Err(bad), None) => Err(bad),

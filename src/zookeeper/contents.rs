@@ -72,13 +72,13 @@ fn listed<T: DeserializeOwned>(before: Option<Seen<T>>, path: &Path, answer: &An
         Answer::Here(bytes, stat) => match decode(bytes) {
             Ok(record) => Some(seen(before, record, stat, now)),
             Err(why) => {
-                warn!(event = "unreadable", ?path, why, "ignoring an unreadable record");
+                warn!(event = "unreadable", %path, why, "ignoring an unreadable record");
                 None
             }
         },
         Answer::Absent => None,
         Answer::Denied => {
-            warn!(event = "not_allowed", ?path, "ignoring a record: permission denied; hint: check zookeeper.auth");
+            warn!(event = "not_allowed", %path, "ignoring a record: permission denied; hint: check zookeeper.auth");
             None
         }
     }

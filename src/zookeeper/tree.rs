@@ -1,5 +1,7 @@
 //! Node paths and the JSON encoding of records.
 
+use std::fmt;
+
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,6 +24,24 @@ const INCIDENT_PREFIX: &str = "incidents/incident-";
 const LARGE_RECORD: usize = 128 << 10;
 /// In a large record, strings above this size, in bytes, are packed or truncated.
 const LONG_STRING: usize = 4096;
+
+/// Formats the path relative to `<root>/<cluster>`.
+impl fmt::Display for Path {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Path::Topology => write!(f, "topology"),
+            Path::Master => write!(f, "master"),
+            Path::Lease => write!(f, "lease"),
+            Path::Agent(name) => write!(f, "{AGENTS}/{name}"),
+            Path::Lock(sequence) => write!(f, "{LOCK_PREFIX}{sequence:010}"),
+            Path::NewLock => write!(f, "{LOCK_PREFIX}"),
+            Path::NewIncident => write!(f, "{INCIDENT_PREFIX}"),
+            Path::History(epoch) => write!(f, "{HISTORY}/{epoch}"),
+            Path::Switchover => write!(f, "{CONTROL}/switchover"),
+            Path::Pause => write!(f, "{CONTROL}/pause"),
+        }
+    }
+}
 
 /// The tree of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,19 +72,7 @@ impl Tree {
     /// Returns the node path. For [`Path::NewLock`] and [`Path::NewIncident`], the server appends a sequence number.
     #[must_use]
     pub fn node(&self, path: &Path) -> String {
-        let base = &self.base;
-        match path {
-            Path::Topology => format!("{base}/topology"),
-            Path::Master => format!("{base}/master"),
-            Path::Lease => format!("{base}/lease"),
-            Path::Agent(name) => format!("{base}/{AGENTS}/{name}"),
-            Path::Lock(sequence) => format!("{base}/{LOCK_PREFIX}{sequence:010}"),
-            Path::NewLock => format!("{base}/{LOCK_PREFIX}"),
-            Path::NewIncident => format!("{base}/{INCIDENT_PREFIX}"),
-            Path::History(epoch) => format!("{base}/{HISTORY}/{epoch}"),
-            Path::Switchover => format!("{base}/{CONTROL}/switchover"),
-            Path::Pause => format!("{base}/{CONTROL}/pause"),
-        }
+        format!("{}/{path}", self.base)
     }
 
     /// Parses a node path. Returns `None` for directories, incidents and unknown nodes.

@@ -77,7 +77,7 @@ impl Writer {
             // Do not queue the write. The decision may be stale after a reconnect.
             Err(why) => Outcome::NotDone { why },
         };
-        debug!(purpose = ?write.purpose, ?outcome, "ZooKeeper write finished");
+        debug!(purpose = write.purpose.name(), ?outcome, "ZooKeeper write finished");
         outcome
     }
 

@@ -26,15 +26,15 @@ enum Loss {
 
 /// Each step, the `debug` log text that follows it, and the failure that leads to it.
 const STEPS: [(&str, &str, Loss); 9] = [
-    ("its IO thread is stopped", "event=\"done\" action=StopIo", Loss::Mysqld),
-    ("it has voted", "event=\"written\" purpose=Vote", Loss::Mysqld),
-    ("it applies what it has received", "row=\"R12\"", Loss::Unapplied),
-    ("it claims", "row=\"R14\"", Loss::Mysqld),
-    ("it has claimed", "event=\"written\" purpose=Claim", Loss::Mysqld),
-    ("it closes the old server over the network", "row=\"P4\"", Loss::AgentToo),
-    ("it closes an old server that takes writes", "row=\"R15\"", Loss::Unwatched),
-    ("it has made its server writable", "event=\"done\" action=Open", Loss::Mysqld),
-    ("it is named", "event=\"written\" purpose=Publish", Loss::Mysqld),
+    ("its IO thread is stopped", "event=\"done\" action=\"stop IO thread\"", Loss::Mysqld),
+    ("it has voted", "event=\"written\" purpose=\"vote\"", Loss::Mysqld),
+    ("it applies what it has received", "rule=\"R12\"", Loss::Unapplied),
+    ("it claims", "rule=\"R14\"", Loss::Mysqld),
+    ("it has claimed", "event=\"written\" purpose=\"claim primary role\"", Loss::Mysqld),
+    ("it closes the old server over the network", "rule=\"P4\"", Loss::AgentToo),
+    ("it closes an old server that takes writes", "rule=\"R15\"", Loss::Unwatched),
+    ("it has made its server writable", "event=\"done\" action=\"enable writes\"", Loss::Mysqld),
+    ("it is named", "event=\"written\" purpose=\"publish primary\"", Loss::Mysqld),
 ];
 /// The step at which the killed agent stays down until another wins. At earlier steps the quorum needs its vote.
 const STAYS_DOWN: &str = "it is named";
@@ -141,7 +141,7 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
         }
         let (before, others) = (epoch(cluster).await, others(&primary));
         votes_first_with_less(&scene, &primary, others[0], others[1]).await;
-        let yields = kill_at(cluster, &others[..1], "row=\"R11\"");
+        let yields = kill_at(cluster, &others[..1], "rule=\"R11\"");
         let (dead, ()) = tokio::join!(yields, async { cluster.host(others[1]).resume(Kind::Agent) });
         goes_on(&scene, &others, before, &dead, "it yields to a voter with more").await;
         // No problems or warnings remain.

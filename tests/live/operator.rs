@@ -175,7 +175,7 @@ fn observers_change_nothing() {
             assert_eq!(cluster.tree.get(node).await.expect("ZooKeeper answers"), None, "{node} was written");
         }
         cluster.host("db1").kill(Kind::Mysqld);
-        said("db2", "would do: StopIo on MySQL").await;
+        said("db2", "would do: stop IO thread").await;
         assert!(io_runs(&cluster, "db2").await, "the observer stopped replication");
         no_locks(&cluster).await;
         for host in ["db2", "db3"] {

@@ -375,9 +375,9 @@ fn routes(machine: &Machine, zookeeper: u16) {
 fn speaks_to_the_journal(machine: &Machine) {
     machine.shell("systemctl reload mysql-ha-agent mysql-ha-guard");
     for (fields, others) in [
-        ("EVENT=decided CLUSTER=orders NAME=db1 REASON=primary", &["ROW", "ROLE", "EPOCH", "PRIORITY", "MESSAGE"][..]),
-        ("EVENT=done ACTION=Open _SYSTEMD_UNIT=mysql-ha-agent.service", &["MS"]),
-        ("EVENT=fenced _SYSTEMD_UNIT=mysql-ha-guard.service", &["REASON", "ROW", "RUNG", "MS"]),
+        ("EVENT=decided CLUSTER=orders NAME=db1 REASON=primary", &["RULE", "ROLE", "EPOCH", "PRIORITY", "MESSAGE"][..]),
+        ("EVENT=done ACTION='enable writes' _SYSTEMD_UNIT=mysql-ha-agent.service", &["MS"]),
+        ("EVENT=fenced _SYSTEMD_UNIT=mysql-ha-guard.service", &["REASON", "RULE", "STEP", "MS"]),
         ("EVENT=reloaded _SYSTEMD_UNIT=mysql-ha-agent.service", &["APPLIED"]),
         ("EVENT=reloaded _SYSTEMD_UNIT=mysql-ha-guard.service", &["MESSAGE"]),
     ] {

@@ -185,7 +185,7 @@ impl Guard {
 
     /// Waits until the guard logs a match of rule `row`.
     pub(crate) async fn decides(&self, row: &str) {
-        self.says(&format!("row=\"{row}\"")).await;
+        self.says(&format!("rule=\"{row}\"")).await;
     }
 
     pub(crate) fn signal(&self, name: &str) {

@@ -246,7 +246,7 @@ async fn the_password_is_rotated() {
     lease.write(Some(until)).unwrap();
     let (last_open, _) = bench.closes().await;
     assert!(last_open <= until);
-    guard.says("rung=\"super_read_only\"").await;
+    guard.says("step=\"super_read_only\"").await;
 }
 
 /// 14: no marker; the marker of another server; `observe`.
