@@ -30,6 +30,10 @@ use crate::store::ExitRecord;
 const ASK: Duration = KEEP_OPEN;
 /// The interval between checks that the agent is running.
 const AGENT: Duration = Duration::from_secs(1);
+/// How long the agent may take to start after the guard. Its unit also waits for the network.
+const AGENT_START: Duration = Duration::from_secs(60);
+/// How long the agent may take to restart.
+const AGENT_RESTART: Duration = Duration::from_secs(2);
 /// The delay before repeating a fence that failed or was undone.
 const AGAIN: Duration = Duration::from_millis(50);
 
@@ -118,8 +122,12 @@ struct Guard {
     /// When the fencing connections were last checked.
     kept: Moment,
     footprint: Footprint,
-    /// The agent's pid as last seen, and when that was.
-    agent: Option<(Option<u32>, Moment)>,
+    /// The agent's pid as last logged.
+    agent: Option<Option<u32>>,
+    /// When the agent was last looked for.
+    agent_checked: Moment,
+    /// Until this time, a missing agent is presumed to be starting.
+    agent_due: Moment,
     hook: FencedHook,
 }
 
@@ -143,6 +151,8 @@ impl Guard {
             kept: Moment(0),
             footprint: Footprint::Start,
             agent: None,
+            agent_checked: Moment(0),
+            agent_due: clock::now() + AGENT_START,
             hook: FencedHook::new(config),
         }
     }
@@ -384,17 +394,22 @@ impl Guard {
     /// Logs when the agent starts or stops. Decisions depend only on the lease.
     fn look_for_agent(&mut self) {
         let now = clock::now();
-        let seen = match self.agent {
-            Some((_, at)) if now.since(at) < AGENT => return,
-            Some((seen, _)) => Some(seen),
-            None => None,
-        };
+        if now.since(self.agent_checked) < AGENT {
+            return;
+        }
+        self.agent_checked = now;
         let holder = presence::holder(&self.files.lease_path);
-        self.agent = Some((holder, now));
-        match (seen, holder) {
-            (Some(before), now) if before == now => {}
-            (_, Some(pid)) => info!(event = "agent_present", pid, "the agent is running"),
-            (_, None) => warn!(
+        if holder.is_some() {
+            self.agent_due = now + AGENT_RESTART;
+        } else if now < self.agent_due {
+            return;
+        }
+        if self.agent.replace(holder) == Some(holder) {
+            return;
+        }
+        match holder {
+            Some(pid) => info!(event = "agent_present", pid, "the agent is running"),
+            None => warn!(
                 event = "agent_missing",
                 "the agent is not running; the server will be read-only once it has no lease; \
                  hint: systemctl start mysql-ha-agent"

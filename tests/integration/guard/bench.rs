@@ -164,7 +164,7 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         let bytes = std::fs::read(&self.log).unwrap();
         String::from_utf8_lossy(&bytes[self.read.load(Ordering::Relaxed)..]).into_owned()
     }

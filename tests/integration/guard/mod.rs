@@ -332,8 +332,13 @@ async fn it_says_when_the_agent_comes_and_goes() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
+    drop(lease);
+    // Starting before the agent is normal.
     let guard = bench.guard();
+    guard.says("event=\"rehearsed\"").await;
+    let lease = bench.lease_file();
     guard.says("event=\"agent_present\"").await;
+    assert!(!guard.log().contains("agent_missing"), "{}", guard.log());
     guard.forget();
     drop(lease);
     guard.says("event=\"agent_missing\"").await;
