@@ -20,13 +20,9 @@ pub fn exit(status: &Status) -> Exit {
 /// Renders problems and warnings, a summary, the members, and any details that were not shown above.
 #[must_use]
 pub fn text(status: &Status, colours: bool) -> String {
-    let mut page = Page { colours, ..Page::default() };
-    for problem in &status.problems {
-        page.add_once(Some(Colour::Red), "!  ", problem);
-    }
-    for warning in &status.warnings {
-        page.add_once(Some(Colour::Yellow), "~  ", warning);
-    }
+    let mut page = Page { colours, members: &status.members, ..Page::default() };
+    page.add_once(Some(Colour::Red), "!  ", &status.problems);
+    page.add_once(Some(Colour::Yellow), "~  ", &status.warnings);
     let primary = status.primary.as_deref().unwrap_or("none");
     let mut head = format!("cluster {}   epoch {}   primary {primary}", status.cluster, status.epoch);
     if let (Some(since), Some(reason)) = (&status.since, &status.reason) {
@@ -51,14 +47,15 @@ pub fn text(status: &Status, colours: bool) -> String {
 
 /// Wrapped and optionally coloured output.
 #[derive(Default)]
-struct Page {
+struct Page<'a> {
     colours: bool,
+    members: &'a [MemberStatus],
     text: String,
     /// The messages that `add_once` has printed.
     shown: Vec<String>,
 }
 
-impl Page {
+impl Page<'_> {
     fn add(&mut self, colour: Option<Colour>, message: &str) {
         let colour = colour.filter(|_| self.colours);
         for line in wrap(message) {
@@ -67,19 +64,55 @@ impl Page {
         }
     }
 
-    /// Adds `subject ...: cause`, unless an earlier message gave the same cause for the same subject.
-    fn add_once(&mut self, colour: Option<Colour>, prefix: &str, message: &str) {
+    /// Adds the messages that say something new. Members with the same message share one line.
+    fn add_once(&mut self, colour: Option<Colour>, prefix: &str, messages: &[String]) {
+        let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
+        for message in messages {
+            if self.has_shown(message) {
+                continue;
+            }
+            self.shown.push(message.clone());
+            let Some((name, template)) = self.members.iter().find_map(|member| template(&member.name, message)) else {
+                groups.push((Vec::new(), message.clone()));
+                continue;
+            };
+            match groups.iter_mut().find(|(_, other)| *other == template) {
+                Some((names, _)) => names.push(name),
+                None => groups.push((vec![name], template)),
+            }
+        }
+        for (names, template) in groups {
+            let template = match template.strip_prefix(&format!("{NAMES} has ")) {
+                Some(rest) if names.len() > 1 => format!("{NAMES} have {rest}"),
+                _ => template,
+            };
+            self.add(colour, &format!("{prefix}{}", template.replace(NAMES, &names.join(", "))));
+        }
+    }
+
+    /// Returns whether an earlier message gave the same cause for the same subject as `subject ...: cause`.
+    fn has_shown(&self, message: &str) -> bool {
         fn subject(message: &str) -> Option<&str> {
             message.split([' ', ':']).next()
         }
         let (problem, hints) = hint::split(message);
         let cause = problem.split_once(": ").map_or(problem, |(_, cause)| cause);
         let covers = |shown: &String| shown.contains(cause) && shown.contains(hints);
-        if !self.shown.iter().any(|shown| subject(shown) == subject(message) && covers(shown)) {
-            self.add(colour, &format!("{prefix}{message}"));
-            self.shown.push(message.to_owned());
-        }
+        self.shown.iter().any(|shown| subject(shown) == subject(message) && covers(shown))
     }
+}
+
+/// The placeholder for member names in a template.
+const NAMES: &str = "\0";
+
+/// If `message` is about the member `name`, replaces the name with [`NAMES`] as the subject and in a final `on NAME`.
+/// Other mentions stay, because they may be arguments of a command.
+fn template<'a>(name: &'a str, message: &str) -> Option<(&'a str, String)> {
+    let rest = message.strip_prefix(name).filter(|rest| rest.starts_with(": ") || rest.starts_with(" has "))?;
+    Some(match rest.strip_suffix(&format!(" on {name}")) {
+        Some(rest) => (name, format!("{NAMES}{rest} on {NAMES}")),
+        None => (name, format!("{NAMES}{rest}")),
+    })
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,7 +158,7 @@ fn aligned<'a>(rows: impl Iterator<Item = &'a [String]>) -> Vec<String> {
 }
 
 /// Adds the member table. If it is too wide, each name and address gets a line above the other columns.
-fn add_table(page: &mut Page, members: &[MemberStatus]) {
+fn add_table(page: &mut Page<'_>, members: &[MemberStatus]) {
     let header = ["server", "address", "role", "state", "sync", "lag", "unapplied", "seen", "version"];
     let rows: Vec<_> = once(header.map(str::to_owned)).chain(members.iter().map(row)).collect();
     let mut lines = aligned(rows.iter().map(|row| &row[..]));
@@ -165,10 +198,12 @@ fn row(member: &MemberStatus) -> [String; 9] {
 }
 
 /// Adds each agent's latest decision and tags, and the members that cannot be promoted.
-fn add_details(page: &mut Page, status: &Status) {
+fn add_details(page: &mut Page<'_>, status: &Status) {
+    let reporting = status.members.iter().filter(|member| member.agent.is_some());
+    let decisions: Vec<_> = reporting.map(|member| format!("{}: {}", member.name, member.says())).collect();
+    page.add_once(None, "", &decisions);
     for member in &status.members {
         let Some(agent) = &member.agent else { continue };
-        page.add_once(None, "", &format!("{}: {}", member.name, member.says()));
         if !agent.tags.is_empty() {
             let tags: Vec<_> = agent.tags.iter().map(|(name, value)| format!("{name}={value}")).collect();
             page.add(None, &format!("{} tags: {}", member.name, tags.join(" ")));
@@ -179,9 +214,8 @@ fn add_details(page: &mut Page, status: &Status) {
         page.add(None, &format!("not eligible for promotion: {}", names.join(", ")));
     }
     let unexplained = status.members.iter().filter(|member| !has_disqualifying_problem(member));
-    for why in unexplained.filter_map(|member| status.not_promoted.get(&member.name)) {
-        page.add_once(None, INDENT, why);
-    }
+    let reasons: Vec<_> = unexplained.filter_map(|member| status.not_promoted.get(&member.name)).cloned().collect();
+    page.add_once(None, INDENT, &reasons);
 }
 
 /// Returns whether the list of problems already shows why this member cannot be promoted.
@@ -266,8 +300,8 @@ mod tests {
         db1     10.0.0.1:3306  replica             NA          NO ACK  -    3          22.0 s  9.7.0
         db2     10.0.0.1:3306  replica -> primary  READ_WRITE  -       -    3          22.0 s  9.7.0
 
-        db1 tags: rack=7
         db2: changing the source to db2
+        db1 tags: rack=7
         not eligible for promotion: db1
            the server_uuid of db1 has changed (now db1, recorded u)
            hint: run 'mysql-ha-agent rejoin' on db1 once there is a primary
@@ -383,6 +417,40 @@ mod tests {
         db2: writable
         not eligible for promotion: mysql-orders-01.eu-central-1.prod.example.com
         ");
+    }
+
+    #[test]
+    fn members_with_the_same_problem_share_a_line() {
+        let mut ensemble = healthy_cluster();
+        let Node::Here(topology) = &mut ensemble.topology else { panic!() };
+        let replica = topology.record.members["db1"].clone();
+        topology.record.members.extend(["db10", "db3"].map(|name| (name.to_owned(), replica.clone())));
+        ensemble.agents.values_mut().for_each(|agent| agent.record.guard = Some(false));
+        let mut status = seen_at(&ensemble, 11);
+        assert_eq!((status.problems.len(), status.warnings.len()), (2, 2), "the JSON form has one entry per member");
+        for name in ["db1", "db2"] {
+            status.warnings.push(format!("{name} has an eligibility problem: the disk is full"));
+            status.warnings.push(format!("{name}: retired; hint: mysql-ha-agent remove {name}"));
+        }
+        insta::assert_snapshot!(text(&status, false).split("cluster c").next().unwrap(), @r"
+        !  db10, db3: the agent is not running
+           hint: run 'systemctl start mysql-ha-agent' on db10, db3
+        ~  db1, db2: the guard is not running, so the server would not be fenced if its agent failed
+           hint: run 'systemctl start mysql-ha-guard.service' on db1, db2
+        ~  db1, db2 have an eligibility problem: the disk is full
+        ~  db1: retired
+           hint: mysql-ha-agent remove db1
+        ~  db2: retired
+           hint: mysql-ha-agent remove db2
+        ");
+    }
+
+    #[test]
+    fn a_cluster_without_agents_has_one_problem() {
+        let mut ensemble = healthy_cluster();
+        ensemble.agents.clear();
+        let problems = seen_at(&ensemble, 11).problems;
+        assert!(problems.len() == 1 && problems[0].starts_with("no agent is running"), "{problems:?}");
     }
 
     #[test]

@@ -203,6 +203,7 @@ pub const UNREADABLE_TOPOLOGY: &str =
 fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
     let mut problems = Vec::new();
     let leaderless = ensemble.topology.record().is_some_and(|topology| topology.primary.is_none());
+    let no_agents = ensemble.agents.is_empty() && !leaderless && paused(ensemble).is_none();
     match &ensemble.topology {
         Node::Absent => problems.push("no topology yet: the replica set has not been adopted".to_owned()),
         Node::Unreadable { why, .. } => {
@@ -215,7 +216,7 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
             problems.push(format!("no server is writable ({}){}", topology.record.reason, last.unwrap_or_default()));
         }
         // `topology.primary` is stale: without an agent, the server is fenced when its lease expires.
-        Node::Here(_) if ensemble.agents.is_empty() && paused(ensemble).is_none() => {
+        Node::Here(_) if no_agents => {
             let hint = "run 'systemctl start mysql-ha-agent' on each host";
             problems.push(format!("no agent is running, so no server is writable; hint: {hint}"));
         }
@@ -234,6 +235,7 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
     let kept_out = kept_out.unwrap_or_default();
     for member in members {
         match (&member.agent, member.state) {
+            (None, _) if no_agents && !kept_out.contains_key(&member.name) => {}
             (None, _) => {
                 let more = kept_out.get(&member.name).map(|text| format!("; {text}")).unwrap_or_default();
                 let hint = format!("run 'systemctl start mysql-ha-agent' on {}", member.name);
