@@ -53,8 +53,8 @@ Examples:
   mysql-ha-agent promote db2 --dry-run
   mysql-ha-agent pause --for 1h --reason 'disk swap'";
 
-/// The headings of the top-level help, each with its subcommands.
-const HELP_GROUPS: [(&str, &[&str]); 3] = [
+/// The headings of the top-level help and man page, each with its subcommands.
+pub(super) const HELP_GROUPS: [(&str, &[&str]); 3] = [
     ("Cluster commands (on any host that reaches ZooKeeper)", &["status", "history", "promote", "pause", "resume"]),
     (
         "Host commands (as root on a database host)",
