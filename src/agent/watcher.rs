@@ -278,7 +278,7 @@ impl Watcher {
 
 /// Returns the primary's heartbeat interval under the current configuration. Heartbeats also test semi-sync.
 fn between_heartbeats(own: &Own) -> Duration {
-    // If the check is off (`0`), `period` is two heartbeat intervals and has no effect here.
+    // With `degrade.check_period: 0`, `period` is two heartbeat intervals and has no effect here.
     own.heartbeat_interval.min(own.degrade.period.max(SHORTEST))
 }
 

@@ -162,7 +162,12 @@ fn timing(reader: &mut Reader<'_>) {
     else {
         return; // already reported
     };
-    let timing = Timing { session_timeout, renew_interval, op_timeout, fencing_budget };
+    let value = |key: &str| reader.values.by_path.get(key);
+    let failsafe = matches!(value("failover.failsafe"), Some(Value::Flag(true)))
+        && matches!(value("failover.durability"), Some(Value::Text(mode)) if mode == "lossless");
+    let failsafe_heartbeat =
+        duration(reader, "heartbeat.interval").zip(duration(reader, "heartbeat.timeout")).filter(|_| failsafe);
+    let timing = Timing { session_timeout, renew_interval, op_timeout, fencing_budget, failsafe_heartbeat };
     if let Err(fault) = timing.check() {
         // The defaults are valid, so the file must set at least one of these keys.
         let key = KEYS.into_iter().find(|key| reader.names(key)).unwrap_or(KEYS[0]);

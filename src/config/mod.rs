@@ -33,6 +33,7 @@ pub use fault::{Fault, Faults};
 pub use secret::{Secret, SecretOrigin};
 pub use sections::{Config, Router};
 
+use crate::core::records::DurabilityMode;
 use crate::core::timing::{self, Timing};
 use document::{Document, Node};
 use keys::{KEYS, OnReload};
@@ -152,11 +153,13 @@ impl Config {
     /// Returns the lease timing for the `granted` session timeout. Pass the requested one before connecting.
     #[must_use]
     pub fn timing(&self, granted: Duration) -> Timing {
+        let failsafe = self.failover.failsafe && self.failover.durability == DurabilityMode::Lossless;
         Timing {
             session_timeout: granted,
             renew_interval: self.zookeeper.renew_interval,
             op_timeout: self.zookeeper.op_timeout,
             fencing_budget: self.fencing.budget,
+            failsafe_heartbeat: failsafe.then_some((self.heartbeat.interval, self.heartbeat.timeout)),
         }
     }
 

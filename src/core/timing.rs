@@ -92,6 +92,8 @@ pub struct Timing {
     pub op_timeout: Duration,
     /// `fencing.budget`.
     pub fencing_budget: Duration,
+    /// `heartbeat.interval` and `heartbeat.timeout`, if the failsafe is configured. Only the hint uses them.
+    pub failsafe_heartbeat: Option<(Duration, Duration)>,
 }
 
 impl Timing {
@@ -168,11 +170,22 @@ impl TimingFault {
             "raise zookeeper.session_timeout to {}ms or more (capped by ZooKeeper's maxSessionTimeout)",
             self.timing.least_session_timeout().as_millis(),
         );
-        match self.timing.largest_op_timeout() {
+        let fix = match self.timing.largest_op_timeout() {
             Some(largest) => {
                 format!("lower zookeeper.op_timeout to {}ms or less, or {raise}", largest.as_millis())
             }
             None => format!("{raise}, or lower zookeeper.renew_interval or fencing.budget"),
+        };
+        let Timing { session_timeout, fencing_budget, failsafe_heartbeat, .. } = self.timing;
+        match failsafe_heartbeat {
+            Some((interval, timeout)) if proof_length(session_timeout, interval, timeout, fencing_budget).is_none() => {
+                format!(
+                    "{fix}; failover.failsafe is unavailable unless heartbeat.interval + 2 × heartbeat.timeout + \
+                     fencing.budget (now {}) is also below 98% of the session timeout",
+                    Seconds(interval.saturating_add(timeout.saturating_mul(2)).saturating_add(fencing_budget))
+                )
+            }
+            _ => fix,
         }
     }
 }
@@ -201,7 +214,13 @@ mod tests {
 
     fn timing(t: u64, renew: u64, op: u64, budget: u64) -> Timing {
         let ms = Duration::from_millis;
-        Timing { session_timeout: ms(t), renew_interval: ms(renew), op_timeout: ms(op), fencing_budget: ms(budget) }
+        Timing {
+            session_timeout: ms(t),
+            renew_interval: ms(renew),
+            op_timeout: ms(op),
+            fencing_budget: ms(budget),
+            failsafe_heartbeat: None,
+        }
     }
 
     #[test]

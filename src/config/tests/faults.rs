@@ -169,6 +169,19 @@ fn rules_between_keys() {
 }
 
 #[test]
+fn the_timing_hint_warns_if_the_failsafe_does_not_fit() {
+    let warns = |timeout: &str, durability: &str| {
+        let file = least_with("hosts:", &format!("session_timeout: {timeout}\n  hosts:"));
+        let errors = read(&file.replace("lossless", durability)).unwrap_err();
+        errors.faults[0].mend.contains("failover.failsafe is unavailable")
+    };
+    assert!(warns("4s", "lossless"));
+    assert!(!warns("5s", "lossless"));
+    assert!(!warns("4s", "async"));
+    assert!(!warns("4s", "lossless\n  failsafe: false"));
+}
+
+#[test]
 fn the_timing_names_the_sum_and_the_keys() {
     check(vec![
         replaced(
