@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, two_leases_pass};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, steady_state_published, two_leases_pass};
 use support::{Cluster, ClusterOptions, Kind, run, wait_for};
-
-use super::guard::all_is_well;
 
 /// Waits until the agent of `host` has ended, and returns its exit code and the end of its log.
 async fn ended(cluster: &Cluster, host: &str) -> (Option<i32>, String) {
@@ -123,7 +121,8 @@ fn a_wrong_password_is_reported_and_changes_nothing() {
         let check = cluster.verb("db2", &["check"]).await;
         assert_eq!(check.code, 4, "{}", check.stdout);
         assert!(check.stdout.contains("access denied"), "{}", check.stdout);
-        all_is_well(&cluster, "db1", "check", |_| true).await;
+        steady_state_published(&cluster, "db1", &["db3"]).await;
+        cluster.verb("db1", &["check"]).await.expect_code(0);
         cluster.host("db2").kill(Kind::Mysqld);
         let check = cluster.verb("db2", &["check", "--json"]).await;
         assert_eq!(check.code, 4, "{}", check.stdout);

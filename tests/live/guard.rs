@@ -6,7 +6,7 @@ use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::host::clock::now;
 use mysql_ha_agent::host::lease_file;
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, two_leases_pass};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, steady_state_published, two_leases_pass};
 use support::{Cluster, ClusterOptions, Host, Kind, Stage, assert_nothing_lost, run, wait_for};
 
 /// `fencing.budget` of [`in_time`].
@@ -36,7 +36,7 @@ pub(crate) async fn guarded(stage: &Stage, options: ClusterOptions) -> Scene {
 }
 
 /// Waits until the agent of `host` publishes whether a guard runs beside it.
-async fn sees_guard(cluster: &Cluster, host: &str, runs: bool) {
+pub(super) async fn sees_guard(cluster: &Cluster, host: &str, runs: bool) {
     wait_for(&format!("the agent of {host} sees its guard: {runs}"), LIMIT, async || {
         let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("no agent")?;
         if agent["guard"] == Value::Bool(runs) { Ok(()) } else { Err(agent["guard"].to_string()) }
@@ -79,16 +79,6 @@ async fn guard_fenced(host: &Host) {
     wait_for(&format!("the guard of {} says that it has fenced", host.name), LIMIT, async || {
         let log = host.log_tail(Kind::Guard, 30);
         if log.contains("event=\"fenced\"") { Ok(()) } else { Err(log) }
-    })
-    .await;
-}
-
-/// Waits until the subcommand exits with 0 and its output satisfies `told`. On a busy machine, a single run may report
-/// a heartbeat that takes half a second as a blocked write.
-pub(super) async fn all_is_well(cluster: &Cluster, host: &str, verb: &str, told: impl Fn(&str) -> bool) {
-    wait_for(&format!("'{verb}' on {host} finds nothing wrong and prints what it is to"), LIMIT, async || {
-        let end = cluster.verb(host, &verb.split(' ').collect::<Vec<_>>()).await;
-        if end.code == 0 && told(&end.stdout) { Ok(()) } else { Err(format!("{end:?}")) }
     })
     .await;
 }
@@ -259,19 +249,18 @@ fn guard_alone_killed() {
         let scene = guarded(&stage, lossless().standalone()).await;
         let (cluster, db1) = (&scene.cluster, scene.cluster.host("db1"));
         let before = epoch(cluster).await;
-        all_is_well(cluster, "db2", "status", |text| !text.contains('~')).await;
-        let has = |json: &str, rule: &str, verdict: &str| {
-            let report: serde_json::Value = serde_json::from_str(json).unwrap();
-            let findings = report["findings"].as_array().unwrap();
-            findings.iter().any(|finding| finding["rule"] == rule && finding["verdict"] == verdict)
-        };
-        let passes = |json: &str| has(json, "guard", "pass") && has(json, "clock", "pass");
-        all_is_well(cluster, "db1", "check --json", passes).await;
+        steady_state_published(cluster, "db1", &["db2", "db3"]).await;
+        let status = cluster.verb("db2", &["status"]).await.expect_code(0);
+        assert!(!status.stdout.contains('~'), "{status:?}");
+        let check = cluster.verb("db1", &["check", "--json"]).await.expect_code(0);
+        assert!(check.has_finding("guard", "pass") && check.has_finding("clock", "pass"), "{check:?}");
 
         db1.kill(Kind::Guard);
         sees_guard(cluster, "db1", false).await;
-        all_is_well(cluster, "db2", "status", |text| text.contains("~  db1: the guard is not running")).await;
-        all_is_well(cluster, "db1", "check --json", |json| has(json, "guard", "warn")).await;
+        let status = cluster.verb("db2", &["status"]).await.expect_code(0);
+        assert!(status.stdout.contains("~  db1: the guard is not running"), "{status:?}");
+        let check = cluster.verb("db1", &["check", "--json"]).await.expect_code(0);
+        assert!(check.has_finding("guard", "warn"), "{check:?}");
 
         db1.start(Kind::Guard);
         sees_guard(cluster, "db1", true).await;

@@ -5,11 +5,11 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::Duration;
 
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless};
+use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, steady_state_published};
 use support::{Cluster, Kind, run};
 
 use super::crashes::votes_first_with_less;
-use super::guard::{all_is_well, guarded};
+use super::guard::{guarded, sees_guard};
 
 /// The primary failure that makes the leader reach a given step.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -143,12 +143,16 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
         votes_first_with_less(&scene, &primary, others[0], others[1]).await;
         let yields = kill_at(cluster, &others[..1], "rule=\"R11\"");
         let (dead, ()) = tokio::join!(yields, async { cluster.host(others[1]).resume(Kind::Agent) });
-        goes_on(&scene, &others, before, &dead, "it yields to a voter with more").await;
-        // No problems or warnings remain.
-        let clean = |status: &str| {
-            !status.lines().any(|line| line.starts_with(['!', '~'])) && status.contains("failover ready")
-        };
-        all_is_well(cluster, "db2", "status", clean).await;
+        let primary = goes_on(&scene, &others, before, &dead, "it yields to a voter with more").await;
+        let mut replicas = vec!["db1", "db2", "db3"];
+        for host in &replicas {
+            sees_guard(cluster, host, true).await;
+        }
+        replicas.retain(|name| *name != primary);
+        steady_state_published(cluster, &primary, &replicas).await;
+        let status = cluster.verb("db2", &["status"]).await.expect_code(0).stdout;
+        let clean = !status.lines().any(|line| line.starts_with(['!', '~']));
+        assert!(clean && status.contains("failover ready"), "{status}");
         scene.end().await;
     });
 }

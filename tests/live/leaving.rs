@@ -1,9 +1,7 @@
 //! Tests the `leave` subcommand.
 
-use support::scene::{LIMIT, Scene, at_rest, lossless};
+use support::scene::{LIMIT, Scene, at_rest, lossless, steady_state_published};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
-
-use super::guard::all_is_well;
 
 const PERSISTED: &str = "SELECT COUNT(*) FROM performance_schema.persisted_variables";
 const ACKNOWLEDGES: &str = "SELECT @@global.rpl_semi_sync_replica_enabled";
@@ -57,7 +55,8 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         let again = cluster.verb("db3", &["leave"]).await.expect_code(0);
         assert!(again.stdout.contains("not a cluster member") && !db3.value::<bool>(ACKNOWLEDGES).await, "{again:?}");
         cluster.wait_for_replica("db3", "db1").await;
-        all_is_well(cluster, "db2", "status", |_| true).await;
+        steady_state_published(cluster, "db1", &["db2"]).await;
+        cluster.verb("db2", &["status"]).await.expect_code(0);
 
         next_heartbeat(cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;

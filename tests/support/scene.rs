@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use mysql_ha_agent::core::records::Topology;
 use serde_json::Value;
 
 use crate::{
     Cluster, ClusterOptions, Host, ReadOnlyProbe, Span, Stage, Writer, WriterOptions, Written, assert_nothing_lost,
-    wait_for,
+    next_heartbeat, wait_for,
 };
 
 /// The test timeout. Speed is measured by the benchmarks, not here.
@@ -140,6 +141,29 @@ pub async fn at_rest(cluster: &Cluster, primary: &str) {
         persisted(cluster).await
     })
     .await;
+}
+
+/// Waits until ZooKeeper shows `replicas` as voting sync set members, and the primary has reported an acknowledged
+/// heartbeat since. `status` and `check` read these records, which lag behind the servers.
+pub async fn steady_state_published(cluster: &Cluster, primary: &str, replicas: &[&str]) {
+    wait_for(&format!("{replicas:?} are published as voting sync set members"), LIMIT, async || {
+        let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
+        let durability = serde_json::from_value::<Topology>(topology).map_err(|error| error.to_string())?.durability;
+        for name in replicas {
+            let agent = cluster.tree.get(&format!("agents/{name}")).await?.ok_or("an agent is missing")?;
+            let server = &agent["server"];
+            let votes = durability.sync.iter().any(|member| member == name)
+                && durability.kept_all(name, server["incarnation"].as_str().unwrap_or_default());
+            if !(votes && agent["reason"] == "following" && server["acknowledging"] == true) {
+                return Err(format!("{durability:?}\n{agent}"));
+            }
+        }
+        if durability.degraded { Err(format!("{durability:?}")) } else { Ok(()) }
+    })
+    .await;
+    next_heartbeat(cluster.host(primary)).await;
+    // The first renewal may carry an observation from before that heartbeat.
+    renewed(cluster, 2).await;
 }
 
 /// Returns the expected sync set in recorded order. It excludes the primary's zone if enough replicas are elsewhere.
