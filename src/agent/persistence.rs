@@ -8,9 +8,9 @@ use tracing::{info, warn};
 
 use super::shared::{ServerCell, ServerWriters};
 use crate::config::Config;
+use crate::core::consent::OpenedEpoch;
 use crate::core::holdings::Holdings;
 use crate::core::left_out::LeftOut;
-use crate::core::memory::OpenedEpoch;
 use crate::core::records::Mode;
 use crate::core::rejoin::Copy;
 use crate::core::time::Moment;

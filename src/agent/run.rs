@@ -30,9 +30,9 @@ use crate::config::Config;
 use crate::config::sections::{Hooks, Readers};
 use crate::core::degrade::Policy;
 use crate::core::gtid::GtidSet;
-use crate::core::memory::Memory;
+use crate::core::memory::DurableState;
 use crate::core::records::{Mode, Role};
-use crate::core::unmanaged::Tracker;
+use crate::core::table::Controller;
 use crate::core::view::{Held, Own};
 use crate::host::clock;
 use crate::host::exit::{End, Exit};
@@ -350,12 +350,11 @@ impl Start {
         tokio::spawn(mysql.clone().keep_open());
         let epoch_note = store::epoch(&config);
         let unmanaged_note = store::unmanaged_replicas(&config);
-        let remembered = Memory {
+        let controller = Controller::restore(DurableState {
             opened_incarnation,
             opened_epoch: opened_epoch(&epoch_note, &boot_id, now()),
-            unmanaged: Tracker::restore(&unmanaged_note.read().unwrap_or_default()),
-            ..Memory::default()
-        };
+            unmanaged: unmanaged_note.read(),
+        });
         let turn = Turn {
             shared: shared.clone(),
             ensemble: viewer.view(),
@@ -374,7 +373,7 @@ impl Start {
             rejoined,
             hurry,
             notifier: Notifier::default(),
-            remembered,
+            controller,
             epoch_note: Persisted::start(epoch_note),
             unmanaged_note: Persisted::start(unmanaged_note),
             marker: member_writer(&config),

@@ -14,15 +14,16 @@ use super::persistence::keep_opened_epoch;
 use super::shared::{Deadline, Shared, now};
 use crate::core::action::{Action, Write};
 use crate::core::case::Case;
-use crate::core::consent::cooldown_left;
+
+use crate::core::consent::OpenedEpoch;
 use crate::core::left_out;
-use crate::core::memory::{Memory, OpenedEpoch};
+use crate::core::memory::DurableState;
 use crate::core::outcome::{Decision, Reported};
 use crate::core::reason::Reason;
 use crate::core::records::Mode;
 use crate::core::rejoin::Ended;
 use crate::core::serving::Sight;
-use crate::core::table::step;
+use crate::core::table::Controller;
 use crate::core::time::Moment;
 use crate::core::unmanaged::HINT;
 use crate::core::view::{Ensemble, Held, View};
@@ -74,8 +75,8 @@ pub struct Turn {
     pub marker: Persisted<Member>,
     /// Notifies systemd.
     pub notifier: Notifier,
-    /// Controller state restored from the state files.
-    pub remembered: Memory,
+    /// Makes the decisions.
+    pub controller: Controller,
     /// Persists when the current epoch was first seen with a primary.
     pub epoch_note: Persisted<InBoot<OpenedEpoch>>,
     /// The replicas for which the ack count is raised.
@@ -103,25 +104,16 @@ pub struct Said {
 impl Turn {
     /// Runs until the core refuses to continue, and returns the reason.
     pub async fn run(mut self) -> String {
-        let mut memory = std::mem::take(&mut self.remembered);
         let mut server = self.shared.server.changes();
         let mut changes = RoleChanges::default();
         loop {
             let (view, at) = (self.view(), now());
             self.take_over(&view);
-            let (opened, epoch) = (memory.opened_incarnation.clone(), memory.opened_epoch.clone());
-            let unmanaged = memory.unmanaged.persisted();
-            let decision = step(&mut memory, &view, at);
+            let before = self.controller.persisted();
+            let decision = self.controller.step(&view, at);
             // `observe` mode must persist nothing that a later run in another mode would rely on.
-            let keeps = view.own.mode != Mode::Observe;
-            if keeps && memory.opened_incarnation != opened {
-                self.mysql.opened_note.set(memory.opened_incarnation.as_deref());
-            }
-            if let Some(seen) = memory.opened_epoch.as_ref().filter(|seen| keeps && epoch.as_ref() != Some(*seen)) {
-                keep_opened_epoch(&self.epoch_note, &view.own.boot_id, seen);
-            }
-            if keeps && memory.unmanaged.persisted() != unmanaged {
-                self.unmanaged_note.set(memory.unmanaged.persisted().as_deref());
+            if view.own.mode != Mode::Observe {
+                self.persist(&before, &view.own.boot_id);
             }
             self.extend(decision.acknowledged_until);
             let begun = match self.dispatch(&decision) {
@@ -131,7 +123,7 @@ impl Turn {
             self.mark_managed(&view);
             self.notifier.turned(now());
             let pause = if decision.outcome.urgent { URGENT } else { REST };
-            let left = cooldown_left(&Case { view: &view, now: at }, &memory);
+            let left = self.controller.cooldown_left(&Case { view: &view, now: at });
             changes.note(&view, &self.shared.tally);
             self.publish(&decision, &view, begun);
             self.sights.send_replace(Some(Arc::new(Sight {
@@ -149,6 +141,20 @@ impl Turn {
                 // Timeouts expire without an event.
                 () = sleep(pause) => {}
             }
+        }
+    }
+
+    /// Writes the parts of the controller's persisted state that differ from `before`.
+    fn persist(&self, before: &DurableState, boot_id: &str) {
+        let after = self.controller.persisted();
+        if after.opened_incarnation != before.opened_incarnation {
+            self.mysql.opened_note.set(after.opened_incarnation.as_deref());
+        }
+        if let Some(epoch) = after.opened_epoch.as_ref().filter(|_| after.opened_epoch != before.opened_epoch) {
+            keep_opened_epoch(&self.epoch_note, boot_id, epoch);
+        }
+        if after.unmanaged != before.unmanaged {
+            self.unmanaged_note.set(after.unmanaged.as_deref());
         }
     }
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::failsafe;
 use super::gtid::GtidSet;
-use super::memory::Memory;
 use super::records::{AgentRecord, Durability, Lease, Master, Member, Topology};
 use super::time::Moment;
 use super::view::{Held, Process, Seen, ServerFacts, Session, View};
@@ -16,6 +15,17 @@ pub struct Case<'a> {
     pub view: &'a View,
     /// The current time.
     pub now: Moment,
+}
+
+/// Proof that this agent holds both `master` and the lease for the current epoch.
+#[derive(Debug, Clone, Copy)]
+pub struct Term<'a> {
+    /// The `topology` of this epoch.
+    pub topology: &'a Seen<Topology>,
+    /// The local lease, which may have expired.
+    pub held: &'a Held,
+    /// The session timeout that ZooKeeper granted.
+    pub ttl: Duration,
 }
 
 impl<'a> Case<'a> {
@@ -88,12 +98,19 @@ impl<'a> Case<'a> {
         held.opened && self.view.server.opening.is_none_or(|until| self.facts_at() > Some(until))
     }
 
-    /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then
-    /// still succeed, even if `super_read_only` reads ON.
+    /// Returns the `master` record if another agent holds it for the current epoch.
     #[must_use]
-    pub fn may_still_commit(&self, memory: &Memory) -> bool {
-        let life = self.facts().map(|facts| facts.incarnation.as_str());
-        life.is_some() && memory.opened_incarnation.as_deref() == life && self.view.server.fenced.is_none()
+    pub fn other_primary(&self) -> Option<&'a Master> {
+        let master = &self.others_master()?.record;
+        (master.epoch == self.topology()?.record.epoch).then_some(master)
+    }
+
+    /// Returns our term if we hold both `master` and the lease for the current epoch.
+    #[must_use]
+    pub fn term(&self) -> Option<Term<'a>> {
+        let (topology, held, (_, ttl)) = (self.topology()?, self.view.held.as_ref()?, self.connected()?);
+        let ours = self.own_master()?.record.epoch == topology.record.epoch && held.epoch == topology.record.epoch;
+        ours.then_some(Term { topology, held, ttl })
     }
 
     /// Returns whether mysqld is known to have exited.

@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use super::action::{Op, Path, Record};
 use super::case::Case;
-use super::filters;
-use super::fitness;
 use super::gtid::GtidSet;
-use super::memory::Memory;
-use super::no_ops;
 use super::reason::Reason;
 use super::records::{AgentRecord, Durability, DurabilityMode, Handover, Member, MemberState, Mode, Topology};
+use super::time::Moment;
+use super::{filters, fitness, no_ops};
 
 /// Returns the first topology of a running replica set, with this server as the primary.
 #[must_use]
@@ -277,11 +275,16 @@ fn note_lives_at_claim(durability: &mut Durability, case: &Case<'_>) {
 /// Returns the topology with the primary's current view of the members, or `None` if nothing changed. `elsewhere` means
 /// that enough sync set members in other zones acknowledge, so that none from our zone should join.
 #[must_use]
-pub fn members_changed(topology: &Topology, case: &Case<'_>, memory: &mut Memory, elsewhere: bool) -> Option<Topology> {
+pub fn members_changed(
+    topology: &Topology,
+    case: &Case<'_>,
+    silent: &mut BTreeMap<String, Moment>,
+    elsewhere: bool,
+) -> Option<Topology> {
     let mut next = topology.clone();
     // The announced switchover did not happen.
     next.closing = false;
-    next.members = members_now(topology, case, &quiet(topology, case, memory));
+    next.members = members_now(topology, case, &quiet(topology, case, silent));
     next.filters = filters::to_record(&next, case);
     let own = next.members.get(case.me()).map(|member| member.server_uuid.clone());
     let durability = &mut next.durability;
@@ -319,13 +322,13 @@ const POINTED_WITHIN: Duration = Duration::from_secs(5);
 const RESTARTS_WITHIN: Duration = Duration::from_secs(3);
 
 /// Returns the members whose server report has been missing for less than `RESTARTS_WITHIN`.
-fn quiet(topology: &Topology, case: &Case<'_>, memory: &mut Memory) -> BTreeSet<String> {
+fn quiet(topology: &Topology, case: &Case<'_>, silent: &mut BTreeMap<String, Moment>) -> BTreeSet<String> {
     let tells = |name: &String| case.agent(name).is_some_and(|agent| agent.server.is_some());
-    memory.quiet.retain(|name, _| topology.members.contains_key(name) && !tells(name));
+    silent.retain(|name, _| topology.members.contains_key(name) && !tells(name));
     for name in topology.members.keys().filter(|name| !tells(name)) {
-        memory.quiet.entry(name.clone()).or_insert(case.now);
+        silent.entry(name.clone()).or_insert(case.now);
     }
-    let lately = memory.quiet.iter().filter(|(_, since)| case.now.since(**since) < RESTARTS_WITHIN);
+    let lately = silent.iter().filter(|(_, since)| case.now.since(**since) < RESTARTS_WITHIN);
     lately.map(|(name, _)| name.clone()).collect()
 }
 

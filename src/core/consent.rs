@@ -44,9 +44,7 @@
 use std::time::Duration;
 
 use super::case::Case;
-use super::fitness;
 use super::lease::PauseTerm;
-use super::memory::{Memory, OpenedEpoch};
 use super::reason::Reason;
 use super::records::{AgentRecord, Lease, Mode, Pause, Progress, SwitchoverRequest};
 use super::time::Moment;
@@ -57,6 +55,28 @@ pub const OPEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// Why this agent must not promote its server now.
 pub type Bar = (Reason, String);
+
+/// What this agent has seen of recent epochs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Epochs {
+    /// The newest epoch seen to be writable. `failover.cooldown` counts from it.
+    pub opened: Option<OpenedEpoch>,
+    /// The last epoch in which the local server was read while it was the primary.
+    pub led_in: Option<u64>,
+}
+
+/// An epoch in which a primary enabled writes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenedEpoch {
+    /// The epoch.
+    pub epoch: u64,
+    /// The primary's name.
+    pub primary: String,
+    /// When this agent first saw it, on its own clock.
+    pub at: Moment,
+    /// Whether the epoch began with an automatic failover to a different server.
+    pub failover: bool,
+}
 
 /// Returns the pending manual promotion that needs an election, because no primary can hand over.
 #[must_use]
@@ -134,7 +154,7 @@ pub fn in_words(lease: &Lease, pause: Option<&Pause>) -> String {
 
 /// Returns what prevents an automatic promotion of this server, if anything. Manual promotions ignore it.
 #[must_use]
-pub fn barred(case: &Case<'_>, memory: &Memory) -> Option<Bar> {
+pub fn barred(case: &Case<'_>, epochs: &Epochs) -> Option<Bar> {
     let own = &case.view.own;
     if let Some(why) = paused(case) {
         return Some((Reason::Paused, why));
@@ -157,7 +177,7 @@ pub fn barred(case: &Case<'_>, memory: &Memory) -> Option<Bar> {
         let text = "failover.mode is manual; hint: mysql-ha-agent promote NAME".to_owned();
         return Some((Reason::NotAutomatic, text));
     }
-    let left = cooldown_left(case, memory)?;
+    let left = cooldown_left(case, epochs)?;
     let text = format!(
         "failover.cooldown allows the next failover in {} s; hint: run 'promote NAME' to skip the wait",
         left.as_secs_f64().ceil()
@@ -167,9 +187,9 @@ pub fn barred(case: &Case<'_>, memory: &Memory) -> Option<Bar> {
 
 /// Returns the remaining `failover.cooldown`, if any.
 #[must_use]
-pub fn cooldown_left(case: &Case<'_>, memory: &Memory) -> Option<Duration> {
+pub fn cooldown_left(case: &Case<'_>, epochs: &Epochs) -> Option<Duration> {
     let topology = &case.topology()?.record;
-    let opened = memory.opened_epoch.as_ref()?;
+    let opened = epochs.opened.as_ref()?;
     // The cooldown guards against faults that move with the primary role. Skip it after a manual fence, and if the
     // primary served few or no writes: it could not enable them, or failed before it was published.
     let unnamed = case.last_writer() != topology.last_writer.as_deref();
@@ -180,10 +200,10 @@ pub fn cooldown_left(case: &Case<'_>, memory: &Memory) -> Option<Duration> {
 }
 
 /// Records when this agent first sees that an epoch has enabled writes.
-pub fn note_opened(case: &Case<'_>, memory: &mut Memory) {
+pub fn note_opened(case: &Case<'_>, epochs: &mut Epochs) {
     let Some(topology) = case.connected().and_then(|_| case.topology()) else { return };
     let topology = &topology.record;
-    let known = memory.opened_epoch.as_ref();
+    let known = epochs.opened.as_ref();
     // A winner that died before it was published still recorded `opened` in its lease.
     let lease = case.lease_node().map(|lease| &lease.record);
     let unnamed = lease.filter(|lease| lease.opened && lease.epoch == topology.epoch).map(|lease| &lease.name);
@@ -194,7 +214,7 @@ pub fn note_opened(case: &Case<'_>, memory: &mut Memory) {
     // If the primary is already lost, `reason` describes that loss. The epoch may then have begun with a failover.
     let failover = topology.reason.is_failover();
     let same = who.is_some() && known.is_some_and(|known| who == Some(&known.primary));
-    memory.opened_epoch = Some(OpenedEpoch {
+    epochs.opened = Some(OpenedEpoch {
         epoch: topology.epoch,
         primary: who.cloned().unwrap_or_default(),
         at: case.now,
@@ -203,27 +223,15 @@ pub fn note_opened(case: &Case<'_>, memory: &mut Memory) {
 }
 
 /// Returns the newest writable epoch, if this agent saw it before the latest reading of its server.
-pub fn read_in(case: &Case<'_>, memory: &Memory) -> Option<u64> {
-    memory.opened_epoch.as_ref().filter(|opened| case.facts_at() >= Some(opened.at)).map(|opened| opened.epoch)
+pub fn read_in(case: &Case<'_>, epochs: &Epochs) -> Option<u64> {
+    epochs.opened.as_ref().filter(|opened| case.facts_at() >= Some(opened.at)).map(|opened| opened.epoch)
 }
 
 /// Records that the local server was read while it was the primary of the newest epoch.
-pub fn note_led(case: &Case<'_>, memory: &mut Memory) {
-    let led = memory.opened_epoch.as_ref().is_some_and(|opened| opened.primary == *case.me());
-    if let Some(epoch) = read_in(case, memory).filter(|_| led) {
-        memory.led_in = Some(epoch);
-    }
-}
-
-/// Returns the priority for this agent's vote, or 0 if it must not lead now.
-#[must_use]
-pub fn priority(case: &Case<'_>, memory: &Memory) -> u32 {
-    let own = case.view.own.priority;
-    match by_hand(case) {
-        Some(request) if request.record.to == case.me() => own.max(1),
-        Some(_) => 0,
-        None if barred(case, memory).is_some() || fitness::steps_back(case, memory).is_some() => 0,
-        None => own,
+pub fn note_led(case: &Case<'_>, epochs: &mut Epochs) {
+    let led = epochs.opened.as_ref().is_some_and(|opened| opened.primary == *case.me());
+    if let Some(epoch) = read_in(case, epochs).filter(|_| led) {
+        epochs.led_in = Some(epoch);
     }
 }
 
@@ -244,22 +252,21 @@ pub fn role_stays(case: &Case<'_>) -> Option<Bar> {
 
 /// Returns the unexpired pause from `control/pause` that our lease should record. Only a complete view changes the
 /// result, so that a ZooKeeper disconnect does not cancel a pause.
-pub fn acknowledge(case: &Case<'_>, memory: &mut Memory) -> Option<PauseTerm> {
+pub fn acknowledge(case: &Case<'_>, recorded: Option<&PauseTerm>) -> Option<PauseTerm> {
     if case.connected().is_none() {
-        return memory.pause.clone();
+        return recorded.cloned();
     }
     let lease = case.lease_node().filter(|lease| lease.record.name == case.me() && !lease.record.released);
-    memory.pause = lease.and_then(|lease| {
+    lease.and_then(|lease| {
         let pause = case.view.ensemble.pause.here()?;
         let asked = end_of(pause);
         // If the previous agent process recorded this pause, continue with the remaining time.
         let carried = lease.record.paused.as_ref() == Some(&pause.record.operation);
         let until = if carried { asked.min(case.lease_over_at()) } else { asked };
-        let known = memory.pause.as_ref().filter(|known| known.operation == pause.record.operation);
+        let known = recorded.filter(|known| known.operation == pause.record.operation);
         let until = known.map_or(until, |known| known.until);
         (case.now < until).then(|| PauseTerm { operation: pause.record.operation.clone(), until })
-    });
-    memory.pause.clone()
+    })
 }
 
 /// Returns whether an agent's priority, mode and manual fence state allow it to be promoted.

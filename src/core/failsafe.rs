@@ -60,13 +60,85 @@ use std::time::Duration;
 use super::action::{Action, MysqlKind};
 use super::case::Case;
 use super::election::{self, Lock};
-use super::memory::{Frozen, Memory};
+use super::gtid::GtidSet;
 use super::outcome::Outcome;
 use super::records::{DurabilityMode, Topology};
 use super::time::Moment;
 use super::timing::{lease_length, proof_length};
 use super::unmanaged::member_acks;
 use super::view::{Heartbeat, IoThread};
+
+/// When this primary relied on the failsafe.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FailsafeState {
+    /// When it entered the failsafe. Cleared once its lease is valid again.
+    pub on_acknowledgements: Option<Moment>,
+    /// When the lease became valid again after the failsafe.
+    pub resumed: Option<Moment>,
+}
+
+/// What is known about the local IO thread, beyond its latest reading.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Receiver {
+    /// When the received set last grew.
+    pub growth: Growth,
+    /// Since when this agent has kept the thread stopped.
+    pub frozen: Frozen,
+    /// Reachability checks of a primary that has stopped renewing its lease.
+    pub early: Option<Early>,
+}
+
+/// Tracks when the received set last grew, on the local clock. Growth shows that the primary is alive.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Growth {
+    seen: Option<(GtidSet, Moment)>,
+    grew: Option<Moment>,
+}
+
+impl Growth {
+    /// Processes a reading that started at `at`.
+    pub fn note(&mut self, received: impl FnOnce() -> GtidSet, at: Moment) {
+        if self.seen.as_ref().is_some_and(|(_, seen)| *seen >= at) {
+            return;
+        }
+        let received = received();
+        if self.seen.as_ref().is_some_and(|(before, _)| *before != received) {
+            self.grew = Some(at);
+        }
+        self.seen = Some((received, at));
+    }
+
+    /// Returns when the set last grew, or `None` if it has not since the agent started.
+    #[must_use]
+    pub fn grew(&self) -> Option<Moment> {
+        self.grew
+    }
+}
+
+/// Tracks how long the IO thread has been stopped. The time counts from the first
+/// [`super::action::MysqlAction::StopIo`] that completed after the last action that may have started the thread.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Frozen {
+    /// The stop time and the mysqld incarnation.
+    pub since: Option<(Moment, String)>,
+    /// The last time that the thread ran or may have been started. Earlier stops do not count.
+    pub thawed: Option<Moment>,
+}
+
+/// Reachability checks of a primary that has stopped renewing its lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Early {
+    /// The unchanged version of `lease`.
+    pub lease: i32,
+    /// When the last check was requested.
+    pub asked: Moment,
+    /// The number of consecutive failed checks before that one.
+    pub missed: u32,
+    /// Whether the primary was unreachable, so that the IO thread stays stopped for this lease version.
+    pub silent: bool,
+    /// Whether that was decided without a ZooKeeper session. If so, it can also be undone without one.
+    pub blind: bool,
+}
 
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.
 #[must_use]
@@ -141,19 +213,26 @@ pub fn over_at(case: &Case<'_>, counted: &[Lock<'_>]) -> Moment {
 
 /// Returns how long the local IO thread is known to have been stopped.
 #[must_use]
-pub fn frozen_for(case: &Case<'_>, memory: &Memory) -> Duration {
-    memory.frozen.since.as_ref().map_or(Duration::ZERO, |(since, _)| case.now.since(*since))
+pub fn frozen_for(case: &Case<'_>, receiver: &Receiver) -> Duration {
+    receiver.frozen.since.as_ref().map_or(Duration::ZERO, |(since, _)| case.now.since(*since))
 }
 
-/// Before a decision, records whether the IO thread is stopped and whether the primary has entered the failsafe.
-pub fn note(case: &Case<'_>, memory: &mut Memory) {
+/// Before a decision, records  whether the primary has entered the failsafe.
+pub fn note(case: &Case<'_>, state: &mut FailsafeState) {
     if case.lease().is_none() && case.may_write() && case.writable() {
-        memory.on_acknowledgements.get_or_insert(case.now);
+        state.on_acknowledgements.get_or_insert(case.now);
     } else if case.lease().is_none() {
         // The server is fenced or has lost the role, which is reported separately.
-        memory.on_acknowledgements = None;
+        state.on_acknowledgements = None;
     }
-    note_frozen(case, &mut memory.frozen);
+}
+
+/// Before a decision, records whether the IO thread has received anything, and whether it is stopped.
+pub fn observe_receiver(case: &Case<'_>, receiver: &mut Receiver) {
+    if let Some((facts, at)) = &case.view.server.facts {
+        receiver.growth.note(|| facts.received(), *at);
+    }
+    note_frozen(case, &mut receiver.frozen);
 }
 
 fn note_frozen(case: &Case<'_>, frozen: &mut Frozen) {
@@ -177,7 +256,7 @@ fn note_frozen(case: &Case<'_>, frozen: &mut Frozen) {
 }
 
 /// After a decision, resets the stop time if any action may start the IO thread.
-pub fn note_decided(case: &Case<'_>, memory: &mut Memory, outcome: &Outcome) {
+pub fn note_decided(case: &Case<'_>, receiver: &mut Receiver, outcome: &Outcome) {
     let starts = |action: &Action| {
         let Action::Mysql(action) = action else { return false };
         matches!(
@@ -186,6 +265,6 @@ pub fn note_decided(case: &Case<'_>, memory: &mut Memory, outcome: &Outcome) {
         )
     };
     if outcome.actions.iter().any(starts) {
-        memory.frozen = Frozen { since: None, thawed: Some(case.now) };
+        receiver.frozen = Frozen { since: None, thawed: Some(case.now) };
     }
 }

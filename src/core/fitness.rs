@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 
 use super::case::Case;
 use super::consent;
-use super::memory::Memory;
 use super::records::{AgentRecord, DurabilityMode, Mode, ServerRecord, Topology};
 use super::time::Moment;
 use super::view::{Ensemble, IoThread, Room, ServerFacts};
@@ -84,11 +83,22 @@ impl Unfit {
 
 /// How long a server defers to other candidates after it failed to enable writes.
 const OPENS_AGAIN: Duration = Duration::from_secs(60);
+
 /// How long a running replication thread may go without progress.
 const NO_PROGRESS: Duration = Duration::from_secs(30);
+
 /// The number of transactions that can be fetched or applied in a second or two. A candidate yields if it is this far
 /// behind another, and never yields to one with this much backlog.
 pub(super) const FAR: u64 = 500;
+
+/// What the eligibility of the local server depends on, besides its latest reading.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Eligibility {
+    /// The progress of the replication threads.
+    pub progress: Progress,
+    /// When and why a promotion last failed to enable writes.
+    pub cannot_open: Option<(Moment, String)>,
+}
 
 /// Tracks the progress of the replication threads across readings.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -170,7 +180,7 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Unfit> {
 
 /// Returns the local server's eligibility problems.
 #[must_use]
-pub fn own(case: &Case<'_>, memory: &Memory) -> Vec<Unfit> {
+pub fn own(case: &Case<'_>, state: &Eligibility) -> Vec<Unfit> {
     let Some(facts) = case.facts() else { return Vec::new() };
     let mut all = settings(facts, case.view.own.durability);
     all.extend(filters(case, facts));
@@ -189,8 +199,8 @@ pub fn own(case: &Case<'_>, memory: &Memory) -> Vec<Unfit> {
         all.push(Unfit::new(Fault::SourceDelay, why));
     }
     all.extend(commits_could_not_wait(case, facts));
-    all.extend(could_not_open(case, memory));
-    all.extend(no_progress(case, memory));
+    all.extend(could_not_open(case, state));
+    all.extend(no_progress(case, state));
     all.extend(case.view.server.room.as_ref().and_then(nearly_full));
     all.extend(case.view.server.login_refused.as_ref().map(|why| {
         let why = format!("MySQL refuses new connections from the agent: {why}");
@@ -272,8 +282,8 @@ fn commits_could_not_wait(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit>
     })
 }
 
-fn could_not_open(case: &Case<'_>, memory: &Memory) -> Option<Unfit> {
-    let (at, why) = memory.cannot_open.as_ref().filter(|(at, _)| case.now < *at + OPENS_AGAIN)?;
+fn could_not_open(case: &Case<'_>, state: &Eligibility) -> Option<Unfit> {
+    let (at, why) = state.cannot_open.as_ref().filter(|(at, _)| case.now < *at + OPENS_AGAIN)?;
     let ago = case.now.since(*at).as_secs();
     Some(Unfit::new(
         Fault::CannotOpen,
@@ -281,12 +291,12 @@ fn could_not_open(case: &Case<'_>, memory: &Memory) -> Option<Unfit> {
     ))
 }
 
-fn no_progress(case: &Case<'_>, memory: &Memory) -> Option<Unfit> {
+fn no_progress(case: &Case<'_>, state: &Eligibility) -> Option<Unfit> {
     let for_long = |since: Option<Moment>| {
         let since = since?;
-        (memory.progress.read? >= since + NO_PROGRESS).then(|| case.now.since(since).as_secs())
+        (state.progress.read? >= since + NO_PROGRESS).then(|| case.now.since(since).as_secs())
     };
-    let progress = &memory.progress;
+    let progress = &state.progress;
     let why = match (for_long(progress.applies_nothing), for_long(progress.receives_nothing)) {
         (Some(seconds), _) => format!(
             "the applier has made no progress for {seconds} s; \
@@ -344,13 +354,13 @@ pub(super) fn has(agent: &AgentRecord, fault: Fault) -> bool {
 
 /// Returns why this server votes with priority 0, or `None` if it may lead.
 #[must_use]
-pub fn steps_back(case: &Case<'_>, memory: &Memory) -> Option<String> {
+pub fn steps_back(case: &Case<'_>, state: &Eligibility) -> Option<String> {
     // The last writer may resume its role, since that changes nothing, unless it just failed to enable writes.
-    if case.last_writer() == Some(case.me()) && could_not_open(case, memory).is_none() {
+    if case.last_writer() == Some(case.me()) && could_not_open(case, state).is_none() {
         return None;
     }
     let topology = &case.topology()?.record;
-    let own = own(case, memory);
+    let own = own(case, state);
     if let Some(unfit) = own.iter().find(|unfit| !unfit.only_behind_others()) {
         return Some(unfit.why.clone());
     }

@@ -41,6 +41,7 @@ pub mod records;
 pub mod rejoin;
 pub mod rewind;
 pub mod rows;
+pub mod rule;
 pub mod serving;
 pub mod status;
 pub mod successor;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::action::MysqlAction;
 use super::case::Case;
 use super::gtid::GtidSet;
-use super::memory::Memory;
 use super::records::Master;
+use super::time::Moment;
 use super::view::{Ensemble, Server, ServerFacts};
 
 /// Minimum time between two attempts to reconcile.
@@ -89,17 +89,17 @@ pub fn known(case: &Case<'_>) -> GtidSet {
 }
 
 /// Returns the action that commits this replica's no-ops on the primary, if one is due.
-pub(super) fn reconcile(case: &Case<'_>, memory: &mut Memory, primary: &Master) -> Option<MysqlAction> {
+pub(super) fn reconcile(case: &Case<'_>, last_attempt: &mut Option<Moment>, primary: &Master) -> Option<MysqlAction> {
     let set = case.view.server.no_ops.of_others(&primary.server_uuid);
     let topology = &case.topology()?.record;
     let stable = topology.primary.is_some() && !topology.closing;
     // Publish first: if the primary dies right after the commit, the other replicas need our proof.
     let published = case.agent(case.me())?.server.as_ref()?.no_ops.contains(&set);
-    let due = memory.reconciled_at.is_none_or(|at| case.now.since(at) >= RECONCILE_INTERVAL);
+    let due = last_attempt.is_none_or(|at| case.now.since(at) >= RECONCILE_INTERVAL);
     if set.is_empty() || !stable || !published || !due {
         return None;
     }
-    memory.reconciled_at = Some(case.now);
+    *last_attempt = Some(case.now);
     Some(MysqlAction::ReconcileNoOps {
         address: primary.address.clone(),
         server_uuid: primary.server_uuid.clone(),

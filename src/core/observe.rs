@@ -17,26 +17,15 @@ use super::case::Case;
 use super::changes::follows;
 use super::failsafe::milliseconds;
 use super::gtid::GtidSet;
-use super::memory::Memory;
 use super::outcome::Decision;
 use super::reason::Reason;
 use super::records::{AgentRecord, Durability, Lease, Master, Member, MemberState, Topology};
 use super::rows::shut_out::told;
-use super::table::decide;
 use super::time::Moment;
 use super::view::{Held, Node, Seen, Session, View};
 
-/// Evaluates the rules and returns a decision without side effects.
-pub(super) fn step(memory: &mut Memory, view: &View, now: Moment) -> Decision {
-    let decision = match assumed(memory, view, now) {
-        Some(view) => decide(memory, &view, now),
-        None => decide(memory, view, now),
-    };
-    only_said(decision)
-}
-
 /// Strips a decision of everything that has an effect.
-fn only_said(mut decision: Decision) -> Decision {
+pub(super) fn only_said(mut decision: Decision) -> Decision {
     let would: Vec<String> = decision.outcome.actions.drain(..).map(|action| in_words(&action)).collect();
     let said = if would.is_empty() { "nothing".to_owned() } else { would.join(", ") };
     decision.outcome.detail = format!("observe mode; would do: {said}; decision: {}", decision.outcome.detail);
@@ -68,7 +57,7 @@ fn in_words(action: &Action) -> String {
 }
 
 /// Returns the view as it would be after adoption. `None` if `topology` exists or there is nothing to adopt.
-fn assumed(memory: &mut Memory, view: &View, now: Moment) -> Option<View> {
+pub(super) fn assumed(simulated: &mut Option<Topology>, view: &View, now: Moment) -> Option<View> {
     let case = Case { view, now };
     case.connected()?;
     if view.ensemble.topology != Node::Absent {
@@ -79,13 +68,13 @@ fn assumed(memory: &mut Memory, view: &View, now: Moment) -> Option<View> {
         agents.iter().copied().filter(|agent| agent.server.as_ref().is_some_and(|server| server.writable)).collect();
     if let [primary] = writable[..] {
         // Rebuild each time, because some agents report late. Members stay after their agent disappears.
-        let (epoch, members) = match &memory.assumed {
+        let (epoch, members) = match &*simulated {
             Some(known) if known.primary.as_ref() == Some(&primary.name) => (known.epoch, known.members.clone()),
             known => (known.as_ref().map_or(1, |known| known.epoch + 1), BTreeMap::new()),
         };
-        memory.assumed = adopted(view, primary, &agents, epoch, members).or(memory.assumed.take());
+        *simulated = adopted(view, primary, &agents, epoch, members).or(simulated.take());
     }
-    let mut topology = memory.assumed.clone()?;
+    let mut topology = simulated.clone()?;
     let name = topology.primary.clone()?;
     // Assume that the accounts are recorded. Otherwise recording them would be the only action ever reported.
     let told = |agent: &&AgentRecord| Some((agent.name.clone(), told(agent)??));

@@ -8,6 +8,7 @@ use super::lease::{PauseTerm, Wanted};
 use super::permission::PermissionRecord;
 use super::reason::Reason;
 use super::records::Role;
+use super::rule::Rule;
 use super::time::Moment;
 use super::view::Held;
 
@@ -26,13 +27,29 @@ pub struct Outcome {
     pub urgent: bool,
     /// A periodic check that is not a change of state. It is not logged.
     pub routine: bool,
+    /// The server is about to become writable, so the lease must record `opened`.
+    pub opens_lease: bool,
 }
 
 impl Outcome {
     /// Creates an outcome without actions.
     #[must_use]
     pub fn wait(role: Role, reason: Reason, detail: impl Into<String>) -> Self {
-        Self { reason, detail: detail.into(), role, actions: Vec::new(), urgent: false, routine: false }
+        Self {
+            reason,
+            detail: detail.into(),
+            role,
+            actions: Vec::new(),
+            urgent: false,
+            routine: false,
+            opens_lease: false,
+        }
+    }
+
+    /// Attributes this outcome to a rule.
+    #[must_use]
+    pub fn by(self, rule: Rule) -> Ruling {
+        Ruling { rule, outcome: self }
     }
 
     /// Adds an action.
@@ -68,6 +85,26 @@ impl Outcome {
         self
     }
 }
+
+/// An outcome and the rule that produced it.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Ruling {
+    /// The rule.
+    pub rule: Rule,
+    /// Its outcome.
+    pub outcome: Outcome,
+}
+
+/// Returns from a step function if the rule has an outcome. Otherwise the next rule gets its turn.
+macro_rules! try_rule {
+    ($rule:expr, $outcome:expr) => {
+        if let Some(outcome) = $outcome {
+            return outcome.by($rule).into();
+        }
+    };
+}
+
+pub(crate) use try_rule;
 
 /// The decision of one step.
 #[derive(Debug, Clone, PartialEq)]

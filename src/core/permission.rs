@@ -12,7 +12,6 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::case::Case;
-use super::memory::{Memory, Race};
 use super::records::{Progress, Topology};
 use super::time::Moment;
 use super::view::Seen;
@@ -55,9 +54,10 @@ pub enum Permission<'a> {
     Refused(&'a str),
 }
 
-/// Returns the id of the promotion attempt for which the hook should run now, if any.
+/// Returns the id of the promotion attempt for which the hook should run now, if any. `leading` is when the
+/// election began, if this agent leads it with a quorum.
 #[must_use]
-pub fn to_ask(case: &Case<'_>, memory: &Memory) -> Option<String> {
+pub fn to_ask(case: &Case<'_>, leading: Option<Moment>) -> Option<String> {
     if !case.view.own.pre_promote {
         return None;
     }
@@ -66,9 +66,9 @@ pub fn to_ask(case: &Case<'_>, memory: &Memory) -> Option<String> {
         let known = asked.is_some_and(|asked| asked.occasion == operation);
         return (!known).then(|| operation.to_owned());
     }
-    let race = memory.race.as_ref().filter(|race| race.led.is_some())?;
+    let election_start = leading?;
     let occasion = epoch_to_begin(case).filter(|_| is_promotion(case))?;
-    let asked = asked.filter(|asked| asked.occasion == occasion && asked.at >= race.noticed);
+    let asked = asked.filter(|asked| asked.occasion == occasion && asked.at >= election_start);
     let due = asked.is_none_or(|asked| {
         asked.answer.as_ref().is_some_and(|(answer, at)| answer.is_err() && case.now >= *at + ASK_AGAIN)
     });
@@ -110,9 +110,9 @@ fn is_promotion(case: &Case<'_>) -> bool {
 
 /// Returns the hook's result for this election.
 #[must_use]
-pub fn of_race<'a>(case: &Case<'a>, race: &Race) -> Permission<'a> {
+pub fn of_race<'a>(case: &Case<'a>, election_start: Moment) -> Permission<'a> {
     match epoch_to_begin(case).filter(|_| is_promotion(case)) {
-        Some(occasion) => said(case, &occasion, race.noticed),
+        Some(occasion) => said(case, &occasion, election_start),
         None => Permission::Given,
     }
 }

@@ -1,187 +1,274 @@
-//! The decision table. Rules are evaluated in order, and the first match decides.
-//!
-//! Rule ids are stable: they appear in logs, in `agents/<name>` and in tests. A new rule gets a new id.
+//! The agent's state machine. [`Controller::step`] updates the state from observations, checks safety, and lets the
+//! current role decide (`docs/architecture.md`).
+
+use std::time::Duration;
 
 use super::action::{Action, MysqlAction};
-use super::case::Case;
-use super::consent;
-use super::failsafe;
-use super::fitness;
-use super::memory::Memory;
-use super::observe;
-use super::outcome::{Decision, Outcome};
-use super::permission;
+use super::case::{Case, Term};
+use super::memory::{DurableState, LocalState};
+use super::outcome::{Decision, Outcome, Ruling, try_rule};
 use super::reason::Reason;
-use super::records::{Mode, Role};
+use super::records::{Mode, Role, Topology};
 use super::rejoin::counted_on;
-use super::rows::{
-    adoption, durability, heartbeats, lead, operator, outage, primary, race, rejoin, repair, replica, restart, safety,
-    shut_out, switchover, terms,
-};
+use super::rows::adoption::Unadopted;
+use super::rows::primary::{self, Primary, Promotion};
+use super::rows::race::{self, Race};
+use super::rows::rejoin::Rebuilding;
+use super::rows::replica::{self, Replica};
+use super::rows::{durability, operator, outage, safety, switchover};
+use super::rule::Rule;
 use super::time::Moment;
-use super::unmanaged;
 use super::view::View;
+use super::{consent, failsafe, fitness, observe, permission, unmanaged};
 
-/// A rule, which either decides or defers to the next one.
-pub struct Row {
-    /// The stable rule id.
-    pub id: &'static str,
-    /// The condition and the action, in one line.
-    pub says: &'static str,
-    decide: fn(&Case<'_>, &mut Memory) -> Option<Outcome>,
+/// The agent's role. Each variant owns state that is valid only in that role, and is dropped with it.
+#[derive(Debug, Clone, PartialEq)]
+pub enum State {
+    /// No `topology` exists.
+    Unadopted(Unadopted),
+    /// Another member is the primary, or no election may start yet. Every agent starts here.
+    Replica(Replica),
+    /// There is no primary.
+    Candidate(Race),
+    /// This agent holds the lease, and its server is not published as the primary yet.
+    Promoting(Promotion),
+    /// This agent's server is the primary.
+    Primary(Primary),
+    /// A clone is replacing the data.
+    Rebuilding(Rebuilding),
 }
 
-const fn row(id: &'static str, says: &'static str, decide: fn(&Case<'_>, &mut Memory) -> Option<Outcome>) -> Row {
-    Row { id, says, decide }
-}
-
-/// All rules in evaluation order.
-pub static TABLE: &[Row] = &[
-    row("S1", "unsupported server: exit without changes", safety::unsupported),
-    row("S2", "duplicate server_uuid: exit without changes", safety::duplicate_uuid),
-    row("S3", "writable non-member in an existing cluster: exit without changes", safety::foreign_writable),
-    row("S4", "writable without a valid lease: fence", safety::writable_without_lease),
-    row("U1", "primary with an unmanaged semi-sync replica: raise the ack count", unmanaged::raise_ack_count),
-    row("F11", "ZooKeeper just lost, and the primary does not answer: stop the IO thread early", outage::freeze_blind),
-    row("S5", "ZooKeeper unavailable: wait", safety::no_zookeeper),
-    row("S6", "unreadable topology: keep the current roles", safety::unreadable_topology),
-    row("S7", "own master node without a lease: remove it", safety::stray_master),
-    row("A1", "not adopted, no response from MySQL yet: wait", adoption::not_seen_yet),
-    row("A2", "not adopted, two writable servers: refuse", adoption::two_writable),
-    row("A3", "not adopted, writable: adopt, or report what is missing", adoption::adopt),
-    row("A4", "not adopted, read-only: wait", adoption::wait_for_adoption),
-    row("P12", "primary in failsafe, ZooKeeper is back: recreate master", outage::take_back),
-    row("P1", "nodes of the previous session: take over the role", primary::take_over),
-    row("O1", "paused, master node lost: recreate it", operator::take_again),
-    row("P2", "primary, mysqld has exited: release", primary::mysqld_exited),
-    row("P3", "primary, mysqld unresponsive: fence, then release", primary::mysqld_silent),
-    row("O3", "primary, manually fenced: fence, then release", operator::fenced_primary),
-    row("W0", "switchover finished: clear its state", switchover::forget),
-    row("W1", "switchover requested: refuse, wait for the target, or proceed", switchover::consider),
-    row("W4", "switchover: drain clients unless a session blocks read-only", switchover::lead_away),
-    row("W2", "switchover: disable writes", switchover::close),
-    row("W3", "switchover: release the lease to the target", switchover::release),
-    row("P4", "promoted: wait for the old lease to expire", primary::wait_old_lease),
-    row("P5", "manual read-only cleared: publish the primary again", primary::name_again),
-    row("P6", "primary, read-only: enable writes unless set manually", primary::read_only_primary),
-    row("P7", "promoted: enable writes", primary::open),
-    row("P8", "promoted and writable: publish", primary::publish),
-    row("P9", "promoted and published: write history", primary::record_history),
-    row("P10", "primary with a leftover vote: withdraw it", primary::drop_own_locks),
-    row("D11", "primary: readmit an evicted member", shut_out::let_in),
-    row("D0", "primary: count received and missed acknowledgements", durability::count),
-    row("D7", "primary: apply a change of failover.durability", terms::change_mode),
-    row("D8", "primary: apply a change of failover.sync_replicas", terms::change_k),
-    row("D5", "primary, acknowledgements missing: degrade and disable semi-sync", durability::degrade),
-    row("U2", "primary: unmanaged replicas block commits: disconnect them", unmanaged::disconnect_stalled),
-    row("D6", "primary, commits blocked, a replica resumed semi-sync: write a marker", durability::mark),
-    row("D1", "primary: enforce the recorded semi-sync settings", durability::keep_waiting),
-    row("D2", "primary, degraded, enough replicas acknowledge: restore semi-sync", durability::restore),
-    row("D3", "primary: ask a failing member to leave the sync set", durability::retire),
-    row("D4", "primary: remove a member that disabled semi-sync from the sync set", durability::remove),
-    row("D12", "primary, a restarted member caught up: count its vote again", durability::count_anew),
-    row("D9", "primary: record a sync set member's replication accounts", shut_out::learn),
-    row("D10", "primary: evict a sync set member whose agent is down", shut_out::shut_out),
-    row("D13", "primary, a replica cannot connect: find and record locked accounts", shut_out::take_over_locks),
-    row("O4", "primary: remove an expired pause", operator::end_pause),
-    row("P11", "primary: steady", primary::steady),
-    row("C5", "clone complete, mysqld exited: start its unit, with backoff", restart::after_copy),
-    row("C1", "clone running or failed: monitor or retry it, and do not vote", rejoin::copying),
-    row("O2", "no primary, lease paused: keep the current roles", operator::paused),
-    row("R1", "no primary, just reconnected: wait for a renewal", race::settle),
-    row("R2", "no primary: clear topology.primary", race::name_nobody),
-    row("R3", "switchover to another server: wait", race::held_back),
-    row("R4", "switchover to this server: catch up, claim", race::take_handover),
-    row("R5", "switchover timed out: reclaim the role", race::undo_handover),
-    row("R16", "no primary, mysqld stopped by a fence: start its unit, with backoff", restart::without_primary),
-    row("R6", "no primary, ineligible: do not vote", race::unfit),
-    row("O6", "no primary or leader, promotion not allowed: wait without voting", operator::not_told),
-    row("O8", "manual promotion under a paused lease: fence the old primary", operator::prove_fenced),
-    row("R15", "no primary, the old one may be writable: fence it remotely", outage::close_first),
-    row("R7", "no primary: stop the IO thread", race::freeze),
-    row("R8", "no primary: vote", race::vote),
-    row("R9", "another candidate leads: wait and apply the relay log", race::another_leads),
-    row("R10", "leader: wait for a quorum", lead::quorum),
-    row("R11", "leader, behind another voter or unable to apply or fetch: yield", lead::give_way),
-    row("R12", "leader: apply the relay log", lead::catch_up),
-    row("R13", "leader: fetch missing transactions", lead::fetch),
-    row("R17", "leader, pre_promote has not succeeded: wait or yield", lead::permitted),
-    row("R14", "leader, caught up: claim the role", lead::win),
-    row("F1", "another server is primary: withdraw the vote", replica::withdraw),
-    row("F13", "mysqld stopped by a fence: start its unit, with backoff", restart::beside_primary),
-    row("F2", "replica, MySQL unavailable: wait", replica::unhealthy),
-    row("F10", "ageing lease: probe the primary, and stop the IO thread if unreachable", outage::freeze_early),
-    row("C2", "rebuild requested: leave the sync set, then clone", rejoin::rebuild),
-    row("F14", "replica outside the sync set: disable semi-sync", durability::acknowledge_no_more),
-    row("F16", "replica with only errant heartbeats: copy them to the primary", heartbeats::give),
-    row("C3", "rejoin requested: replicate from the primary, or report why not", rejoin::follow),
-    row("F3", "not a member: report how to join", replica::stranger),
-    row("F4", "replica with errant transactions: stay read-only", replica::diverged),
-    row("F15", "replica with possibly errant transactions: compare with the primary", replica::compare),
-    row("C4", "returning server, rejoin.policy is manual: wait", replica::left_alone),
-    row("F12", "replication stopped or was changed: repair it, with backoff", repair::repair),
-    row("F5", "replica not replicating from the primary: change the source", replica::repoint),
-    row("F9", "replica: enable semi-sync only while in the sync set", durability::acknowledge),
-    row("F6", "replication is broken: report the error", replica::broken),
-    row("F7", "replica: steady", replica::following),
-    row("F8", "roles are changing: wait", replica::between),
-];
-
-/// Decides what to do next, given the current observations.
-pub fn step(memory: &mut Memory, view: &View, now: Moment) -> Decision {
-    match view.own.mode {
-        Mode::Observe => observe::step(memory, view, now),
-        Mode::Automatic | Mode::Manual => decide(memory, view, now),
+impl Default for State {
+    fn default() -> Self {
+        Self::Replica(Replica::default())
     }
 }
 
-/// Evaluates the table.
-pub(super) fn decide(memory: &mut Memory, view: &View, now: Moment) -> Decision {
-    let case = Case { view, now };
-    consent::note_opened(&case, memory);
-    consent::note_led(&case, memory);
-    let pause = consent::acknowledge(&case, memory);
-    if let Some((facts, at)) = &view.server.facts {
-        memory.growth.note(|| facts.received(), *at);
+/// Enters a role with the state `$new`, unless it is the current role. Evaluates to the role's state.
+macro_rules! enter {
+    ($state:ident, $role:ident, $new:expr) => {{
+        if !matches!($state, State::$role(_)) {
+            *$state = State::$role($new);
+        }
+        let State::$role(role) = $state else { unreachable!("the role was just entered") };
+        role
+    }};
+}
+
+impl State {
+    fn become_unadopted(&mut self) -> &mut Unadopted {
+        enter!(self, Unadopted, Unadopted::default())
     }
-    memory.progress.note(&case);
-    memory.unmanaged.observe(&case);
-    failsafe::note(&case, memory);
-    rejoin::forget(&case, memory);
-    restart::forget(&case, memory);
-    let (row, outcome) = TABLE
-        .iter()
-        .find_map(|row| Some((row.id, (row.decide)(&case, memory)?)))
-        .unwrap_or_else(|| ("none", Outcome::wait(Role::Unknown, Reason::Starting, "no rule matched")));
-    // The hook runs alongside the other actions and does not delay them.
-    let outcome = match permission::to_ask(&case, memory) {
-        Some(occasion) => outcome.act(Action::AskHook(occasion)),
-        None => outcome,
+
+    fn become_replica(&mut self) -> &mut Replica {
+        enter!(self, Replica, Replica::default())
+    }
+
+    fn become_candidate(&mut self, case: &Case<'_>, cause: Reason) -> &mut Race {
+        enter!(self, Candidate, Race::new(case, cause))
+    }
+
+    fn become_promoting(&mut self, case: &Case<'_>, term: Term<'_>) -> &mut Promotion {
+        // The waits of an earlier epoch's promotion do not apply to this one.
+        if matches!(self, Self::Promoting(promotion) if promotion.epoch() != term.topology.record.epoch) {
+            self.become_replica();
+        }
+        enter!(self, Promoting, Promotion::new(case, term, self.candidate()))
+    }
+
+    fn become_primary(&mut self) -> &mut Primary {
+        let new_term = match self {
+            Self::Unadopted(unadopted) => unadopted.adopting.is_some(),
+            Self::Promoting(promotion) => promotion.enabled_writes(),
+            _ => false,
+        };
+        enter!(self, Primary, if new_term { Primary::new_term() } else { Primary::default() })
+    }
+
+    fn become_rebuilding(&mut self) -> &mut Rebuilding {
+        enter!(self, Rebuilding, Rebuilding::default())
+    }
+
+    fn candidate(&self) -> Option<&Race> {
+        if let Self::Candidate(race) = self { Some(race) } else { None }
+    }
+}
+
+/// Makes all of the agent's decisions. It has no clock and does no I/O.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Controller {
+    state: State,
+    local: LocalState,
+    /// In `observe` mode, the topology that adoption would create.
+    simulated: Option<Topology>,
+}
+
+impl Controller {
+    /// Creates the controller of a restarted agent.
+    #[must_use]
+    pub fn restore(persisted: DurableState) -> Self {
+        Self { local: LocalState::restore(persisted), ..Self::default() }
+    }
+
+    /// Returns the state to persist before the last decision's actions run.
+    #[must_use]
+    pub fn persisted(&self) -> DurableState {
+        self.local.persisted()
+    }
+
+    /// Returns the remaining `failover.cooldown`, if any.
+    #[must_use]
+    pub fn cooldown_left(&self, case: &Case<'_>) -> Option<Duration> {
+        consent::cooldown_left(case, &self.local.epochs)
+    }
+
+    /// Lets tests start from a given state.
+    #[doc(hidden)]
+    pub fn state_for_tests(&mut self) -> (&mut State, &mut LocalState) {
+        (&mut self.state, &mut self.local)
+    }
+
+    /// Decides what to do next, given the current observations.
+    ///
+    /// # Panics
+    /// If the decision violates a safety invariant.
+    pub fn step(&mut self, view: &View, now: Moment) -> Decision {
+        if view.own.mode != Mode::Observe {
+            return self.decide(&Case { view, now });
+        }
+        let assumed = observe::assumed(&mut self.simulated, view, now);
+        observe::only_said(self.decide(&Case { view: assumed.as_ref().unwrap_or(view), now }))
+    }
+
+    fn decide(&mut self, case: &Case<'_>) -> Decision {
+        self.observe(case);
+        let ruling = self.check_safety(case).or_else(|| self.dispatch(case)).unwrap_or_else(|| {
+            // `master` and `topology` have different epochs, or a vacancy is not confirmed yet.
+            let text = "waiting to confirm which server is the primary";
+            Outcome::wait(Role::Replica, Reason::WaitingForPrimary, text).urgent().by(Rule::AwaitRoles)
+        });
+        let decision = self.complete(case, ruling);
+        assert_safe(case, &decision);
+        decision
+    }
+
+    fn observe(&mut self, case: &Case<'_>) {
+        self.local.observe(case);
+        if let (State::Replica(replica), None) = (&mut self.state, &case.view.server.rejoin) {
+            replica.rejoining = None;
+        }
+    }
+
+    /// Applies the rules that come before any role's. The role does not change while one of them applies.
+    fn check_safety(&mut self, case: &Case<'_>) -> Option<Ruling> {
+        let Self { state, local, .. } = self;
+        let adopting = if let State::Unadopted(unadopted) = state { unadopted.adopting } else { None };
+        try_rule!(Rule::UnsupportedServer, safety::unsupported(case));
+        try_rule!(Rule::DuplicateUuid, safety::duplicate_uuid(case));
+        try_rule!(Rule::WritableNonMember, safety::foreign_writable(case));
+        try_rule!(Rule::WritableWithoutLease, safety::writable_without_lease(case, local, adopting));
+        if !local.switchover.is_closing() {
+            try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(case, &local.unmanaged));
+        }
+        if let State::Replica(replica) = state {
+            try_rule!(Rule::ProbePrimaryWithoutSession, outage::freeze_blind(case, replica, local));
+        }
+        try_rule!(Rule::AwaitZookeeper, safety::no_zookeeper(case, local));
+        try_rule!(Rule::UnreadableTopology, safety::unreadable_topology(case));
+        try_rule!(Rule::StrayMaster, safety::stray_master(case, local));
+        None
+    }
+
+    /// Enters the role that ZooKeeper's records give this agent, and runs its step. `None` while they give it none.
+    fn dispatch(&mut self, case: &Case<'_>) -> Option<Ruling> {
+        let Self { state, local, .. } = self;
+        if case.topology().is_none() {
+            return Some(state.become_unadopted().step(case, local));
+        }
+        try_rule!(Rule::ResumeAfterFailsafe, outage::take_back(case));
+        try_rule!(Rule::ResumeAfterRestart, primary::take_over(case));
+        try_rule!(Rule::ResumeDuringPause, operator::take_again(case));
+        switchover::forget(case, &mut local.switchover);
+        if let Some(term) = case.term() {
+            return Some(step_with_lease(case, state, local, term));
+        }
+        if case.own_master().is_some() {
+            // The local lease is dropped before its release is sent.
+            return switchover::hand_over(case, &mut local.switchover);
+        }
+        if let Some(copy) = &case.view.server.copy {
+            return Some(state.become_rebuilding().step(case, local, copy));
+        }
+        if let Some(cause) = race::vacancy(case, &local.receiver.growth) {
+            return step_without_primary(case, state, local, cause);
+        }
+        let primary = case.other_primary()?;
+        try_rule!(Rule::LeaveElection, state.candidate().and_then(|race| race::stop_fetch(case, race)));
+        replica::step_replica(case, state.become_replica(), local, primary)
+    }
+
+    /// Adds what the agent publishes and records in every role.
+    fn complete(&mut self, case: &Case<'_>, Ruling { rule, mut outcome }: Ruling) -> Decision {
+        // The hook runs alongside the other actions and does not delay them.
+        let hook = permission::to_ask(case, self.state.candidate().and_then(Race::leading));
+        outcome.actions.extend(hook.map(Action::AskHook));
+        failsafe::note_decided(case, &mut self.local.receiver, &outcome);
+        let held = case.view.held.as_ref();
+        Decision {
+            row: rule.id(),
+            epoch: held.map_or(0, |held| held.epoch),
+            heartbeat_write: case.may_write() && case.writable() && !self.local.switchover.is_closing(),
+            // The lease keeper never clears `opened` during a lease, so a decision that predates the lease is harmless.
+            // An inherited lease must not count, or a new claim would be marked opened before the old lease expires.
+            want_opened: outcome.opens_lease || held.is_some_and(|held| held.opened && !held.inherited),
+            may_acknowledge: durability::may(case),
+            pause: self.local.pause.clone(),
+            read_in: consent::read_in(case, &self.local.epochs),
+            led_in: self.local.epochs.led_in,
+            proof: case.connected().map(|_| failsafe::length(case)),
+            acknowledged_until: failsafe::until(case),
+            unfit: fitness::own(case, &self.local.eligibility),
+            unmanaged: unmanaged::report(case),
+            permission: permission::record(case),
+            outcome,
+        }
+    }
+}
+
+/// Runs the step of an agent that holds the lease.
+fn step_with_lease(case: &Case<'_>, state: &mut State, local: &mut LocalState, term: Term<'_>) -> Ruling {
+    if primary::needs_promotion(case, &term.topology.record) {
+        return state.become_promoting(case, term).step(case, local, term);
+    }
+    let history = match state {
+        State::Promoting(promotion) => primary::record_history(case, promotion, term.topology),
+        _ => None,
     };
-    failsafe::note_decided(&case, memory, &outcome);
-    let closing = memory.switch.as_ref().is_some_and(|switch| switch.closing.is_some());
-    // The lease keeper never clears `opened` during a lease, so a decision that predates the lease is harmless.
-    let waited = (matches!(row, "P6" | "P7") && outcome.reason == Reason::Opening)
-        // Ignore an inherited lease. Otherwise a new claim would be marked opened before the old lease expires.
-        || view.held.as_ref().is_some_and(|held| held.opened && !held.inherited);
-    let decision = Decision {
-        row,
-        epoch: view.held.as_ref().map_or(0, |held| held.epoch),
-        heartbeat_write: case.may_write() && case.writable() && !closing,
-        want_opened: waited,
-        may_acknowledge: durability::may(&case),
-        pause,
-        read_in: consent::read_in(&case, memory),
-        led_in: memory.led_in,
-        proof: case.connected().map(|_| failsafe::length(&case)),
-        acknowledged_until: failsafe::until(&case),
-        unfit: fitness::own(&case, memory),
-        unmanaged: unmanaged::report(&case),
-        permission: permission::record(&case),
-        outcome,
-    };
-    assert_safe(&case, &decision);
-    decision
+    let primary = state.become_primary();
+    try_rule!(Rule::RecordHistory, history);
+    primary.step(case, local, term)
+}
+
+/// Runs the step of an agent that sees no primary.
+fn step_without_primary(case: &Case<'_>, state: &mut State, local: &mut LocalState, cause: Reason) -> Option<Ruling> {
+    if let Some(outcome) = operator::paused(case) {
+        state.become_replica();
+        return Some(outcome.by(Rule::Paused));
+    }
+    try_rule!(Rule::AwaitRenewal, race::settle(case, &local.receiver.growth));
+    if let Some(handover) = replica::pending_handover(case, &local.switchover) {
+        return Some(replica::await_handover(case, state.become_replica(), local, handover).by(Rule::AwaitHandover));
+    }
+    let race = state.become_candidate(case, cause);
+    if let Some(ruling) = race::step_without_vote(case, race, local, cause) {
+        return Some(ruling);
+    }
+    if let Some(outcome) = operator::not_told(case, local) {
+        // Any earlier progress as leader no longer counts.
+        state.become_replica();
+        return Some(outcome.by(Rule::AwaitPermission));
+    }
+    race::step_election(case, race, local, cause)
 }
 
 /// Checks a decision's invariants, in release builds too. A violation stops the agent, which fences the server.

@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use super::action::{MysqlAction, MysqlKind};
 use super::case::Case;
 use super::gtid::GtidSet;
-use super::memory::Memory;
 use super::outcome::Outcome;
 use super::reason::Reason;
 use super::records::{DurabilityMode, Role, Topology};
@@ -210,14 +209,13 @@ pub fn member_acks(topology: &Topology, beat: &Heartbeat) -> u32 {
 }
 
 /// Raises the ack count. Needs no ZooKeeper session, so it also works under the failsafe.
-pub(super) fn raise_ack_count(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub(super) fn raise_ack_count(case: &Case<'_>, tracker: &Tracker) -> Option<Outcome> {
     let durability = &case.topology()?.record.durability;
-    let count = memory.unmanaged.ack_count(durability.k());
+    let count = tracker.ack_count(durability.k());
     let too_low = count > durability.k() && !durability.degraded && case.facts()?.semi_sync.waits_for_any()? < count;
-    let closing = memory.switch.as_ref().is_some_and(|switch| switch.closing.is_some());
     let failure = case.view.server.failure_of(MysqlKind::AwaitAcknowledgements);
     let backing_off = failure.is_some_and(|failure| case.now.since(failure.at) < case.view.own.heartbeat_interval);
-    (too_low && case.may_write() && case.writable() && case.healthy() && !closing && !backing_off).then(|| {
+    (too_low && case.may_write() && case.writable() && case.healthy() && !backing_off).then(|| {
         let text = format!("unmanaged semi-sync replica detected; raising the ack count to {count}");
         Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::AwaitAcknowledgements { count })
     })
@@ -225,8 +223,7 @@ pub(super) fn raise_ack_count(case: &Case<'_>, memory: &mut Memory) -> Option<Ou
 
 /// Kills the dump threads of unmanaged replicas that block commits. Live ones reconnect at once. It happens once per
 /// stall, so that a slow replica can finish receiving a large transaction.
-pub(super) fn disconnect_stalled(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let tracker = &mut memory.unmanaged;
+pub(super) fn disconnect_stalled(case: &Case<'_>, tracker: &mut Tracker) -> Option<Outcome> {
     if !case.leased() || !tracker.blocks_needlessly(case) {
         return None;
     }

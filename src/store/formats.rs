@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::memory::OpenedEpoch;
+use crate::core::consent::OpenedEpoch;
 use crate::core::reason::Reason;
 use crate::core::rewind::FileId;
 use crate::core::successor::Noted;

@@ -55,7 +55,7 @@ fn a_claim_over_a_lease_that_was_not_released_is_not_opened() {
     let opened =
         write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(l), _) if l.opened));
     assert!(!opened, "interleaving 2");
-    assert_eq!(world.memory.race.unwrap().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
+    assert_eq!(world.race().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_later_claim_never_waits_shorter_than_an_earlier_one() {
     world.step();
     world.lease().released = true;
     world.step();
-    assert_eq!(world.memory.race.unwrap().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
+    assert_eq!(world.race().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn what_was_lost_is_told_by_whoever_writes_the_history() {
     let claimed = next_topology(&world.step());
     assert_eq!(claimed.lost, gtids(12).subtract(&gtids(9)));
 
-    let mut restarted = promoted().with(|w| w.memory.race = None);
+    let mut restarted = promoted().with(|w| w.leave_role());
     restarted.topology().lost = claimed.lost.clone();
     restarted.step();
     restarted.topology().primary = Some("db1".into());
@@ -310,7 +310,7 @@ fn who_names_nobody_has_the_leader_say_that_nobody_is_master() {
 #[test]
 fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
     let mut world = asked().with(|w| {
-        w.memory.switch = Some(switch(None));
+        w.local().switchover.switch = Some(switch(None));
         w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW;
         w.held().until = NOW + Duration::from_secs(60);
         led_away(w);
@@ -341,7 +341,7 @@ fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
         }
     }
     assert_eq!(closed_at, [4, 8, 12]);
-    world.now = world.memory.switch.as_ref().unwrap().deadline;
+    world.now = world.local().switchover.switch.as_ref().unwrap().deadline;
     let decision = world.step();
     assert!(decision.outcome.detail.contains("rolled back: tried 4 times: a lock"), "{}", decision.outcome.detail);
     // If the result is lost, the next step repeats it.
@@ -349,7 +349,7 @@ fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
     assert_eq!((again.row, &again.outcome.detail), ("W1", &decision.outcome.detail));
     // After the release, the other members also wait only a few seconds.
     let mut closed = asked().with(|w| {
-        w.memory.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+        w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
         w.facts().super_read_only = true;
         w.view.server.fenced = Some(Reason::Switchover);
     });
@@ -357,14 +357,14 @@ fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
     let hold = next_topology(&released).handover.unwrap().hold_ms;
     let own = closed.view.own.op_timeout * 2;
     assert_eq!(Duration::from_millis(hold), Duration::from_secs(4) + own);
-    assert_eq!(closed.memory.switch.unwrap().deadline, NOW + Duration::from_secs(4));
+    assert_eq!(closed.local().switchover.switch.as_ref().unwrap().deadline, NOW + Duration::from_secs(4));
 }
 
 /// The server became read-only, but unfinished XA transactions abort the switchover.
 #[test]
 fn a_server_that_was_closed_in_vain_is_opened_again() {
     let mut world = asked().with(|w| {
-        w.memory.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+        w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
         w.facts().super_read_only = true;
         w.view.server.fence_begun = Some(NOW - Duration::from_secs(1));
         w.view.server.failure =
@@ -382,13 +382,13 @@ fn a_server_that_was_closed_in_vain_is_opened_again() {
 #[test]
 fn a_switch_that_is_answered_is_forgotten() {
     let mut world = primary();
-    world.memory.switch = Some(switch(None));
+    world.local().switchover.switch = Some(switch(None));
     world.view.ensemble.switchover = Node::Here(seen(request(Progress::Refused), 0, Duration::ZERO));
     world.step();
-    assert_eq!(world.memory.switch, None, "W0");
+    assert_eq!(world.local().switchover.switch, None, "W0");
     let mut world = asked();
     world.step();
-    assert!(world.memory.switch.is_some(), "W0 leaves one that is under way");
+    assert!(world.local().switchover.switch.is_some(), "W0 leaves one that is under way");
 }
 
 #[test]
@@ -396,7 +396,7 @@ fn the_heartbeat_is_written_under_a_lease_and_not_while_closing() {
     assert!(primary().step().heartbeat_write);
     assert!(!vacant().step().heartbeat_write);
     let mut closing = asked().with(|w| {
-        w.memory.switch = Some(switch(None));
+        w.local().switchover.switch = Some(switch(None));
         w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW;
         led_away(w);
     });

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::core::degrade::Counters;
-use mysql_ha_agent::core::memory::Setting;
 use mysql_ha_agent::core::outcome::Decision;
 use mysql_ha_agent::core::records::{Durability, DurabilityMode, MemberState, Mode};
+use mysql_ha_agent::core::rows::durability::Setting;
+use mysql_ha_agent::core::table::State;
 use mysql_ha_agent::core::view::{Failure, Heartbeat, Node, SemiSyncReplica};
 use support::world::{
     NOW, T, VERSION, World, beat_at, gtids, names, primary, promoted, replica, unadopted, uuid, vacant, voted, write,
@@ -24,7 +25,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 /// The ack count was set to `count` a second ago, and a probe has confirmed it.
 pub(crate) fn settled(w: &mut World, count: u32) {
     let asked = NOW - Duration::from_secs(1);
-    w.memory.setting = Some(Setting { count, asked, since: None });
+    w.primary_state().sync.setting = Some(Setting { count, asked, since: None });
     w.view.server.done = Some((MysqlKind::AwaitAcknowledgements, asked));
     let source = w.facts().semi_sync.source.as_mut().unwrap();
     (source.on, source.count) = (count > 0, count.max(1));
@@ -52,7 +53,7 @@ fn terms(case: Add<'_>) {
         {
             wants(2).with(|w| {
                 settled(w, 2);
-                w.memory.setting = None;
+                w.primary_state().sync.setting = None;
             })
         },
     );
@@ -119,12 +120,12 @@ fn terms(case: Add<'_>) {
     });
     let degraded = || wants_async().with(|w| w.topology().durability.degraded = true);
     case("D7", "primary", "Members", "it was degraded, and its end may land: replaced first", degraded());
-    let giving_up = || degraded().with(|w| w.memory.degraded_over = Some(VERSION - 1));
+    let giving_up = || degraded().with(|w| w.primary_state().sync.degraded_over = Some(VERSION - 1));
     case("D7", "durability_changed", "AwaitAcknowledgements", "then commits stop waiting", giving_up());
     case("D7", "durability_changed", "AwaitAcknowledgements", "off by a reading from before our action", {
         giving_up().with(|w| {
             settled(w, 0);
-            w.memory.setting = None;
+            w.primary_state().sync.setting = None;
         })
     });
     case("D7", "primary", "Members", "then async is recorded", giving_up().with(|w| settled(w, 0)));
@@ -155,7 +156,7 @@ fn sync_set(case: Add<'_>) {
     let degraded = || primary().with(|w| w.topology().durability.degraded = true);
     case("D2", "degraded", "AwaitAcknowledgements", "degraded, enough acknowledge", degraded().with(source_off));
     case("P11", "degraded", "", "the same after a restart of our agent: successes are counted first", {
-        degraded().with(source_off).with(|w| w.memory.degrade = Counters::default())
+        degraded().with(source_off).with(|w| w.primary_state().sync.degrade = Counters::default())
     });
     case("P11", "degraded", "", "degraded, nobody acknowledges", {
         degraded().with(source_off).with(|w| {
@@ -235,13 +236,13 @@ fn sync_set(case: Add<'_>) {
         },
     );
     case("D5", "primary", "Members", "its end was recorded on this topology and may land: replaced first", {
-        degraded_since().with(|w| w.memory.restored_over = Some(VERSION + 1))
+        degraded_since().with(|w| w.primary_state().sync.restored_over = Some(VERSION + 1))
     });
     case("D5", "degraded", "AwaitAcknowledgements", "the same, replaced", {
-        degraded_since().with(|w| w.memory.restored_over = Some(VERSION + 1)).with(recorded)
+        degraded_since().with(|w| w.primary_state().sync.restored_over = Some(VERSION + 1)).with(recorded)
     });
     case("D5", "primary", "Members", "degraded before our agent was restarted: what it had sent is not known", {
-        degraded_since().with(|w| w.memory.degraded_over = None)
+        degraded_since().with(|w| w.primary_state().sync.degraded_over = None)
     });
     case("P11", "primary", "", "degrade.allow_times 0: blocks", {
         unacknowledged(2).with(|w| {
@@ -275,7 +276,9 @@ fn sync_set(case: Add<'_>) {
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
         })
     };
-    let missed = |since: Duration| failing(primary()).with(|w| w.memory.missed = [("db3".into(), NOW - since)].into());
+    let missed = |since: Duration| {
+        failing(primary()).with(|w| w.primary_state().sync.missed = [("db3".into(), NOW - since)].into())
+    };
     case("P11", "primary", "", "a member of S fails, for less than T", missed(T));
     case("D3", "primary", "Members", "a member of S fails for longer", missed(T + Duration::from_millis(1)));
     case("P11", "primary", "", "the same, and nobody else is left", {
@@ -394,7 +397,7 @@ fn lives(case: Add<'_>) {
         anew().with(|w| {
             acknowledged(w, 1, 9);
             w.topology().durability.degraded = true;
-            w.memory.degraded_over = Some(VERSION - 1);
+            w.primary_state().sync.degraded_over = Some(VERSION - 1);
         })
     });
     case("P11", "primary", "Members", "an agent of an earlier version has come back: counted as it always was", {
@@ -506,7 +509,7 @@ fn in_rooms(world: World) -> World {
 
 /// The sync set excludes the primary's zone (`docs/protocol.md#zones`).
 fn rooms(case: Add<'_>) {
-    let long = |w: &mut World| w.memory.elsewhere = Some(NOW - T - Duration::from_millis(1));
+    let long = |w: &mut World| w.primary_state().sync.elsewhere = Some(NOW - T - Duration::from_millis(1));
     let db3_fails = |w: &mut World| {
         w.agent("db3").source.as_mut().unwrap().io_running = false;
     };
@@ -622,7 +625,7 @@ fn interleaving_05_async_is_recorded_with_an_empty_s_and_lossless_with_everybody
     let mut world = primary().with(|w| {
         w.view.own.durability = DurabilityMode::Async;
         w.topology().durability.degraded = true;
-        w.memory.degraded_over = Some(VERSION - 1);
+        w.primary_state().sync.degraded_over = Some(VERSION - 1);
         settled(w, 0);
     });
     let next = recorded(&world.step());
@@ -643,20 +646,25 @@ fn interleaving_05_async_is_recorded_with_an_empty_s_and_lossless_with_everybody
 /// Without earlier failures, semi-sync is enabled as soon as enough replicas acknowledge.
 #[test]
 fn who_adopts_or_is_promoted_waits_for_no_successes() {
+    let primary_policy = primary().view.own.degrade;
+    assert!(!Counters::default().may_restore(primary_policy));
     let opened = promoted().with(|w| {
         w.held().opened = true;
         w.facts().super_read_only = false;
     });
     for mut world in [unadopted("db1"), opened] {
-        world.memory.degrade = Counters::default();
         let row = world.step().row;
-        assert_eq!(world.memory.degrade, Counters::unfailed(), "{row}");
+        // ZooKeeper now shows this server as the primary.
+        world.view = primary().view;
+        world.step();
+        let State::Primary(primary) = world.state() else { panic!("{row} did not lead to the primary role") };
+        assert!(primary.sync.degrade.may_restore(primary_policy), "{row}");
     }
 }
 
 #[test]
 fn who_leaves_s_for_its_room_is_asked_first_and_who_joins_is_recorded_first() {
-    let mut leaves = in_rooms(primary()).with(|w| w.memory.elsewhere = Some(NOW - T * 2));
+    let mut leaves = in_rooms(primary()).with(|w| w.primary_state().sync.elsewhere = Some(NOW - T * 2));
     let next = recorded(&leaves.step());
     assert_eq!((next.sync, next.retiring), (vec!["db2".to_owned(), "db3".to_owned()], vec!["db2".to_owned()]));
     let mut joins = in_rooms(primary()).with(|w| {

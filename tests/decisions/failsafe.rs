@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::action::{MysqlAction, MysqlKind, Op, Path, Record};
+use mysql_ha_agent::core::failsafe::{Frozen, Growth};
 use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::memory::{Frozen, Growth};
 use mysql_ha_agent::core::records::{DurabilityMode, Lease, Progress, SwitchoverRequest, Topology};
 use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::core::view::{Failure, Heartbeat, IoThread, Node, Session};
@@ -133,7 +133,7 @@ fn on_acknowledgements(case: Add<'_>) {
         "writable_without_lease",
         "Fence",
         "the lease is found lost, and ZooKeeper is lost before anything is read",
-        lost_again().with(|w| w.memory.had_lease = true),
+        lost_again().with(|w| w.local().had_lease = true),
     );
     case("S5", "no_zookeeper", "", "the same without ever having held one: perhaps a second agent", lost_again());
     let read_only = outage().with(|w| w.facts().super_read_only = true);
@@ -168,7 +168,7 @@ fn zookeeper_is_back(case: Add<'_>) {
     case("P11", "primary", "", "its session lives: a member that fails is not recorded yet", resumed.clone());
     let renewed = resumed.with(|w| {
         w.held().until = NOW + ms(9000);
-        w.memory.on_acknowledgements = Some(NOW - T);
+        w.local().failsafe.on_acknowledgements = Some(NOW - T);
     });
     case("P11", "primary", "Incident Members", "renewed: the outage is written down", renewed);
     let offline = with_p(primary()).with(|w| {
@@ -184,7 +184,7 @@ fn the_others(case: Add<'_>) {
             w.topology().primary = Some("db1".into());
             w.view.ensemble.session = Session::Connected { since: NOW - ms(since), granted: T, id: 2 };
             first_seen(w, NOW - T * 6);
-            w.memory.growth = growth;
+            w.local().receiver.growth = growth;
         })
     };
     let wrote = || grew(NOW - ms(800));
@@ -224,7 +224,7 @@ fn the_others(case: Add<'_>) {
                 true => w.view.server.failure = failed(MysqlKind::Reach, w.now),
                 false => w.view.server.done = Some((MysqlKind::Reach, w.now)),
             }
-            w.memory.growth = growth.map(|age| grew(w.now - ms(age))).unwrap_or_default();
+            w.local().receiver.growth = growth.map(|age| grew(w.now - ms(age))).unwrap_or_default();
         })
     };
     case("F10", "frozen_early", "StopIo", "its server does not answer", looked(Some(1000), true));
@@ -263,7 +263,7 @@ fn the_others(case: Add<'_>) {
             w.step();
             w.now = NOW + ms(900);
             w.view.server.failure = failed(MysqlKind::Reach, w.now);
-            w.memory.growth = grew(w.now - ms(growth));
+            w.local().receiver.growth = grew(w.now - ms(growth));
         })
     };
     case("F11", "following", "", "two, while something came lately", twice(1999));
@@ -281,7 +281,7 @@ fn the_others(case: Add<'_>) {
         w.step();
         w.now = NOW + ms(900);
         w.view.server.failure = failed(MysqlKind::Reach, w.now);
-        w.memory.growth = grew(w.now - ms(5000));
+        w.local().receiver.growth = grew(w.now - ms(5000));
     });
     case("F10", "frozen_early", "StopIo", "two are", looked_twice);
     let stopped = twice(2000).with(|w| {
@@ -306,7 +306,7 @@ fn the_others(case: Add<'_>) {
     let not_yet = |w: &mut World| w.view.own.instance = "another".into();
     case("S5", "no_zookeeper", "", "nor before its name is taken", unrenewed(ms(6000)).with(blind).with(not_yet));
     let cooling = unrenewed(ms(6000)).with(|w| {
-        let opened = w.memory.opened_epoch.as_mut().unwrap();
+        let opened = w.local().epochs.opened.as_mut().unwrap();
         (opened.failover, opened.at) = (true, NOW);
     });
     case("F7", "following", "", "nobody freezes before somebody may lead", cooling);
@@ -314,7 +314,7 @@ fn the_others(case: Add<'_>) {
     // The old lease has expired, but the failsafe window has not.
     let waiting = promoted().with(|w| {
         w.not_released();
-        let claim = w.memory.race.as_mut().unwrap().claim.as_mut().unwrap();
+        let claim = w.race().claim.as_mut().unwrap();
         (claim.wait_until, claim.lease_over) = (NOW + ms(3000), NOW - ms(1));
     });
     case(
@@ -366,7 +366,7 @@ fn waits(change: impl FnOnce(&mut World)) -> Duration {
     });
     change(&mut world);
     assert_eq!(names(&world.step()), ["Claim"]);
-    world.memory.race.unwrap().claim.unwrap().wait_until.until(NOW)
+    world.race().claim.unwrap().wait_until.until(NOW)
 }
 
 #[test]
@@ -432,7 +432,7 @@ fn frozen_since(readings: &[Reading]) -> Option<Moment> {
         world.view.server.done = done.map(|(kind, at)| (kind, NOW + ms(at)));
         world.step();
     }
-    world.memory.frozen.since.map(|(since, _)| since)
+    world.local().receiver.frozen.since.as_ref().map(|(since, _)| *since)
 }
 
 #[test]
@@ -451,25 +451,25 @@ fn the_frozen_time_counts_from_a_stop_after_everything_that_may_have_started_the
 fn what_may_start_the_io_thread_ends_the_frozen_time_before_it_is_done() {
     let mut world = replica().with(|w| {
         w.channel().io = IoThread::No;
-        w.memory.frozen = Frozen { since: Some((NOW - T, "db2/1".into())), thawed: None };
+        w.local().receiver.frozen = Frozen { since: Some((NOW - T, "db2/1".into())), thawed: None };
     });
     let decision = world.step();
     assert!(matches!(names(&decision).as_slice(), [only] if only == "Follow"), "{decision:?}");
-    assert_eq!(world.memory.frozen, Frozen { since: None, thawed: Some(NOW) });
+    assert_eq!(world.local().receiver.frozen, Frozen { since: None, thawed: Some(NOW) });
 }
 
 #[test]
 fn another_life_of_the_server_begins_with_a_stop_of_its_own() {
     let mut world = cut_off().with(|w| {
         w.channel().io = IoThread::No;
-        w.memory.frozen = Frozen { since: Some((NOW - T, "db2/1".into())), thawed: None };
+        w.local().receiver.frozen = Frozen { since: Some((NOW - T, "db2/1".into())), thawed: None };
         w.view.server.done = Some((MysqlKind::StopIo, NOW - T));
     });
     world.step();
-    assert_eq!(world.memory.frozen.since.as_ref().map(|(since, _)| *since), Some(NOW - T));
+    assert_eq!(world.local().receiver.frozen.since.as_ref().map(|(since, _)| *since), Some(NOW - T));
     world.facts().incarnation = "db2/2".into();
     world.step();
-    assert_eq!(world.memory.frozen.since, None);
+    assert_eq!(world.local().receiver.frozen.since, None);
 }
 
 #[test]

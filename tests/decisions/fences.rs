@@ -22,7 +22,7 @@ fn read_at(world: &mut World, age: Duration) {
 /// db2 was writable, and its fence completed at `NOW`.
 fn voter_of_before_the_fence() -> World {
     vacant().with(|w| {
-        w.memory.opened_incarnation = Some("db2/1".into());
+        w.local().opened_incarnation = Some("db2/1".into());
         w.view.server.fenced = Some(Reason::LeaseLost);
         w.view.server.fenced_at = Some(NOW);
     })
@@ -49,7 +49,7 @@ fn readings(case: Add<'_>) {
     case("R8", "racing", "Vote", "the same, read again", voter_of_before_the_fence());
     let closed = |fenced_at| {
         asked().with(|w| {
-            w.memory.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+            w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
             w.facts().super_read_only = true;
             w.view.server.fenced = Some(Reason::Switchover);
             w.view.server.fenced_at = Some(fenced_at);
@@ -157,7 +157,7 @@ fn back_as_a_replica(case: Add<'_>) {
         replica().with(|w| {
             w.channel().io = IoThread::No;
             w.channel().source = "db3:3306".into();
-            w.memory.opened_incarnation = Some("db2/1".into());
+            w.local().opened_incarnation = Some("db2/1".into());
         })
     };
     case(
@@ -178,7 +178,7 @@ fn back_as_a_replica(case: Add<'_>) {
 /// A switchover was requested while the primary became read-only for another reason.
 fn left_over(case: Add<'_>) {
     let by_hand = |w: &mut World| {
-        w.memory.switch = Some(switch(None));
+        w.local().switchover.switch = Some(switch(None));
         w.topology().primary = None;
         w.topology().reason = Reason::ReadOnlyByHand;
         w.topology().members.get_mut("db1").unwrap().state = MemberState::Read;
@@ -193,7 +193,7 @@ fn left_over(case: Add<'_>) {
         asked().with(|w| {
             let age = Duration::from_millis(request(Progress::Requested).timeout_ms);
             w.view.ensemble.switchover = Node::Here(seen(request(Progress::Requested), 0, age));
-            w.memory.switch = None;
+            w.local().switchover.switch = None;
             w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW + MOMENT;
         })
     });

@@ -145,7 +145,7 @@ fn a_replica_whose_agent_is_restarted_stays_readable() {
     let back = primary().with(|world| world.view.ensemble.agents.get_mut("db3").unwrap().record.server = None);
     for mut world in [gone, back] {
         assert!(topology(&world.step()).is_none_or(|next| next.members["db3"].state == MemberState::Read));
-        *world.memory.quiet.get_mut("db3").unwrap() = NOW - Duration::from_secs(4);
+        *world.primary_state().quiet.get_mut("db3").unwrap() = NOW - Duration::from_secs(4);
         assert_eq!(topology(&world.step()).unwrap().members["db3"].state, MemberState::Na);
     }
 }
@@ -154,13 +154,14 @@ fn a_replica_whose_agent_is_restarted_stays_readable() {
 #[test]
 fn who_could_not_be_opened_leaves_the_role_to_others_for_a_while() {
     let gave_up = |w: &mut World| {
-        w.memory.cannot_open = Some((NOW, "no plugin".into()));
+        w.local().eligibility.cannot_open = Some((NOW, "no plugin".into()));
         w.topology().last_writer = Some("db2".into());
     };
     assert_eq!(vote(&votes(vacant().with(gave_up)).step()).unwrap().priority, 0);
     let alone = votes(vacant().with(gave_up)).with(|w| w.agent("db3").healthy = false);
     assert_eq!(vote(&alone.clone().step()).unwrap().priority, 100);
-    let later = votes(vacant().with(gave_up)).with(|w| w.memory.cannot_open.as_mut().unwrap().0 = Moment(0));
+    let later =
+        votes(vacant().with(gave_up)).with(|w| w.local().eligibility.cannot_open.as_mut().unwrap().0 = Moment(0));
     assert_eq!(vote(&later.clone().step()).unwrap().priority, 100);
 }
 

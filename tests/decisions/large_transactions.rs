@@ -57,7 +57,7 @@ fn fetch_stops_when_it_is_unneeded_or_unsafe() {
     stops("another voter leads", |w| *w = w.clone().lock(0, "db1", 9));
     stops("wrong source", |w| w.channel().source = address("db1"));
     stops("semi-sync is on", |w| w.facts().semi_sync.replica.as_mut().unwrap().enabled = true);
-    stops("the agent restarted", |w| w.memory.race = None);
+    stops("the agent restarted", |w| w.leave_role());
     stops("the source was promoted", |w| {
         w.view.ensemble.master = Node::Here(seen(master("db3", 7), 3, Duration::ZERO));
         w.lease().released = false;

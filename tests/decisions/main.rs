@@ -1,4 +1,4 @@
-//! Tests the decision table. Each scenario gives a state and the expected rule, reason and actions.
+//! Tests the controller. Each scenario gives a state and the expected rule, reason and actions.
 
 #![allow(clippy::unwrap_used)]
 
@@ -24,7 +24,7 @@ mod unmanaged;
 
 use std::collections::BTreeSet;
 
-use mysql_ha_agent::core::table::TABLE;
+use mysql_ha_agent::core::rule::Rule;
 use support::world;
 
 #[test]
@@ -53,9 +53,9 @@ fn every_scenario_decides_as_written() {
 
 #[test]
 fn ids_are_unique_and_every_row_has_a_scenario() {
-    let ids: BTreeSet<&str> = TABLE.iter().map(|row| row.id).collect();
-    assert_eq!(ids.len(), TABLE.len(), "an id is used twice");
-    // W0 and D0 only update state and never match. `details` and the D5 scenarios cover them.
-    let decided: BTreeSet<&str> = scenarios::all().iter().map(|scenario| scenario.row).chain(["W0", "D0"]).collect();
+    let ids: BTreeSet<&str> = Rule::ALL.iter().map(|rule| rule.id()).collect();
+    assert_eq!(ids.len(), Rule::ALL.len(), "an id is used twice");
+
+    let decided: BTreeSet<&str> = scenarios::all().iter().map(|scenario| scenario.row).collect();
     assert_eq!(ids.difference(&decided).collect::<Vec<_>>(), Vec::<&&str>::new(), "rows without a scenario");
 }

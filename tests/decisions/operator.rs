@@ -5,7 +5,7 @@ use std::time::Duration;
 use mysql_ha_agent::core::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::core::case::Case;
 use mysql_ha_agent::core::consent::OPEN_WITHIN;
-use mysql_ha_agent::core::memory::OpenedEpoch;
+use mysql_ha_agent::core::consent::OpenedEpoch;
 use mysql_ha_agent::core::prospects::cooling_by;
 use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{HistoryRecord, Lease, MemberState, Mode, Pause, Phases, Progress};
@@ -52,7 +52,7 @@ fn told(world: &mut World, to: &str, force: bool) {
 }
 
 fn failover_seen(world: &mut World, age: Duration) {
-    world.memory.opened_epoch = Some(OpenedEpoch { epoch: 7, primary: "db1".into(), at: NOW - age, failover: true });
+    world.local().epochs.opened = Some(OpenedEpoch { epoch: 7, primary: "db1".into(), at: NOW - age, failover: true });
 }
 
 fn mysqld_exited(world: &mut World) {
@@ -124,7 +124,7 @@ fn manual(case: Add<'_>) {
         lost().with(manual).with(|w| {
             w.topology().last_writer = Some("db2".into());
             w.lease().name = "db2".into();
-            w.memory.opened_incarnation = Some("db2/1".into());
+            w.local().opened_incarnation = Some("db2/1".into());
             w.view.server.fenced = None;
         })
     });
@@ -166,7 +166,7 @@ fn cooldown(case: Add<'_>) {
     case("R8", "racing", "Vote", "what was seen opened was no failover", {
         lost().with(|w| {
             failover_seen(w, secs(10));
-            w.memory.opened_epoch.as_mut().unwrap().failover = false;
+            w.local().epochs.opened.as_mut().unwrap().failover = false;
         })
     });
     case(
@@ -174,7 +174,7 @@ fn cooldown(case: Add<'_>) {
         "not_automatic",
         "",
         "started while nobody takes writes: counts from now",
-        lost().with(|w| w.memory.opened_epoch = None),
+        lost().with(|w| w.local().epochs.opened = None),
     );
     case("R8", "racing", "Vote", "by hand it does not wait", {
         lost().with(|w| {
@@ -196,7 +196,7 @@ fn cooldown(case: Add<'_>) {
     });
     case("R8", "racing", "Vote", "who was about to open and was lost before it was named is taken over at once", {
         vacant().with(|w| {
-            w.memory.opened_epoch.as_mut().unwrap().epoch = 6;
+            w.local().epochs.opened.as_mut().unwrap().epoch = 6;
             w.lease().name = "db3".into();
         })
     });
@@ -445,7 +445,7 @@ fn what_a_forced_promotion_loses_stands_in_its_history() {
         w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
     });
     world.step();
-    assert_eq!(world.memory.race.unwrap().expected, gtids(20));
+    assert_eq!(world.race().expected, gtids(20));
 }
 
 #[test]
@@ -503,11 +503,11 @@ fn only_failovers_to_another_server_count() {
     ] {
         let mut world = replica().with(|w| {
             w.topology().reason = reason;
-            w.memory.opened_epoch =
+            w.local().epochs.opened =
                 Some(OpenedEpoch { epoch: 6, primary: primary_before.into(), at: NOW - T, failover: false });
         });
         world.step();
-        let seen = world.memory.opened_epoch.unwrap();
+        let seen = world.local().epochs.opened.clone().unwrap();
         assert_eq!((seen.epoch, seen.at, seen.failover), (7, NOW, counts), "{reason}");
     }
 }

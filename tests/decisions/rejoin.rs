@@ -437,7 +437,7 @@ fn the_policy_never_throws_the_only_copy_away() {
         });
         change(&mut world);
         world.step();
-        world.memory.diverged.as_mut().expect("F4 has seen it").told = true;
+        world.local().diverged.as_mut().expect("F4 has seen it").told = true;
         let decision = world.step();
         (from(&decision).is_some(), decision.outcome.detail)
     };

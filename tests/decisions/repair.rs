@@ -75,7 +75,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     // An IO thread that the agent stopped is not a fault, and restarts immediately.
     let frozen = |w: &mut World| {
         w.channel().io = IoThread::No;
-        w.memory.frozen.since = Some((NOW + Duration::from_secs(1), w.facts().incarnation.clone()));
+        w.local().receiver.frozen.since = Some((NOW + Duration::from_secs(1), w.facts().incarnation.clone()));
         later(w, Duration::from_secs(2));
     };
     case("F5", "repointing", "Follow", "its IO thread was stopped by us", ran().with(frozen));
@@ -187,7 +187,8 @@ fn a_thread_that_was_stopped_cleanly_is_left_alone_for_a_while() {
     // The agent died while it turned the old primary into a replica.
     let half_way = |w: &mut World| {
         w.channel().sql_running = false;
-        (w.memory.follow, w.memory.opened_incarnation) = (None, Some("db2/1".into()));
+        w.leave_role();
+        w.local().opened_incarnation = Some("db2/1".into());
     };
     assert_eq!(first(half_way), Duration::from_secs(2));
     assert_eq!(first(|w| w.channel().io = IoThread::No), Duration::from_secs(2));

@@ -219,10 +219,10 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
     world.view.server.process = Process::Alive;
     world.view.server.health = Health::Healthy;
     world.step();
-    assert!(world.memory.restart.is_some());
+    assert!(world.local().restart.is_some());
     later(&mut world, Duration::from_secs(61));
     world.step();
-    assert_eq!(world.memory.restart, None);
+    assert_eq!(world.local().restart, None);
 }
 
 /// A unit that is in transition or was stopped manually is left alone (cases 1 and 2 in `core::rows::restart`).

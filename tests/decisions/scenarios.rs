@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::action::{MysqlAction, MysqlKind};
-use mysql_ha_agent::core::memory::FailedClose;
 use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{MemberState, Progress};
+use mysql_ha_agent::core::rows::adoption::Unadopted;
+use mysql_ha_agent::core::rows::switchover::FailedClose;
+use mysql_ha_agent::core::table::State;
 use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::core::view::{Failure, Health, Held, IoThread, Node, Process, Session};
 use support::world::{
@@ -109,7 +111,7 @@ fn before_roles(case: Add<'_>) {
     let adopted = |since: Moment| {
         primary().with(|w| {
             w.view.held = None;
-            w.memory.adopting = Some(since);
+            *w.state() = State::Unadopted(Unadopted { adopting: Some(since) });
         })
     };
     case("S4", "adopted", "", "its adoption stands in ZooKeeper, and the answer to it is still to come", adopted(NOW));
@@ -326,7 +328,7 @@ fn holder(case: Add<'_>) {
         "FenceRemote",
         "claimed by a process that died: a full T",
         promoted().with(|w| {
-            w.memory.race = None;
+            w.leave_role();
         }),
     );
     case("P4", "waiting_old_lease", "FenceRemote", "the old lease is over, and nobody says its server is read-only", {
@@ -391,7 +393,7 @@ fn holder(case: Add<'_>) {
     case("P6", "opening", "Open", "closed over the network in the moment in which ZooKeeper was back", {
         primary().with(|w| {
             w.facts().super_read_only = true;
-            w.memory.resumed = Some(NOW - Duration::from_secs(1));
+            w.local().failsafe.resumed = Some(NOW - Duration::from_secs(1));
         })
     });
     case("P6", "opening", "Open", "mysqld was restarted, and its process is not known", without_process(2));
@@ -461,7 +463,7 @@ fn holder(case: Add<'_>) {
         w
     });
     case("P10", "primary", "Withdraw", "its lock of the race is left", primary().lock(1, "db1", 9));
-    let unfenced = || primary().with(|w| w.memory.unfenced = Some("db3".into()));
+    let unfenced = || primary().with(|w| w.local().unfenced = Some("db3".into()));
     case("P11", "old_primary_unfenced", "FenceRemote", "nobody has seen the old primary read-only", {
         unfenced().with(|w| {
             w.view.ensemble.agents.remove("db3");
@@ -489,7 +491,7 @@ fn holder(case: Add<'_>) {
         "a replica's agent has gone, and is not back in a moment",
         primary().with(|w| {
             w.view.ensemble.agents.remove("db3");
-            w.memory.quiet.insert("db3".into(), NOW - Duration::from_secs(4));
+            w.primary_state().quiet.insert("db3".into(), NOW - Duration::from_secs(4));
         }),
     );
     case(
@@ -575,7 +577,7 @@ fn planned_switch(case: Add<'_>) {
     };
     case("W1", "switchover", "", "to a server whose errant transaction is not classified yet", {
         written().with(|w| {
-            w.memory.switch = Some(switch(None));
+            w.local().switchover.switch = Some(switch(None));
             w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW;
         })
     });
@@ -595,8 +597,8 @@ fn planned_switch(case: Add<'_>) {
     }
     case("W1", "switchover_refused", "Progress", "which it was not before its time was over", {
         asked().with(returning(Reason::Repointing)).with(|w| {
-            w.memory.switch = Some(switch(None));
-            w.memory.switch.as_mut().unwrap().deadline = NOW;
+            w.local().switchover.switch = Some(switch(None));
+            w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
         })
     });
     for reason in [Reason::ReplicationBroken, Reason::WaitingForRejoin] {
@@ -616,19 +618,19 @@ fn planned_switch(case: Add<'_>) {
         "behind at the deadline",
         asked().with(|w| {
             w.agent("db2").lag_ms = None;
-            w.memory.switch = Some(switch(None));
-            w.memory.switch.as_mut().unwrap().deadline = NOW;
+            w.local().switchover.switch = Some(switch(None));
+            w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
         }),
     );
     case("W1", "switchover", "", "what is known of the target is from before the request", asked());
     let read_since = |w: &mut World| {
-        w.memory.switch = Some(switch(None));
+        w.local().switchover.switch = Some(switch(None));
         w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW;
     };
     case("W4", "switchover", "LookBeforeClose", "the target has caught up", asked().with(read_since));
     let looked = |came: Result<(), &str>| {
         asked().with(read_since).with(|w| {
-            w.memory.switch.as_mut().unwrap().preparing = Some(NOW);
+            w.local().switchover.switch.as_mut().unwrap().preparing = Some(NOW);
             let kind = MysqlKind::LookBeforeClose;
             match came {
                 Ok(()) => w.view.server.action_succeeds(&MysqlAction::LookBeforeClose, None, NOW, NOW),
@@ -647,7 +649,7 @@ fn planned_switch(case: Add<'_>) {
     case("W2", "switchover", "Close", "they have had their time", asked().with(read_since).with(led_away));
     let failed = |touched| {
         asked().with(read_since).with(|w| {
-            w.memory.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+            w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
             let why = "a long statement".into();
             w.view.server.failure = Some(Failure { kind: MysqlKind::Close, why, at: NOW, touched });
         })
@@ -663,11 +665,14 @@ fn planned_switch(case: Add<'_>) {
     let failed_before = |tries, again| FailedClose { why: "a long statement".into(), tries, again };
     case("W2", "switchover", "", "not yet again", {
         asked().with(read_since).with(|w| {
-            w.memory.switch.as_mut().unwrap().failed = Some(failed_before(1, NOW + Duration::from_millis(1)));
+            w.local().switchover.switch.as_mut().unwrap().failed =
+                Some(failed_before(1, NOW + Duration::from_millis(1)));
         })
     });
     case("W4", "switchover", "LookBeforeClose", "tried again", {
-        asked().with(read_since).with(|w| w.memory.switch.as_mut().unwrap().failed = Some(failed_before(1, NOW)))
+        asked()
+            .with(read_since)
+            .with(|w| w.local().switchover.switch.as_mut().unwrap().failed = Some(failed_before(1, NOW)))
     });
     for (tries, reason, name) in [
         (1, "switchover_undone", "tried until its time was over: undone"),
@@ -675,14 +680,14 @@ fn planned_switch(case: Add<'_>) {
     ] {
         case("W1", reason, "Progress", name, {
             asked().with(read_since).with(|w| {
-                let switch = w.memory.switch.as_mut().unwrap();
+                let switch = w.local().switchover.switch.as_mut().unwrap();
                 (switch.deadline, switch.failed) = (NOW, Some(failed_before(tries, NOW)));
             })
         });
     }
     case("W1", "switchover_undone", "Progress", "the target fails after a try", {
         asked().with(read_since).with(|w| {
-            w.memory.switch.as_mut().unwrap().failed = Some(failed_before(1, NOW));
+            w.local().switchover.switch.as_mut().unwrap().failed = Some(failed_before(1, NOW));
             w.agent("db2").healthy = false;
         })
     });
@@ -697,10 +702,10 @@ fn planned_switch(case: Add<'_>) {
         asked().with(read_since).with(blocked).with(|w| w.view.server.unacknowledged = Some(NOW))
     });
     case("W1", "switchover_refused", "Progress", "they did not until its time was over", {
-        asked().with(read_since).with(blocked).with(|w| w.memory.switch.as_mut().unwrap().deadline = NOW)
+        asked().with(read_since).with(blocked).with(|w| w.local().switchover.switch.as_mut().unwrap().deadline = NOW)
     });
     let closed = |w: &mut World| {
-        w.memory.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+        w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
         w.facts().super_read_only = true;
         w.view.server.fenced = Some(Reason::Switchover);
     };
@@ -717,11 +722,11 @@ fn planned_switch(case: Add<'_>) {
         "switchover_undone",
         "Progress",
         "read-only past the deadline",
-        asked().with(closed).with(|w| w.memory.switch.as_mut().unwrap().deadline = NOW),
+        asked().with(closed).with(|w| w.local().switchover.switch.as_mut().unwrap().deadline = NOW),
     );
     case("W1", "switchover_undone", "Progress", "the same where that answer did not get out", {
         asked().with(closed).with(|w| {
-            w.memory.switch.as_mut().unwrap().deadline = NOW;
+            w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
             w.step();
         })
     });
@@ -749,7 +754,7 @@ fn race(case: Add<'_>) {
             w.facts().executed = gtids(9);
             w.channel().retrieved = gtids(9);
             w.step();
-            w.memory.race = None;
+            w.leave_role();
             w.view.server.facts.as_mut().unwrap().1 = NOW;
             w.view.ensemble.session = Session::Connected { since: NOW, granted: T, id: 2 };
             w.view.ensemble.master = Node::Here(seen(master("db1", 7), 1, T));
@@ -803,7 +808,7 @@ fn race(case: Add<'_>) {
     let giver = || {
         vacant().with(|w| {
             w.topology().handover = handed_over("db3").topology().handover.clone();
-            w.memory.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+            w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
             w.view.ensemble.switchover = Node::Here(seen(request(Progress::Released), 0, T));
             w.facts().channel = None;
         })
@@ -841,8 +846,8 @@ fn race(case: Add<'_>) {
         "Claim",
         "our own switch past its deadline",
         handed_over("db3").with(|w| {
-            w.memory.switch = Some(switch(Some(NOW - Duration::from_secs(9))));
-            w.memory.switch.as_mut().unwrap().deadline = NOW;
+            w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(9))));
+            w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
             w.view.ensemble.switchover = Node::Here(seen(request(Progress::Released), 0, T));
         }),
     );
@@ -1035,13 +1040,13 @@ fn race(case: Add<'_>) {
     case("R13", "fetching", "Fetch", "the same, and it has given way already", {
         voted().with(far_behind).after_both_yielded().with(|w| {
             w.step();
-            w.memory.race.as_mut().unwrap().requeued = Some((0, NOW));
+            w.race().requeued = Some((0, NOW));
         })
     });
     case("R11", "catching_up", "Withdraw", "the same, long ago: whoever led instead has voted anew behind us", {
         voted().with(far_behind).after_both_yielded().with(|w| {
             w.step();
-            let (race, long_ago) = (w.memory.race.as_mut().unwrap(), NOW - Duration::from_secs(10));
+            let (race, long_ago) = (w.race(), NOW - Duration::from_secs(10));
             (race.requeued, race.led) = (Some((0, long_ago)), Some(long_ago));
         })
     });
@@ -1244,7 +1249,7 @@ fn followers(case: Add<'_>) {
     case("F6", "replication_broken", "", "tried it a moment ago", refused().with(|w| drop(w.step())));
     let given = |named: bool| {
         replica().with(|w| {
-            w.memory.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
+            w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
             w.view.ensemble.switchover = Node::Here(seen(request(Progress::Released), 0, T));
             w.topology().primary = named.then(|| "db1".into());
             if named {

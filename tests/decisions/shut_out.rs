@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mysql_ha_agent::core::action::{MysqlAction, MysqlKind, Op, Path, Record};
-use mysql_ha_agent::core::memory::ShuttingOut;
 use mysql_ha_agent::core::outcome::Decision;
 use mysql_ha_agent::core::records::{DurabilityMode, MemberState, Pause, Topology};
+use mysql_ha_agent::core::rows::shut_out::ShuttingOut;
 use mysql_ha_agent::core::time::Wall;
 use mysql_ha_agent::core::view::{AccountChange, Failure, LockedFor, Node};
 use support::world::{
@@ -62,7 +62,7 @@ fn gone(since: Duration) -> World {
         let topology = w.topology();
         topology.members.get_mut("db3").unwrap().state = MemberState::Na;
         topology.durability.retiring = vec!["db3".into()];
-        w.memory.absent = [("db3".into(), NOW - since)].into();
+        w.primary_state().evictions.absent = [("db3".into(), NOW - since)].into();
     })
 }
 
@@ -81,7 +81,8 @@ fn shut_out(users: BTreeSet<String>) -> MysqlAction {
 
 /// Records an account change that was requested 2 s ago. `begun` and `ended` are in ms before `NOW`.
 fn changed(w: &mut World, action: MysqlAction, begun: u64, ended: u64) {
-    w.memory.shutting_out = Some(ShuttingOut { member: "db3".into(), epoch: 7, asked: NOW - ms(2_000) });
+    w.primary_state().evictions.shutting_out =
+        Some(ShuttingOut { member: "db3".into(), epoch: 7, asked: NOW - ms(2_000) });
     w.view.server.accounts = Some(AccountChange { action, begun: NOW - ms(begun), ended: NOW - ms(ended) });
 }
 
@@ -136,7 +137,7 @@ fn shutting_out(case: Add<'_>) {
     // The two actions have independent retry delays.
     let both_fail = |kinds: [MysqlKind; 2]| {
         recorded().with(move |w| {
-            w.memory.unfenced = Some("db3".into());
+            w.local().unfenced = Some("db3".into());
             for (kind, age) in kinds.into_iter().zip([900, 400]) {
                 let why = "no answer".into();
                 w.view.server.action_fails(Failure { kind, why, at: NOW - ms(age), touched: true });
@@ -154,7 +155,7 @@ fn shutting_out(case: Add<'_>) {
         recorded().with(|w| changed(w, shut_out(one(&account("db3"))), 2_001, 500))
     });
     case("D10", "shut_out", "ShutOut", "done in an earlier epoch", {
-        done(400).with(|w| w.memory.shutting_out.as_mut().unwrap().epoch = 6)
+        done(400).with(|w| w.primary_state().evictions.shutting_out.as_mut().unwrap().epoch = 6)
     });
     case("D10", "shut_out", "ShutOut", "another account was locked", {
         recorded().with(|w| changed(w, shut_out(one("repl")), 1_000, 500))
@@ -253,7 +254,7 @@ fn refused() -> World {
 fn found(members: &[&str]) -> World {
     refused().with(|w| {
         let members = members.iter().map(|name| (*name).to_owned()).collect();
-        w.memory.finding_locked = Some((w.topology().epoch, NOW - ms(500)));
+        w.primary_state().evictions.finding_locked = Some((w.topology().epoch, NOW - ms(500)));
         w.view.server.locked = Some(LockedFor { members, begun: NOW - ms(400) });
     })
 }
@@ -261,7 +262,8 @@ fn found(members: &[&str]) -> World {
 fn locks_taken_over(case: Add<'_>) {
     case("D13", "primary", "FindLocked", "a replica is refused: is it locked out here?", refused());
     case("D13", "primary", "FindLocked", "looked for in an earlier term", {
-        found(&["db3"]).with(|w| w.memory.finding_locked = Some((w.topology().epoch - 1, NOW - ms(500))))
+        found(&["db3"])
+            .with(|w| w.primary_state().evictions.finding_locked = Some((w.topology().epoch - 1, NOW - ms(500))))
     });
     case("D13", "primary", "Members", "it is, and nobody has recorded it", found(&["db3"]));
     case("P11", "primary", "", "it is not: the operator's own lock stays", found(&[]));

@@ -23,7 +23,7 @@ fn probe_after(world: &mut World, delay: Duration) {
 
 fn ack_count(mut world: World) -> u32 {
     world.step();
-    world.memory.unmanaged.ack_count(1)
+    world.local().unmanaged.ack_count(1)
 }
 
 /// db4 and db5 are connected, and the count is raised.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use mysql_ha_agent::agent::persistence::{keep_opened_epoch, opened_epoch, restore_server};
 use mysql_ha_agent::agent::renewal::mirror;
 use mysql_ha_agent::config::{self, Config};
-use mysql_ha_agent::core::memory::OpenedEpoch;
+use mysql_ha_agent::core::consent::OpenedEpoch;
 use mysql_ha_agent::core::rejoin::{Copy, Wish};
 use mysql_ha_agent::core::rewind::{FileId, StartedOn};
 use mysql_ha_agent::core::time::Moment;

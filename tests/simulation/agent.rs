@@ -8,10 +8,9 @@ use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::guard::Lease;
 use mysql_ha_agent::core::health::{Config, Judge, Next, Outcome};
 use mysql_ha_agent::core::lease::{Keeper, Schedule, writable_until};
-use mysql_ha_agent::core::memory::Memory;
 use mysql_ha_agent::core::outcome::Decision;
 use mysql_ha_agent::core::published::agent_record;
-use mysql_ha_agent::core::table::step;
+use mysql_ha_agent::core::table::Controller;
 use mysql_ha_agent::core::time::{Moment, Wall};
 use mysql_ha_agent::core::view::{Ensemble, Heartbeat, Held, Own, Process, Server, Session, View};
 
@@ -55,7 +54,7 @@ pub(crate) struct Agent {
     /// When the agent last started or resumed.
     pub(crate) since_work: u64,
     pub(crate) own: Own,
-    pub(crate) memory: Memory,
+    pub(crate) controller: Controller,
     judge: Judge,
     pub(crate) server: Server,
     pub(crate) ensemble: Ensemble,
@@ -131,7 +130,7 @@ impl Agent {
             frozen: false,
             since_work: now,
             own,
-            memory: Memory::default(),
+            controller: Controller::default(),
             judge: Judge::new(Config {
                 retries: 2,
                 recover_after: 2,
@@ -236,7 +235,7 @@ impl World {
             held: agent.held.clone().or_else(|| agent.inherited.clone()),
             wall: Wall::default(),
         };
-        let decision = step(&mut agent.memory, &view, now);
+        let decision = agent.controller.step(&view, now);
         let managed =
             view.ensemble.topology.record().is_some_and(|topology| topology.members.contains_key(&view.own.name));
         self.hosts[i].managed |= managed;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::fenced::Told;
+use mysql_ha_agent::core::table::Controller;
 use mysql_ha_agent::core::view::Held;
 
 use super::agent::Agent;
@@ -288,9 +289,8 @@ impl World {
         if host.fence_begun && host.fenced.is_none() {
             agent.server.fence_begins(now);
         }
-        // The real agent persists these in `state_dir`, like the fence reason.
-        agent.memory.opened_epoch.clone_from(&self.agents[i].memory.opened_epoch);
-        agent.memory.opened_incarnation.clone_from(&self.agents[i].memory.opened_incarnation);
+        // The real agent persists this in `state_dir`, like the fence reason.
+        agent.controller = Controller::restore(self.agents[i].controller.persisted());
         let until = host.lease_file.as_ref().and_then(|lease| lease.until).filter(|until| *until > now);
         agent.inherited =
             until.map(|until| Held { epoch: 0, until, opened: true, inherited: true, proof: Duration::ZERO });

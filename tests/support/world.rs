@@ -4,16 +4,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mysql_ha_agent::core::action::{Action, Write};
-use mysql_ha_agent::core::degrade::{Counters, Policy};
+use mysql_ha_agent::core::consent::OpenedEpoch;
+use mysql_ha_agent::core::degrade::Policy;
 use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::memory::{Memory, OpenedEpoch, Switch};
+use mysql_ha_agent::core::memory::{DurableState, LocalState};
 use mysql_ha_agent::core::outcome::Decision;
 use mysql_ha_agent::core::reason::Reason;
 use mysql_ha_agent::core::records::{
     AgentRecord, Durability, DurabilityMode, Handover, Lease, Master, Member, MemberState, Mode, Progress, Role,
     ServerRecord, SourceRecord, SwitchoverRequest, Terms, Topology, Vote,
 };
-use mysql_ha_agent::core::table::step;
+use mysql_ha_agent::core::rows::primary::Primary;
+use mysql_ha_agent::core::rows::race::{Claim, Race};
+use mysql_ha_agent::core::rows::switchover::Switch;
+use mysql_ha_agent::core::table::{Controller, State};
 use mysql_ha_agent::core::time::{Moment, Wall};
 use mysql_ha_agent::core::view::{
     Channel, Ensemble, Health, Heartbeat, Held, IoThread, Node, Own, Process, Seen, SemiSync, SemiSyncReplica,
@@ -64,7 +68,7 @@ pub fn beat_at(sent: Moment) -> Heartbeat {
 #[derive(Debug, Clone)]
 pub struct World {
     pub view: View,
-    pub memory: Memory,
+    pub controller: Controller,
     pub now: Moment,
 }
 
@@ -86,7 +90,8 @@ fn running(me: &'static str) -> World {
     let view = View { own: own(me), ensemble, server, held: None, wall: Wall::default() };
     // The current epoch's promotion was an hour ago.
     let opened = OpenedEpoch { epoch: 7, primary: "db1".into(), at: NOW - T * 360, failover: false };
-    World { view, memory: Memory { opened_epoch: Some(opened), ..Memory::default() }, now: NOW }
+    let controller = Controller::restore(DurableState { opened_epoch: Some(opened), ..DurableState::default() });
+    World { view, controller, now: NOW }
 }
 
 /// db2 replicates from db1.
@@ -105,20 +110,20 @@ pub fn primary() -> World {
         proof: Duration::ZERO,
     });
     world.view.ensemble.agents.values_mut().for_each(|agent| agent.first_seen = NOW - Duration::from_secs(3));
-    world.memory.opened_incarnation = Some("db1/1".into());
-    world.memory.degrade = Counters::unfailed();
+    world.local().opened_incarnation = Some("db1/1".into());
+    *world.state() = State::Primary(Primary::new_term());
     world
 }
 
 /// db1 has claimed epoch 7 and may enable writes without waiting.
 pub fn promoted() -> World {
     let mut world = primary();
-    world.memory.opened_incarnation = None;
+    world.local().opened_incarnation = None;
     world.topology().primary = None;
     world.topology().last_writer = Some("db3".into());
     world.facts().super_read_only = true;
     world.held().opened = false;
-    world.memory.promotion = None;
+
     world.after_claim(Duration::ZERO)
 }
 
@@ -416,6 +421,33 @@ impl World {
         self
     }
 
+    pub fn state(&mut self) -> &mut State {
+        self.controller.state_for_tests().0
+    }
+
+    pub fn local(&mut self) -> &mut LocalState {
+        self.controller.state_for_tests().1
+    }
+
+    /// Drops the state of the current role, as an agent restart does.
+    pub fn leave_role(&mut self) {
+        *self.state() = State::default();
+    }
+
+    pub fn race(&mut self) -> &mut Race {
+        match self.state() {
+            State::Candidate(race) => race,
+            other => panic!("not a candidate: {other:?}"),
+        }
+    }
+
+    pub fn primary_state(&mut self) -> &mut Primary {
+        match self.state() {
+            State::Primary(primary) => primary,
+            other => panic!("not the primary: {other:?}"),
+        }
+    }
+
     pub fn topology(&mut self) -> &mut Topology {
         match &mut self.view.ensemble.topology {
             Node::Here(seen) => &mut seen.record,
@@ -491,21 +523,21 @@ impl World {
     pub fn after_claim(mut self, rest: Duration) -> Self {
         let mut before = vacant().lock(1, "db2", 9).lock(2, "db3", 9);
         before.step();
-        let mut race = before.memory.race.unwrap();
+        let mut race = before.race().clone();
         let (wait_until, lease_over) = (NOW + rest, NOW + rest);
-        race.claim = Some(mysql_ha_agent::core::memory::Claim { at: NOW, wait_until, lease_over, released: true });
+        race.claim = Some(Claim { at: NOW, wait_until, lease_over, released: true });
         race.from = Some("db3".into());
-        self.memory.race = Some(race);
+        *self.state() = State::Candidate(race);
         self
     }
 
     /// Marks the replaced lease as not released by its holder.
     pub fn not_released(&mut self) {
-        self.memory.race.as_mut().unwrap().claim.as_mut().unwrap().released = false;
+        self.race().claim.as_mut().unwrap().released = false;
     }
 
     pub fn step(&mut self) -> Decision {
-        step(&mut self.memory, &self.view, self.now)
+        self.controller.step(&self.view, self.now)
     }
 }
 

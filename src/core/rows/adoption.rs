@@ -2,17 +2,30 @@
 
 use crate::core::action::{Action, Op, Path, Purpose, Record};
 use crate::core::case::Case;
-use crate::core::changes;
-use crate::core::degrade::Counters;
-use crate::core::failsafe;
-use crate::core::memory::Memory;
-use crate::core::outcome::Outcome;
+use crate::core::memory::LocalState;
+use crate::core::outcome::{Outcome, Ruling, try_rule};
 use crate::core::reason::Reason;
 use crate::core::records::{AgentRecord, Lease, Master, Role};
-use crate::core::view::{Health, Node, Own};
+use crate::core::rule::Rule;
+use crate::core::time::Moment;
+use crate::core::view::{Health, Own};
+use crate::core::{changes, failsafe};
 
-fn not_adopted(case: &Case<'_>) -> bool {
-    case.view.ensemble.topology == Node::Absent
+/// The role before a `topology` exists.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Unadopted {
+    /// When this agent last asked to adopt its server as the primary.
+    pub adopting: Option<Moment>,
+}
+
+impl Unadopted {
+    /// Adopts the replica set, or reports what is missing.
+    pub fn step(&mut self, case: &Case<'_>, local: &mut LocalState) -> Ruling {
+        try_rule!(Rule::AwaitFirstProbe, not_seen_yet(case));
+        try_rule!(Rule::SeveralWritable, two_writable(case));
+        try_rule!(Rule::Adopt, adopt(case, self, local));
+        wait_for_adoption(case).by(Rule::AwaitAdoption)
+    }
 }
 
 fn takes_writes(agent: &AgentRecord) -> bool {
@@ -20,8 +33,8 @@ fn takes_writes(agent: &AgentRecord) -> bool {
 }
 
 /// Delays adoption until the local server is healthy and our record is published.
-pub fn not_seen_yet(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
-    if !not_adopted(case) || (case.healthy() && case.view.ensemble.agents.contains_key(case.me())) {
+pub fn not_seen_yet(case: &Case<'_>) -> Option<Outcome> {
+    if case.healthy() && case.view.ensemble.agents.contains_key(case.me()) {
         return None;
     }
     let text = match &case.view.server.health {
@@ -35,10 +48,7 @@ pub fn not_seen_yet(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 }
 
 /// Refuses adoption if several servers are writable, since the right primary cannot be determined.
-pub fn two_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
-    if !not_adopted(case) {
-        return None;
-    }
+pub fn two_writable(case: &Case<'_>) -> Option<Outcome> {
     let mut writable: Vec<&str> =
         case.others().filter(|agent| takes_writes(agent)).map(|agent| agent.name.as_str()).collect();
     if case.writable() {
@@ -62,8 +72,8 @@ pub fn two_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 }
 
 /// Adopts the replica set if this server is writable and others replicate from it.
-pub fn adopt(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    if !not_adopted(case) || !case.writable() {
+pub fn adopt(case: &Case<'_>, state: &mut Unadopted, local: &mut LocalState) -> Option<Outcome> {
+    if !case.writable() {
         return None;
     }
     let facts = case.facts()?;
@@ -90,9 +100,8 @@ pub fn adopt(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         let text = format!("adoption is waiting for the agents of connected replicas ({unknown} missing)");
         return Some(Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text).urgent());
     }
-    memory.opened_incarnation = Some(facts.incarnation.clone());
-    memory.adopting = Some(case.now);
-    memory.degrade = Counters::unfailed();
+    local.opened_incarnation = Some(facts.incarnation.clone());
+    state.adopting = Some(case.now);
     let text = format!("adopting the replica set with this server as primary (replicas: {})", followers.len());
     Some(
         Outcome::wait(Role::Unknown, Reason::Adopted, text)
@@ -170,11 +179,8 @@ pub fn write_lease(case: &Case<'_>, lease: Lease) -> Op {
 }
 
 /// Waits for the agent of a writable server to adopt the replica set.
-pub fn wait_for_adoption(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
-    if !not_adopted(case) {
-        return None;
-    }
-    Some(match case.others().find(|agent| takes_writes(agent)) {
+pub fn wait_for_adoption(case: &Case<'_>) -> Outcome {
+    match case.others().find(|agent| takes_writes(agent)) {
         Some(primary) => Outcome::wait(
             Role::Unknown,
             Reason::WaitingForAdoption,
@@ -187,5 +193,5 @@ pub fn wait_for_adoption(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
             "no server with an agent is writable; nothing was changed; \
              hint: start the primary's agent, or run 'mysql-ha-agent bootstrap' on the intended primary",
         ),
-    })
+    }
 }

@@ -30,30 +30,88 @@
 //!   → Every probe checks it. If it cannot be enforced, the cluster is recorded as degraded, which prevents automatic
 //!   promotion.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{incident, rooms, shut_out, terms};
 use crate::core::action::{MysqlAction, MysqlKind, Op, Path, Purpose};
 use crate::core::case::Case;
-use crate::core::changes;
-use crate::core::degrade::Seen;
-use crate::core::fitness;
+use crate::core::degrade::{Counters, Seen};
 use crate::core::gtid::GtidSet;
-use crate::core::memory::{Anew, Marker, Memory, Setting};
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};
-use crate::core::rejoin;
 use crate::core::time::Moment;
-use crate::core::unmanaged::member_acks;
+use crate::core::unmanaged::{Tracker, member_acks};
 use crate::core::view::{self, IoThread};
+use crate::core::{changes, fitness, rejoin};
 
 /// Delay before a failed action is retried.
 const RETRY: Duration = Duration::from_secs(5);
+
 /// Initial delay before an unacknowledged marker is repeated. It doubles each time.
 const MARKED_AGAIN: Duration = Duration::from_secs(3);
+
 /// Maximum delay between markers.
 const MARKED_AT_LEAST: Duration = Duration::from_secs(300);
+
+/// The primary's progress in maintaining the sync set. It lasts for one term. Losing it only restarts the waits.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct SyncState {
+    /// Counts of successful and missing acknowledgements.
+    pub degrade: Counters,
+    /// The state of the marker commit for each acknowledging sync set member.
+    pub marked: BTreeMap<String, Marker>,
+    /// When each unreliable sync set member was first seen as such.
+    pub missed: BTreeMap<String, Moment>,
+    /// Since when enough sync set members in other zones have been acknowledging.
+    pub elsewhere: Option<Moment>,
+    /// The member that confirmed that it stopped acknowledging, and when we learned of it.
+    pub confirmed: Option<(String, Moment)>,
+    /// Sync set members with a new incarnation, until their votes count again.
+    pub anew: BTreeMap<String, Anew>,
+    /// A change of the ack count that is not recorded in `topology` yet.
+    pub setting: Option<Setting>,
+    /// The `topology` version that we last replaced to record `degraded`. None of our earlier writes can succeed after
+    /// that.
+    pub degraded_over: Option<i32>,
+    /// The `topology` version targeted by the last write that clears `degraded`. That write may take effect late.
+    pub restored_over: Option<i32>,
+}
+
+/// A commit that makes a sync set member acknowledge what it received before it enabled semi-sync
+/// (`docs/hazards.md#16-stuck-commits`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Marker {
+    /// When the marker was first requested, or when it was sent.
+    pub at: Moment,
+    /// Whether it was sent, or is unnecessary because no commit was waiting.
+    pub sent: bool,
+    /// The number of ineffective markers since commits began to wait.
+    pub before: u32,
+}
+
+/// A sync set member whose incarnation differs from the recorded one (`docs/hazards.md#7-relay-log-loss`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Anew {
+    /// The new incarnation.
+    pub life: String,
+    /// When this agent first saw it.
+    pub since: Moment,
+    /// The GTIDs executed before the first acknowledged heartbeat that was sent after `since`.
+    pub watermark: Option<GtidSet>,
+}
+
+/// A change of the ack count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Setting {
+    /// The new ack count. 0 disables semi-sync.
+    pub count: u32,
+    /// When the change was first requested.
+    pub asked: Moment,
+    /// The start time of the reading that confirmed the change.
+    pub since: Option<Moment>,
+}
 
 /// Returns `topology` if this server is the healthy, writable primary with a valid lease.
 pub(super) fn writing<'a>(case: &Case<'a>) -> Option<&'a view::Seen<Topology>> {
@@ -94,11 +152,11 @@ pub(super) fn able<'a>(case: &'a Case<'_>, durability: &'a Durability) -> impl I
 }
 
 /// Updates the counters of received and missed acknowledgements.
-pub fn count(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let topology = primary(case)?;
+pub fn count(case: &Case<'_>, state: &mut SyncState) {
+    let (Some(topology), Some(facts)) = (primary(case), case.facts()) else { return };
     let durability = &topology.record.durability;
     let server = &case.view.server;
-    let executed = &case.facts()?.executed;
+    let executed = &facts.executed;
     let acknowledged = server.heartbeat.as_ref().map(|beat| beat.sent);
     let seen = Seen { acknowledged, missing: server.unacknowledged, executed };
     let received = |set: &GtidSet| {
@@ -108,31 +166,30 @@ pub fn count(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         };
         durability.is_enough(able(case, durability).filter(has).count())
     };
-    memory.degrade.observe(case.view.own.degrade, durability.degraded, seen, received, case.now);
-    None
+    state.degrade.observe(case.view.own.degrade, durability.degraded, seen, received, case.now);
 }
 
 /// Degrades after too many consecutive missed acknowledgements. Records that before disabling semi-sync.
-pub fn degrade(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn degrade(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
     let policy = case.view.own.degrade;
     let on = case.facts()?.semi_sync.source.is_some_and(|source| source.on);
     if durability.degraded {
-        if !on || memory.degrade.may_restore(policy) || !rested(case) {
+        if !on || state.degrade.may_restore(policy) || !rested(case) {
             return None;
         }
-        if let Some(first) = certainly_degraded(memory, topology) {
+        if let Some(first) = certainly_degraded(state, topology) {
             return Some(first);
         }
         let text = "degraded: disabling semi-sync";
         let action = MysqlAction::AwaitAcknowledgements { count: 0 };
         return Some(Outcome::wait(Role::Primary, Reason::Degraded, text).mysql(action));
     }
-    if !on || !memory.degrade.too_many_failures(policy) {
+    if !on || !state.degrade.too_many_failures(policy) {
         return None;
     }
-    memory.degraded_over = Some(topology.version);
+    state.degraded_over = Some(topology.version);
     let (times, period) = (policy.times.unwrap_or(0), policy.period.as_secs_f64());
     let text = format!(
         "no acknowledgement {times} times in a row ({period:.1} s each); degrading to asynchronous replication: new \
@@ -148,12 +205,12 @@ pub fn degrade(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 ///
 /// An earlier write that clears `degraded` may still be in flight, and could apply after commits stop waiting. The new
 /// version makes that write fail.
-pub fn certainly_degraded(memory: &mut Memory, topology: &view::Seen<Topology>) -> Option<Outcome> {
+pub fn certainly_degraded(state: &mut SyncState, topology: &view::Seen<Topology>) -> Option<Outcome> {
     let version = topology.version;
-    if memory.degraded_over.is_some_and(|over| over < version) && memory.restored_over < Some(version) {
+    if state.degraded_over.is_some_and(|over| over < version) && state.restored_over < Some(version) {
         return None;
     }
-    memory.degraded_over = Some(version);
+    state.degraded_over = Some(version);
     let text = "degraded: recording the state in ZooKeeper before disabling semi-sync".to_owned();
     Some(record(topology, topology.record.durability.clone(), Vec::new(), text))
 }
@@ -161,17 +218,17 @@ pub fn certainly_degraded(memory: &mut Memory, topology: &view::Seen<Topology>) 
 /// Commits a marker if commits are blocked and a member has since enabled semi-sync
 /// (`docs/hazards.md#16-stuck-commits`). An IO thread can reconnect unnoticed between two probes, so a marker that had
 /// no effect is repeated with backoff.
-pub fn mark(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn mark(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
-    memory.marked.retain(|name, _| durability.sync.contains(name) && counts(case, name));
+    state.marked.retain(|name, _| durability.sync.contains(name) && counts(case, name));
     if durability.degraded {
         return None;
     }
     if case.view.server.unacknowledged.is_none() {
         // Any later commit acts as a marker.
         let needless = Marker { at: case.now, sent: true, before: 0 };
-        memory.marked = able(case, durability).map(|name| (name.clone(), needless)).collect();
+        state.marked = able(case, durability).map(|name| (name.clone(), needless)).collect();
         return None;
     }
     let vain = |marker: &Marker| {
@@ -180,9 +237,9 @@ pub fn mark(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     };
     // With too few replicas, each marker would block a session until the connections ran out.
     let enough = durability.is_enough(able(case, durability).count());
-    let due = |name: &&String| memory.marked.get(*name).is_none_or(|marker| !marker.sent || (enough && vain(marker)));
+    let due = |name: &&String| state.marked.get(*name).is_none_or(|marker| !marker.sent || (enough && vain(marker)));
     let name = able(case, durability).find(due)?;
-    let marker = memory.marked.entry(name.clone()).or_insert(Marker { at: case.now, sent: false, before: 0 });
+    let marker = state.marked.entry(name.clone()).or_insert(Marker { at: case.now, sent: false, before: 0 });
     if marker.sent {
         *marker = Marker { at: case.now, sent: false, before: marker.before + 1 };
     }
@@ -190,9 +247,9 @@ pub fn mark(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if case.view.server.came_of(MysqlKind::CommitMarker, asked.at).is_some() {
         // One marker covers every member that was acknowledging when it was requested.
         let sent = Marker { at: case.now, sent: true, ..asked };
-        let served = |name: &&String| memory.marked.get(*name).is_some_and(|marker| marker.at <= asked.at);
+        let served = |name: &&String| state.marked.get(*name).is_some_and(|marker| marker.at <= asked.at);
         let served: Vec<String> = able(case, durability).filter(served).cloned().collect();
-        memory.marked.extend(served.into_iter().map(|name| (name, sent)));
+        state.marked.extend(served.into_iter().map(|name| (name, sent)));
         return None;
     }
     let text = format!("{name} resumed semi-sync; writing a marker to release blocked commits");
@@ -212,10 +269,10 @@ pub(super) fn record(
 }
 
 /// Reconfigures semi-sync if it does not match the recorded ack count, or a pending increase.
-pub fn keep_waiting(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn keep_waiting(case: &Case<'_>, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
-    let count = memory.unmanaged.ack_count(terms::higher_k(case, durability).unwrap_or(durability.k()));
+    let count = unmanaged.ack_count(terms::higher_k(case, durability).unwrap_or(durability.k()));
     if durability.degraded || case.facts()?.semi_sync.waits_for_exactly(count) || !rested(case) {
         return None;
     }
@@ -228,11 +285,16 @@ pub fn keep_waiting(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 ///
 /// A probe alone is not proof, because an earlier action that sets another count may be pending. The executor is
 /// serial, so a probe taken after a new action completes stays valid until we request another count.
-pub(super) fn settled(case: &Case<'_>, memory: &mut Memory, count: u32) -> Result<Moment, Option<MysqlAction>> {
+pub(super) fn settled(
+    case: &Case<'_>,
+    state: &mut SyncState,
+    unmanaged: &Tracker,
+    count: u32,
+) -> Result<Moment, Option<MysqlAction>> {
     let Some((facts, read)) = &case.view.server.facts else { return Err(None) };
-    let count = memory.unmanaged.ack_count(count);
-    let asked = memory.setting.filter(|setting| setting.count == count);
-    let setting = memory.setting.insert(asked.unwrap_or(Setting { count, asked: case.now, since: None }));
+    let count = unmanaged.ack_count(count);
+    let asked = state.setting.filter(|setting| setting.count == count);
+    let setting = state.setting.insert(asked.unwrap_or(Setting { count, asked: case.now, since: None }));
     let source = facts.semi_sync.source;
     let as_asked = match count {
         0 => source.is_none_or(|source| !source.on),
@@ -281,18 +343,18 @@ pub fn note(case: &Case<'_>) -> Option<String> {
 }
 
 /// Enables semi-sync once enough members acknowledge. Clears `degraded` after a later heartbeat is acknowledged.
-pub fn restore(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn restore(case: &Case<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
     if !durability.degraded || terms::gives_up(case, durability) {
         return None;
     }
     let enough = durability.is_enough(able(case, durability).count());
-    if !enough || !memory.degrade.may_restore(case.view.own.degrade) {
-        memory.setting = None;
+    if !enough || !state.degrade.may_restore(case.view.own.degrade) {
+        state.setting = None;
         return None;
     }
-    let since = match settled(case, memory, durability.k()) {
+    let since = match settled(case, state, unmanaged, durability.k()) {
         Ok(since) => since,
         Err(action) => {
             let text = "enough replicas can acknowledge; enabling semi-sync";
@@ -300,19 +362,19 @@ pub fn restore(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         }
     };
     let watermark = acknowledged_since(case, since, durability.k())?;
-    memory.setting = None;
-    memory.restored_over = Some(topology.version);
+    state.setting = None;
+    state.restored_over = Some(topology.version);
     let next = Durability { degraded: false, floor: watermark.clone(), ..durability.clone() };
     Some(record(topology, next, Vec::new(), "semi-sync is working; no longer degraded".to_owned()).urgent())
 }
 
 /// Marks a member as `retiring` if enough others remain, and unmarks it if it recovers. A member retires if it has not
 /// acknowledged for a lease TTL, lacks filtered data, or is in our zone ([`rooms`]).
-pub fn retire(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn retire(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
     let (_, granted) = case.connected()?;
-    let elsewhere = rooms::enough_elsewhere(case, memory);
+    let elsewhere = rooms::enough_elsewhere(case, &state.degrade);
     let left_out = |name: &str| elsewhere && case.in_our_room(name);
     // Require actual receiving, or a disconnected member would flap in and out of `retiring`. An evicted member is
     // exempt, because its account is unlocked only after it counts again.
@@ -326,7 +388,7 @@ pub fn retire(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if let Some(back) = durability.retiring.iter().find(comes_back) {
         let mut next = durability.clone();
         next.retiring.retain(|name| name != back);
-        memory.missed.remove(back);
+        state.missed.remove(back);
         return Some(record(topology, next, Vec::new(), format!("{back} is replicating and stays in the sync set")));
     }
     if durability.degraded {
@@ -334,15 +396,15 @@ pub fn retire(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     for name in &durability.sync {
         if counts(case, name) {
-            memory.missed.remove(name);
+            state.missed.remove(name);
         } else {
-            memory.missed.entry(name.clone()).or_insert(case.now);
+            state.missed.entry(name.clone()).or_insert(case.now);
         }
     }
-    memory.missed.retain(|name, _| durability.sync.contains(name));
+    state.missed.retain(|name, _| durability.sync.contains(name));
     let able_without = |leaving: &String| able(case, durability).filter(|name| *name != leaving).count();
-    let settled = rooms::settled(case, memory, elsewhere, granted);
-    let missed = |name: &str| memory.missed.get(name).is_some_and(|since| case.now.since(*since) > granted);
+    let settled = rooms::settled(case, &mut state.elsewhere, elsewhere, granted);
+    let missed = |name: &str| state.missed.get(name).is_some_and(|since| case.now.since(*since) > granted);
     let leaving = durability.sync.iter().find(|name| {
         !durability.retiring.contains(name)
             && (missed(name) || lacks_data(name) || (settled && case.in_our_room(name)))
@@ -363,7 +425,7 @@ pub fn retire(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// Removes a retiring member once it has stopped acknowledging and the others have acknowledged a later heartbeat.
-pub fn remove(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn remove(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
     let confirmed = durability.retiring.iter().find_map(|name| {
@@ -371,15 +433,15 @@ pub fn remove(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         (seen.record.server.as_ref()?.acknowledges == Some(false)).then_some((name, seen))
     });
     let Some((name, seen)) = confirmed else {
-        memory.confirmed = None;
+        state.confirmed = None;
         return None;
     };
     // Count from the first confirmation we saw. Any record version that still confirms is valid for the check.
-    let since = match &memory.confirmed {
+    let since = match &state.confirmed {
         Some((who, since)) if who == name => *since,
         _ => case.now,
     };
-    memory.confirmed = Some((name.clone(), since));
+    state.confirmed = Some((name.clone(), since));
     let watermark = acknowledged_since(case, since, durability.k())?;
     // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
     if durability.degraded || !case.facts()?.semi_sync.waits_for(durability.k()) {
@@ -394,23 +456,23 @@ pub fn remove(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 /// Records a sync set member's new incarnation, which may have lost acknowledged writes. The member must first receive
 /// everything before an acknowledged heartbeat sent *after* we saw that incarnation.
-pub fn count_anew(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn count_anew(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
     if durability.degraded || !case.facts()?.semi_sync.waits_for(durability.k()) {
-        memory.anew.clear();
+        state.anew.clear();
         return None;
     }
     let life = |name: &str| case.agent(name)?.server.as_ref()?.incarnation.as_deref();
     let anew = |name: &String| life(name).filter(|life| !durability.kept_all(name, life));
-    memory.anew.retain(|name, known| durability.sync.contains(name) && anew(name) == Some(&known.life));
+    state.anew.retain(|name, known| durability.sync.contains(name) && anew(name) == Some(&known.life));
     for (name, life) in durability.sync.iter().filter_map(|name| Some((name, anew(name)?))) {
         let first = Anew { life: life.to_owned(), since: case.now, watermark: None };
-        let known = memory.anew.entry(name.clone()).or_insert(first);
+        let known = state.anew.entry(name.clone()).or_insert(first);
         known.watermark =
             known.watermark.take().or_else(|| acknowledged_since(case, known.since, durability.k()).cloned());
     }
-    let (name, known, seen) = memory.anew.iter().find_map(|(name, known)| {
+    let (name, known, seen) = state.anew.iter().find_map(|(name, known)| {
         let seen = case.view.ensemble.agents.get(name)?;
         let received = seen.record.server.as_ref()?.received();
         received.contains(known.watermark.as_ref()?).then_some((name, known, seen))
@@ -423,7 +485,7 @@ pub fn count_anew(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// Keeps replica-side semi-sync on exactly while this server is in the sync set. Publishes the intent before enabling.
-pub fn acknowledge(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn acknowledge(case: &Case<'_>) -> Option<Outcome> {
     let on = to_switch(case)?;
     if on && !said_so(case) {
         let text = "this replica is in the sync set; preparing to enable semi-sync";
@@ -438,8 +500,8 @@ pub fn acknowledge(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 
 /// Disables replica-side semi-sync, ahead of the rules that make a replica wait. Otherwise a diverged or broken replica
 /// would keep acknowledging and stay in the sync set without ever voting.
-pub fn acknowledge_no_more(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    if to_switch(case)? { None } else { acknowledge(case, memory) }
+pub fn acknowledge_no_more(case: &Case<'_>) -> Option<Outcome> {
+    if to_switch(case)? { None } else { acknowledge(case) }
 }
 
 /// Returns the required replica-side semi-sync setting, or `None` if the agent should leave it unchanged.

@@ -29,22 +29,23 @@ use std::time::Duration;
 use super::{incident, plural, replica};
 use crate::core::action::{MysqlAction, MysqlKind, Purpose};
 use crate::core::case::Case;
-use crate::core::memory::Memory;
+use crate::core::memory::LocalState;
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{Master, Role};
 
 /// Maximum number to copy. A crash leaves one errant heartbeat, or a session timeout's worth in `async` mode.
 const MOST: u64 = 100;
+
 /// Delay before a retry. In a two-node cluster the first attempt blocks on this server's acknowledgement. The retry
 /// finds the GTIDs present and sends nothing, so replication can start.
 const AGAIN: Duration = Duration::from_secs(1);
+
 /// How long `rejoin` waits for the binlog scan.
 const EXAMINED_WITHIN: Duration = Duration::from_secs(10);
 
 /// Copies errant heartbeats to the primary.
-pub fn give(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let primary = replica::primary(case)?;
+pub fn give(case: &Case<'_>, local: &mut LocalState, primary: &Master) -> Option<Outcome> {
     let server = &case.view.server;
     let errant = &server.errant;
     let rebuilt = server.rejoin.as_ref().is_some_and(|wish| wish.clone);
@@ -68,7 +69,7 @@ pub fn give(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let text = format!("copying {what} before rejoining");
     let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone()).mysql(action(primary, case)).urgent();
-    Some(match replica::tells_of(case, memory, true) {
+    Some(match replica::tells_of(case, &mut local.diverged, true) {
         true => outcome.write(Purpose::Incident, vec![incident(case, Reason::Diverged, case.me(), text)]),
         false => outcome,
     })
@@ -79,7 +80,7 @@ pub(in crate::core) fn holds_nothing_else(case: &Case<'_>) -> bool {
     let server = &case.view.server;
     let errant = &server.errant;
     let examined = server.examined.as_ref().filter(|examined| examined.extra == *errant);
-    let of_others = || replica::primary(case).is_some_and(|primary| errant.of_others(&primary.server_uuid) == *errant);
+    let of_others = || case.other_primary().is_some_and(|primary| errant.of_others(&primary.server_uuid) == *errant);
     examined.is_some_and(|examined| examined.heartbeats) && errant.count() <= MOST && of_others()
 }
 

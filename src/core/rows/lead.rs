@@ -5,37 +5,32 @@ use std::time::Duration;
 
 use super::adoption::{own_master, write_lease};
 use super::primary::claim_lease;
-use super::race::{SLICE, counted, enter, holds_unapplied_alone, is_candidate, vacancy, vote_ops, votes_missing};
+use super::race::{Claim, Race, SLICE, counted, holds_unapplied_alone, is_candidate, vote_ops, votes_missing};
 use super::repair::data_differ;
 use super::{operator, plural};
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::core::case::Case;
-use crate::core::changes;
-use crate::core::consent;
 use crate::core::election::{self, Lock};
-use crate::core::failsafe;
-use crate::core::fitness;
-use crate::core::memory::{Claim, Memory, Race};
-use crate::core::no_ops;
+use crate::core::memory::LocalState;
 use crate::core::outcome::Outcome;
 use crate::core::permission::{self, ASK_AGAIN, Permission};
 use crate::core::reason::Reason;
 use crate::core::records::{DurabilityMode, Role, Vote};
 use crate::core::time::Moment;
 use crate::core::view::{Channel, IoThread};
+use crate::core::{changes, consent, failsafe, fitness, no_ops};
 
 /// How long the leader waits for votes beyond the quorum, to find the most advanced candidate.
 const VOTE_PATIENCE: Duration = Duration::from_millis(500);
 
 /// An applier that commits nothing for this long may be blocked by a lock.
 const STANDS_STILL: Duration = Duration::from_secs(2);
+
 /// Minimum interval between restarts of a failing applier.
 const START_AGAIN: Duration = Duration::from_secs(5);
 
 /// Makes the leader wait until it has a quorum and the votes cover all acknowledged transactions.
-pub fn quorum(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let cause = vacancy(case, memory)?;
-    let race = enter(case, memory, cause)?;
+pub fn quorum(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
     let (counted, topology) = counted(case)?;
     let mode = topology.record.durability.mode;
     let forced = consent::told(case).is_some_and(|request| request.record.force);
@@ -110,22 +105,20 @@ fn too_far_behind(case: &Case<'_>, race: &Race, counted: &[Lock<'_>], mode: Dura
 
 /// Yields if another candidate is ahead or this server cannot catch up. If none can, each yields at most once per
 /// [`ASK_AGAIN`].
-pub fn give_way(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let cause = vacancy(case, memory)?;
-    let last_received = memory.growth.grew().unwrap_or(Moment(0));
-    let race = enter(case, memory, cause)?;
+pub fn give_way(case: &Case<'_>, race: &mut Race, local: &LocalState) -> Option<Outcome> {
+    let last_received = local.receiver.growth.grew().unwrap_or(Moment(0));
     let facts = case.facts()?;
     let (counted, _) = counted(case)?;
     if let Some(name) = next_superset(case, race, &counted) {
-        return to_the_end(case, memory, Reason::CatchingUp, &format!("{name} has received more transactions"));
+        return to_the_end(case, race, local, Reason::CatchingUp, &format!("{name} has received more transactions"));
     }
     let may_yield = !has_given_way(case, race, &counted) && !is_fetching(case, race);
     if let Some((name, behind)) = far_ahead(case, &counted).filter(|_| may_yield) {
         let why = format!("this server has {behind} transactions to fetch or apply, and {name} has far fewer");
-        return gives_way(case, memory, Reason::CatchingUp, &why);
+        return gives_way(case, race, local, Reason::CatchingUp, &why);
     }
     if facts.executed.contains(&facts.received()) {
-        return cannot_fetch(case, memory, &counted);
+        return cannot_fetch(case, race, local, &counted);
     }
     let channel = facts.channel.as_ref()?;
     let broken = !channel.sql_running && !channel.sql_error.is_empty();
@@ -145,7 +138,7 @@ pub fn give_way(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         (Reason::CatchingUp, "this server did not catch up within failover.catch_up_timeout".to_owned())
     };
     if !has_given_way(case, race, &counted) && rivals(case, &counted).next().is_some() {
-        return gives_way(case, memory, reason, &why);
+        return gives_way(case, race, local, reason, &why);
     }
     // With no alternative, a working applier continues past the timeout.
     broken.then(|| Outcome::wait(Role::Replica, reason, format!("{why}; no other candidate can take over")).urgent())
@@ -224,16 +217,15 @@ fn started_since(case: &Case<'_>, since: Moment) -> bool {
 
 /// Returns true if the applier has stalled, for example on a report's metadata lock or a backup's read lock.
 /// `StartApplier` kills such blockers, which would otherwise delay the failover indefinitely.
-pub(super) fn held_up(case: &Case<'_>, memory: &Memory) -> bool {
-    memory.progress.stands_still(STANDS_STILL) && !started_since(case, case.now - STANDS_STILL)
+pub(super) fn held_up(case: &Case<'_>, local: &LocalState) -> bool {
+    local.eligibility.progress.stands_still(STANDS_STILL) && !started_since(case, case.now - STANDS_STILL)
 }
 
 /// Yields after a failed fetch. Usually the source's binlogs are gone after a clone or purge, so retrying is futile.
 ///
 /// If another candidate has everything, always yield, which moves it up the queue. Otherwise let the others try once,
 /// then resume fetching.
-fn cannot_fetch(case: &Case<'_>, memory: &mut Memory, counted: &[Lock<'_>]) -> Option<Outcome> {
-    let race = memory.race.as_mut()?;
+fn cannot_fetch(case: &Case<'_>, race: &mut Race, local: &LocalState, counted: &[Lock<'_>]) -> Option<Outcome> {
     let all = election::received(counted);
     if case.facts()?.received().contains(&all) {
         return None;
@@ -245,7 +237,7 @@ fn cannot_fetch(case: &Case<'_>, memory: &mut Memory, counted: &[Lock<'_>]) -> O
     }
     let why = format!("cannot fetch missing transactions: {}", failure.why);
     let go = if whole { to_the_end } else { gives_way };
-    go(case, memory, Reason::Fetching, &why)
+    go(case, race, local, Reason::Fetching, &why)
 }
 
 fn own_lock(case: &Case<'_>) -> Option<i64> {
@@ -253,12 +245,11 @@ fn own_lock(case: &Case<'_>) -> Option<i64> {
 }
 
 /// Moves our vote to the back of the queue and records that ([`has_given_way`]).
-fn gives_way(case: &Case<'_>, memory: &mut Memory, reason: Reason, why: &str) -> Option<Outcome> {
+fn gives_way(case: &Case<'_>, race: &mut Race, local: &LocalState, reason: Reason, why: &str) -> Option<Outcome> {
     let (counted, _) = counted(case)?;
-    let race = memory.race.as_mut()?;
     race.requeued = own_lock(case).map(|lock| (lock, case.now));
     race.rivals = rivals(case, &counted).count();
-    to_the_end(case, memory, reason, why)
+    to_the_end(case, race, local, reason, why)
 }
 
 /// Returns true if we yielded recently and the number of candidates has not grown since.
@@ -274,18 +265,16 @@ fn has_given_way(case: &Case<'_>, race: &Race, counted: &[Lock<'_>]) -> bool {
 
 /// Moves our vote to the back of the queue atomically. In `async` mode, a gap would let the next leader claim without
 /// the transactions that only we have.
-fn to_the_end(case: &Case<'_>, memory: &mut Memory, reason: Reason, why: &str) -> Option<Outcome> {
-    let mut ops = vote_ops(case, memory)?;
+fn to_the_end(case: &Case<'_>, race: &mut Race, local: &LocalState, reason: Reason, why: &str) -> Option<Outcome> {
+    let mut ops = vote_ops(case, local)?;
     ops.extend(case.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
-    memory.race.as_mut()?.led = None;
+    race.led = None;
     let text = format!("yielding to the next candidate: {why}");
     Some(Outcome::wait(Role::Replica, reason, text).write(Purpose::Withdraw, ops).urgent())
 }
 
 /// Applies the relay log. This precedes any fetch, because changing the source can discard relay logs.
-pub fn catch_up(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let cause = vacancy(case, memory)?;
-    enter(case, memory, cause)?;
+pub fn catch_up(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
     let facts = case.facts()?;
     let received = facts.received();
     if facts.executed.contains(&received) {
@@ -297,7 +286,7 @@ pub fn catch_up(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     Some(if facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero()) {
         // An operator chose this replica despite its delay.
         outcome.mysql(MysqlAction::LiftDelay)
-    } else if held_up(case, memory) || facts.channel.as_ref().is_some_and(|channel| !channel.sql_running) {
+    } else if held_up(case, local) || facts.channel.as_ref().is_some_and(|channel| !channel.sql_running) {
         outcome.mysql(MysqlAction::StartApplier)
     } else {
         outcome.mysql(MysqlAction::WaitApplied { set: received, limit: SLICE })
@@ -305,9 +294,7 @@ pub fn catch_up(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// Fetches the transactions that other voters have and the leader lacks.
-pub fn fetch(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let cause = vacancy(case, memory)?;
-    enter(case, memory, cause)?;
+pub fn fetch(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
     let (counted, topology) = counted(case)?;
     let missing = election::received(&counted).subtract(&case.facts()?.received());
     if missing.is_empty() {
@@ -315,15 +302,14 @@ pub fn fetch(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     // Transactions fetched during a pending claim would be outside the floor and later look errant. After `op_timeout`,
     // either the claim's result is known or the snapshot is incomplete.
-    let claimed = enter(case, memory, cause)?.claim;
-    if claimed.is_some_and(|claim| case.now < claim.at + case.view.own.op_timeout) {
+    if race.claim.is_some_and(|claim| case.now < claim.at + case.view.own.op_timeout) {
         let text = format!(
             "waiting for the result of a pending claim before fetching {}",
             plural(missing.count(), "transaction")
         );
         return Some(Outcome::wait(Role::Replica, Reason::Fetching, text).urgent());
     }
-    enter(case, memory, cause)?.fetching = Some(case.now);
+    race.fetching = Some(case.now);
     let (_, lock) = election::best_source(&counted, case.me(), &missing)?;
     let source = topology.record.members.get(&lock.record.name)?;
     let stopped = case.agent(&lock.record.name).and_then(|agent| agent.server.as_ref()?.source.as_ref());
@@ -345,10 +331,8 @@ pub fn fetch(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// Waits for the `pre_promote` hook. If it refuses, yields once. If all candidates refuse, the hooks are retried.
-pub fn permitted(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let cause = vacancy(case, memory)?;
-    let race = enter(case, memory, cause)?;
-    let why = match permission::of_race(case, race) {
+pub fn permitted(case: &Case<'_>, race: &mut Race, local: &LocalState) -> Option<Outcome> {
+    let why = match permission::of_race(case, race.noticed) {
         Permission::Given => return None,
         Permission::Awaited => {
             let text = "leading the election, waiting for hooks.pre_promote";
@@ -358,7 +342,7 @@ pub fn permitted(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     };
     let (counted, _) = counted(case)?;
     if !has_given_way(case, race, &counted) && rivals(case, &counted).next().is_some() {
-        return gives_way(case, memory, Reason::HookFailed, &why);
+        return gives_way(case, race, local, Reason::HookFailed, &why);
     }
     let text = format!("no other candidate can take over, retrying every {} s: {why}", ASK_AGAIN.as_secs());
     Some(Outcome::wait(Role::Replica, Reason::HookFailed, text).urgent())
@@ -370,17 +354,15 @@ fn rivals<'a>(case: &Case<'_>, counted: &[Lock<'a>]) -> impl Iterator<Item = &'a
 }
 
 /// Claims the primary role once the leader has caught up.
-pub fn win(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let cause = vacancy(case, memory)?;
-    let race = enter(case, memory, cause)?;
+pub fn win(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
     let cause = race.cause;
     if race.fetching.is_some_and(|asked| may_still_fetch(case, asked)) {
         let text = "caught up; waiting for the last fetch to finish";
         return Some(Outcome::wait(Role::Replica, Reason::Fetching, text).urgent());
     }
     let (counted, topology) = counted(case)?;
-    let Some((reason, answer)) = operator::carried_out(case) else { return claim(case, memory, cause, &counted) };
-    let mut outcome = claim(case, memory, reason, &counted)?;
+    let Some((reason, answer)) = operator::carried_out(case) else { return claim(case, race, cause, &counted) };
+    let mut outcome = claim(case, race, reason, &counted)?;
     for action in &mut outcome.actions {
         if let Action::Write(write) = action {
             write.ops.push(answer.clone());
@@ -404,7 +386,7 @@ fn may_still_fetch(case: &Case<'_>, asked: Moment) -> bool {
 
 /// Builds the transaction that claims the role. It checks the versions of every counted lock, `topology` and `lease`,
 /// and removes a stale `master` (`docs/hazards.md#1-stale-renewal`, `docs/hazards.md#3-stale-votes`).
-pub(super) fn claim(case: &Case<'_>, memory: &mut Memory, cause: Reason, counted: &[Lock<'_>]) -> Option<Outcome> {
+pub(super) fn claim(case: &Case<'_>, race: &mut Race, cause: Reason, counted: &[Lock<'_>]) -> Option<Outcome> {
     let topology = case.topology()?;
     let next = changes::claimed(&topology.record, case, cause);
     let epoch = next.epoch;
@@ -413,7 +395,6 @@ pub(super) fn claim(case: &Case<'_>, memory: &mut Memory, cause: Reason, counted
         true => (case.now, case.now),
         false => (case.lease_over_at(), case.lease_over_at().max(failsafe::over_at(case, counted))),
     };
-    let race = enter(case, memory, cause)?;
     race.expected = changes::expected(&topology.record, case);
     race.caught_up.get_or_insert(case.now);
     let released = case.lease_node().is_none_or(|lease| lease.record.released);

@@ -1,5 +1,10 @@
-//! The rules of the decision table, grouped by situation. Each rule returns an outcome, or `None` to defer to the next.
-//! [`super::table`] defines their order.
+//! The rules of the controller, grouped by role. Each returns an outcome, or `None` to defer to the next.
+
+use crate::core::action::{Op, Path, Record};
+use crate::core::case::Case;
+use crate::core::gtid::GtidSet;
+use crate::core::reason::Reason;
+use crate::core::records::Incident;
 
 pub mod adoption;
 pub mod durability;
@@ -19,12 +24,6 @@ pub mod safety;
 pub mod shut_out;
 pub mod switchover;
 pub mod terms;
-
-use super::action::{Op, Path, Record};
-use super::case::Case;
-use super::gtid::GtidSet;
-use super::reason::Reason;
-use super::records::Incident;
 
 /// Returns the operation that records an incident.
 fn incident(case: &Case<'_>, kind: Reason, subject: &str, detail: String) -> Op {

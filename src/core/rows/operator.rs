@@ -4,18 +4,18 @@
 use std::time::Duration;
 
 use super::adoption::{next_lease, own_master};
-use super::primary::{holder, release_ops};
-use super::race::{counted, enter, vacancy};
+use super::primary::release_ops;
+use super::race::{Race, counted};
 use super::{join, with_hint};
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
-use crate::core::case::Case;
-use crate::core::changes;
+use crate::core::case::{Case, Term};
 use crate::core::consent::{self, OPEN_WITHIN};
-use crate::core::election;
-use crate::core::memory::Memory;
+use crate::core::memory::LocalState;
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
-use crate::core::records::{Progress, Role, SwitchoverRequest};
+use crate::core::records::{Progress, Role, SwitchoverRequest, Topology};
+use crate::core::view::Seen;
+use crate::core::{changes, election};
 
 /// Timeout for one attempt to fence the old primary before a claim.
 const FENCE_FIRST: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ const FENCE_FIRST: Duration = Duration::from_secs(2);
 const FENCE_AGAIN: Duration = Duration::from_secs(1);
 
 /// Recreates `master` after a session loss, while a pause keeps our lease valid.
-pub fn take_again(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn take_again(case: &Case<'_>) -> Option<Outcome> {
     case.connected()?;
     case.member()?;
     let topology = case.topology()?;
@@ -44,13 +44,11 @@ pub fn take_again(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 }
 
 /// Prevents an election while a paused lease may be in use, unless an operator requested a promotion.
-pub fn paused(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    vacancy(case, memory)?;
+pub fn paused(case: &Case<'_>) -> Option<Outcome> {
     if !consent::paused_lease(case) || consent::by_hand(case).is_some() {
         return None;
     }
     let role = if case.may_write() { Role::Primary } else { Role::Replica };
-    memory.race = None;
     Some(withdrawing(case, Outcome::wait(role, Reason::Paused, consent::paused(case)?)))
 }
 
@@ -65,8 +63,11 @@ fn withdrawing(case: &Case<'_>, outcome: Outcome) -> Outcome {
 }
 
 /// Releases the lease of a manually fenced primary once it is proven read-only.
-pub fn fenced_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let (topology, held) = holder(case)?;
+pub fn fenced_primary(
+    case: &Case<'_>,
+    local: &mut LocalState,
+    Term { topology, held, .. }: Term<'_>,
+) -> Option<Outcome> {
     if !case.view.server.fenced_by_hand {
         return None;
     }
@@ -78,8 +79,7 @@ pub fn fenced_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             Outcome::wait(Role::Primary, Reason::FencedByHand, text).act(Action::Fence(Reason::FencedByHand)).urgent(),
         );
     }
-    memory.promotion = None;
-    memory.switch = None;
+    local.switchover.switch = None;
     let text = "manually fenced and read-only; releasing the lease";
     let ops = release_ops(case, topology, Reason::FencedByHand, case.stays_closed(held))?;
     Some(Outcome::wait(Role::Replica, Reason::FencedByHand, text).write(Purpose::Release, ops).urgent())
@@ -87,8 +87,7 @@ pub fn fenced_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 /// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it
 /// (`docs/protocol.md#guarantees`). An unresponsive server stays named, because it may accept writes at any moment.
-pub(super) fn keeps_role(case: &Case<'_>, why: &str) -> Option<Outcome> {
-    let (topology, _) = holder(case)?;
+pub(super) fn keeps_role(case: &Case<'_>, topology: &Seen<Topology>, why: &str) -> Option<Outcome> {
     let (reason, stays) = consent::role_stays(case)?;
     let outcome = Outcome::wait(Role::Primary, reason, join(why, &stays));
     if topology.record.primary.is_none() || !case.exited() {
@@ -99,14 +98,12 @@ pub(super) fn keeps_role(case: &Case<'_>, why: &str) -> Option<Outcome> {
 }
 
 /// Removes an expired pause. The primary that acknowledged it, or its successor, does this.
-pub fn end_pause(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    holder(case)?;
-    case.connected()?;
+pub fn end_pause(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
     let pause = case.view.ensemble.pause.here()?;
-    // If the lease carries the pause but `memory` does not, `consent::acknowledge` has expired it.
+    // If the lease carries the pause but `local` does not, `consent::acknowledge` has expired it.
     let carried = case.lease_node().is_some_and(|lease| lease.record.paused.as_ref() == Some(&pause.record.operation));
     let ended = pause.record.for_ms.is_some() && (carried || consent::is_over(case, pause));
-    if !ended || memory.pause.is_some() {
+    if !ended || local.pause.is_some() {
         return None;
     }
     let text = "the pause has expired; resuming normal operation";
@@ -115,8 +112,7 @@ pub fn end_pause(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// Stays out of the election if the mode, cooldown, a pause or a fence bars us from leading and no other member leads.
-pub fn not_told(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    vacancy(case, memory)?;
+pub fn not_told(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
     let (counted, _) = counted(case)?;
     let (reason, why) = match consent::by_hand(case) {
         Some(request) if consent::paused_lease(case) && request.record.to != case.me() => {
@@ -128,13 +124,11 @@ pub fn not_told(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             (Reason::Paused, format!("waiting for {to} to fence the old primary before the election"))
         }
         Some(_) => return None,
-        None => consent::barred(case, memory)?,
+        None => consent::barred(case, &local.epochs)?,
     };
     if election::leader(&counted).is_some_and(|(_, lock)| lock.record.name != case.me()) {
         return None;
     }
-    // Any earlier progress as leader no longer counts.
-    memory.race = None;
     Some(withdrawing(case, Outcome::wait(Role::Replica, reason, why)))
 }
 
@@ -142,13 +136,11 @@ pub fn not_told(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 ///
 /// This precedes stopping the IO threads, because commits that wait for semi-sync would block the fence. The fence is
 /// repeated until a pending write-enable from the old primary's agent can no longer take effect.
-pub fn prove_fenced(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let cause = vacancy(case, memory)?;
+pub fn prove_fenced(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
     let request = consent::told(case)?;
     if !consent::paused_lease(case) {
         return None;
     }
-    let race = enter(case, memory, cause)?;
     let old = race.from.clone()?;
     let member = case.topology()?.record.members.get(&old)?;
     if race.proven {

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use super::adoption::{next_lease, own_master};
-use super::race::{enter, vacancy};
-use super::replica;
+use super::race::Race;
+use super::replica::{self, Replica};
 use crate::core::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::core::case::Case;
 use crate::core::changes;
-use crate::core::consent;
-use crate::core::failsafe;
-use crate::core::memory::{Early, Memory};
+use crate::core::consent::{self, Epochs};
+use crate::core::failsafe::{self, Early, Receiver};
+use crate::core::memory::LocalState;
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{Lease, Role};
@@ -20,7 +20,7 @@ use crate::core::view::{IoThread, Seen, Session};
 /// Recreates `master` if ZooKeeper returns without it, or with the one from our previous session. Only the current
 /// epoch's primary does so, and only while it may still write. Rewriting `topology` invalidates the votes and claims of
 /// any election in progress (`docs/hazards.md#3-stale-votes`).
-pub fn take_back(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn take_back(case: &Case<'_>) -> Option<Outcome> {
     case.connected()?;
     case.member()?;
     let topology = case.topology()?;
@@ -53,13 +53,11 @@ const CLOSE_FIRST: Duration = Duration::from_millis(600);
 
 /// Remotely fences an old primary that the failsafe may keep writable. This runs while we still acknowledge, so that
 /// in-flight commits can finish. It is tried once per election, with a timeout.
-pub fn close_first(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let cause = vacancy(case, memory)?;
+pub fn close_first(case: &Case<'_>, race: &mut Race, cause: Reason) -> Option<Outcome> {
     let lease = case.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0)?;
     let receives = case.facts()?.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
     let old = case.last_writer().filter(|old| *old != case.me() && *old == lease.record.name)?;
     let member = case.topology()?.record.members.get(old)?;
-    let race = enter(case, memory, cause)?;
     let asked = *race.closing.get_or_insert(case.now);
     let answered = case.view.server.came_of(MysqlKind::FenceRemote, asked).is_some();
     // Repeat the request until it completes or times out.
@@ -78,56 +76,52 @@ pub fn close_first(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 /// Connection timeout for a reachability check. It allows a round trip on any network fit for replication.
 const REACH: Duration = Duration::from_millis(300);
+
 /// Interval between reachability checks.
 const REACH_AGAIN: Duration = Duration::from_millis(500);
 
-/// Stops the IO thread if the primary is unreachable and only the failsafe window remains of its lease.
-///
-/// This is not a vote. It lets the window elapse while the session expires, and a renewal undoes it. The received set
-/// must also have stopped growing, so one lost packet does not trigger it.
-pub fn freeze_early(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    case.connected()?;
-    early(case, memory)
-}
-
-/// Like `freeze_early`, but without a ZooKeeper session. If the dead host also ran the ZooKeeper leader, electing a new
+/// Like [`early`], but without a ZooKeeper session. If the dead host also ran the ZooKeeper leader, electing a new
 /// one can take the whole lease TTL.
 ///
 /// The primary may instead be healthy and briefly unreachable during a full ZooKeeper outage. It then needs our
 /// acknowledgements, and no renewal will show that. So this rule requires a longer silence and two consecutive failed
 /// checks. It starts only before the lease expires, since nothing is gained later. Replication resumes as soon as the
 /// host responds (`hears_again`).
-pub fn freeze_blind(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn freeze_blind(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
     let Session::Lost { .. } = case.view.ensemble.session else { return None };
     let ours = case.agent(case.me()).is_some_and(|agent| agent.instance == case.view.own.instance);
-    let late = case.now >= case.lease_over_at() && memory.early.is_none_or(|early| !early.silent);
+    let late = case.now >= case.lease_over_at() && local.receiver.early.is_none_or(|early| !early.silent);
     if !ours || late || case.writable() || case.lease().is_some() {
         return None;
     }
-    early(case, memory)
+    early(case, replica, local)
 }
 
-fn early(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let Some(lease) = unrenewed(case, memory) else {
-        memory.early = None;
+/// Stops the IO thread if the primary is unreachable and only the failsafe window remains of its lease.
+///
+/// This is not a vote. It lets the window elapse while the session expires, and a renewal undoes it. The received set
+/// must also have stopped growing, so one lost packet does not trigger it.
+pub fn early(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
+    let Some(lease) = unrenewed(case, &local.epochs) else {
+        local.receiver.early = None;
         return None;
     };
     let stopped = case.facts()?.channel.as_ref().is_none_or(|channel| channel.io == IoThread::No);
     // An old renewal that only becomes visible after a reconnect must not reset the state.
-    let known = memory.early.filter(|early| early.lease == lease.version || (early.silent && stopped));
+    let known = local.receiver.early.filter(|early| early.lease == lease.version || (early.silent && stopped));
     if stopped && known.is_none_or(|early| !early.silent) {
         return None; // we did not stop it
     }
     let due = Early { lease: lease.version, asked: case.now, missed: 0, silent: false, blind: is_blind(case) };
-    memory.early = Some(Early { lease: lease.version, ..known.unwrap_or(due) });
+    local.receiver.early = Some(Early { lease: lease.version, ..known.unwrap_or(due) });
     let name = &lease.record.name;
-    match looked(case, memory)? {
+    match looked(case, &mut local.receiver)? {
         Looked::Silent if !stopped => Some(frozen(name).mysql(MysqlAction::StopIo)),
-        Looked::Silent => silent(case, memory, name),
+        Looked::Silent => silent(case, replica, local, name),
         Looked::NotYet => Some(looks(case, lease)),
         Looked::Rests => None,
         Looked::Again { missed } => {
-            let early = memory.early.as_mut()?;
+            let early = local.receiver.early.as_mut()?;
             (early.asked, early.missed) = (case.now, missed);
             reach(case, name, looks(case, lease))
         }
@@ -166,9 +160,9 @@ enum Looked {
     AsksStill,
 }
 
-fn looked(case: &Case<'_>, memory: &mut Memory) -> Option<Looked> {
-    let grew = memory.growth.grew();
-    let early = memory.early.as_mut()?;
+fn looked(case: &Case<'_>, receiver: &mut Receiver) -> Option<Looked> {
+    let grew = receiver.growth.grew();
+    let early = receiver.early.as_mut()?;
     if early.silent {
         return Some(Looked::Silent);
     }
@@ -197,17 +191,15 @@ fn looked(case: &Case<'_>, memory: &mut Memory) -> Option<Looked> {
 /// The IO thread was stopped early. Replication resumes when the primary's host answers again, unless we can expect to
 /// see a renewal instead. The host may have been briefly unreachable just as the ensemble returned, and its agent may
 /// be the last to reconnect (simulation seed 21007386). Without a session, this applies only to a stop made without
-/// one. With a session, it applies only if we have not joined an election, whose leader may rely on the stop
-/// (`docs/hazards.md#3-stale-votes`).
-fn silent(case: &Case<'_>, memory: &mut Memory, name: &str) -> Option<Outcome> {
-    let counted_on = memory.race.is_some() || case.own_locks().next().is_some();
-    let early = memory.early.as_mut()?;
-    let stays = if is_blind(case) { !early.blind } else { would_have_heard(case) || counted_on };
+/// one. A candidate never gets here, because the leader may rely on its stop (`docs/hazards.md#3-stale-votes`).
+fn silent(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState, name: &str) -> Option<Outcome> {
+    let early = local.receiver.early.as_mut()?;
+    let stays = if is_blind(case) { !early.blind } else { would_have_heard(case) };
     if stays {
         return Some(frozen(name));
     }
     match case.view.server.came_of(MysqlKind::Reach, early.asked) {
-        Some(Ok(_)) => hears_again(case, memory),
+        Some(Ok(_)) => hears_again(case, replica, local),
         Some(Err(failure)) if case.now < failure.at + REACH_AGAIN => Some(frozen(name)),
         Some(Err(_)) => {
             early.asked = case.now;
@@ -246,15 +238,15 @@ fn frozen(name: &str) -> Outcome {
 /// No election relies on our stop: either it began after we lost the session, or we have not voted. We cannot have left
 /// the sync set unknowingly either. Removal needs our confirmation, and an evicted member cannot connect. A quorum that
 /// excludes us leaves too few replicas to acknowledge the old primary's commits.
-fn hears_again(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+fn hears_again(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
     let primary = &case.others_master()?.record;
-    memory.early = None;
+    local.receiver.early = None;
     let text = format!("{} is reachable again; resuming replication", primary.name);
-    Some(replica::follow(case, memory, primary, Reason::Following, text))
+    Some(replica::follow(case, replica, primary, Reason::Following, text))
 }
 
 /// Returns the primary's lease if little more than the failsafe window remains of it and this agent could vote.
-fn unrenewed<'a>(case: &Case<'a>, memory: &Memory) -> Option<&'a Seen<Lease>> {
+fn unrenewed<'a>(case: &Case<'a>, epochs: &Epochs) -> Option<&'a Seen<Lease>> {
     case.member()?;
     let epoch = case.topology()?.record.epoch;
     let master = &case.others_master()?.record;
@@ -265,7 +257,7 @@ fn unrenewed<'a>(case: &Case<'a>, memory: &Memory) -> Option<&'a Seen<Lease>> {
         return None;
     }
     // Do not stop replicating while the promotion policy forbids an election (`consent`).
-    if consent::barred(case, memory).is_some() {
+    if consent::barred(case, epochs).is_some() {
         return None;
     }
     let old = Duration::from_millis(record.ttl_ms.saturating_sub(record.proof_ms)).saturating_sub(REACH);

@@ -20,31 +20,48 @@ use std::time::Duration;
 use crate::core::action::{MysqlAction, MysqlKind};
 use crate::core::bounds::Bounds;
 use crate::core::case::Case;
-use crate::core::memory::{Loading, Memory};
+use crate::core::fitness::Progress;
 use crate::core::records::DurabilityMode;
+use crate::core::time::Moment;
 
 /// Initial retry delay. It doubles with each attempt.
 const FIRST: Duration = Duration::from_secs(10);
+
 /// An applier transaction that runs this long postpones loading.
 const LONG: Duration = Duration::from_secs(1);
+
 /// Upper bound on the action's duration, allowing one of its statements to time out.
 const LOADS: Duration = Duration::from_secs(30);
 
+/// A pending installation of the semi-sync plugins.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loading {
+    /// When the current attempt was requested. `None` between attempts.
+    pub asked: Option<Moment>,
+    /// The retry backoff.
+    pub bounds: Bounds,
+}
+
 /// Returns the action that loads the plugins, if `lossless` needs them and an attempt is due. `lift` is true on a
 /// replica, where `super_read_only` must be disabled briefly.
-pub(super) fn load(case: &Case<'_>, memory: &mut Memory, lift: bool) -> Option<MysqlAction> {
+pub(super) fn load(
+    case: &Case<'_>,
+    state: &mut Option<Loading>,
+    progress: &Progress,
+    lift: bool,
+) -> Option<MysqlAction> {
     let semi_sync = case.facts().filter(|_| case.healthy() && !case.view.server.fenced_by_hand)?.semi_sync;
     let in_force = case.topology()?.record.durability.mode;
     let lossless = [in_force, case.view.own.durability].contains(&DurabilityMode::Lossless);
     if !lossless || (semi_sync.source.is_some() && semi_sync.replica.is_some()) {
-        memory.loading = None;
+        *state = None;
         return None;
     }
-    if lift && memory.progress.stands_still(LONG) {
+    if lift && progress.stands_still(LONG) {
         return None;
     }
     let fresh = Loading { asked: None, bounds: Bounds::new(case.now, Duration::ZERO) };
-    let loading = memory.loading.get_or_insert(fresh);
+    let loading = state.get_or_insert(fresh);
     if loading.bounds.left(case.now).is_some() {
         return None;
     }
@@ -64,7 +81,7 @@ pub(super) fn load(case: &Case<'_>, memory: &mut Memory, lift: bool) -> Option<M
 }
 
 /// Returns true if loading may be in progress, with `super_read_only` disabled.
-pub(super) fn loads(case: &Case<'_>, memory: &Memory) -> bool {
-    let Some(asked) = memory.loading.as_ref().and_then(|loading| loading.asked) else { return false };
+pub(super) fn loads(case: &Case<'_>, state: Option<&Loading>) -> bool {
+    let Some(asked) = state.and_then(|loading| loading.asked) else { return false };
     case.now.since(asked) < LOADS && case.view.server.came_of(MysqlKind::LoadSemiSync, asked).is_none()
 }

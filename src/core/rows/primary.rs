@@ -1,30 +1,136 @@
 //! Rules for the holder of `master` and the lease: complete a promotion, keep the role, or give it up.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::adoption::{master_of, next_lease, own_lease, own_master};
-use super::durability;
-use super::{incident, join, operator, plugins, plural, restart, rooms, shut_out, terms};
+use super::durability::{self, SyncState};
+use super::race::Race;
+use super::shut_out::{self, Evictions};
+use super::{incident, join, operator, plugins, plural, restart, rooms, switchover, terms};
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
-use crate::core::case::Case;
-use crate::core::changes;
+use crate::core::case::{Case, Term};
 use crate::core::consent::{self, OPEN_WITHIN, paused_lease};
 use crate::core::degrade::Counters;
-use crate::core::failsafe;
-use crate::core::fitness;
-use crate::core::memory::{Memory, Promotion, Reached};
-use crate::core::outcome::Outcome;
-use crate::core::prospects;
+use crate::core::gtid::GtidSet;
+use crate::core::memory::LocalState;
+use crate::core::outcome::{Outcome, Ruling, try_rule};
 use crate::core::reason::Reason;
 use crate::core::records::{
     DurabilityMode, HistoryRecord, Incident, Lease, Member, MemberState, Phases, Progress, Role, SwitchoverRequest,
     Topology,
 };
+use crate::core::rule::Rule;
 use crate::core::time::{Moment, in_ms};
+use crate::core::unmanaged::{self, Tracker};
 use crate::core::view::{Health, Held, IoThread, Seen, ServerFacts};
+use crate::core::{changes, failsafe, fitness, prospects};
+
+/// The role of the published primary. Its state lasts for one term.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Primary {
+    /// Maintenance of the sync set.
+    pub sync: SyncState,
+    /// Evictions of absent members.
+    pub evictions: Evictions,
+    /// Members without a server report, and since when.
+    pub quiet: BTreeMap<String, Moment>,
+}
+
+impl Primary {
+    /// Returns the state of a primary that has just been adopted or promoted. No acknowledgement has been missed yet.
+    #[must_use]
+    pub fn new_term() -> Self {
+        Self { sync: SyncState { degrade: Counters::unfailed(), ..SyncState::default() }, ..Self::default() }
+    }
+
+    /// Keeps the primary writable and its commits protected, or gives up the role.
+    pub fn step(&mut self, case: &Case<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
+        if let Some(ruling) = step_down(case, local, term).or_else(|| self.switch_over(case, local)) {
+            return ruling;
+        }
+        try_rule!(Rule::Republish, name_again(case, term.topology));
+        try_rule!(Rule::PrimaryReadOnly, read_only_primary(case, local, term));
+        try_rule!(Rule::WithdrawWinningVote, drop_own_locks(case));
+        if let Some(ruling) = self.maintain_sync_set(case, &mut local.unmanaged) {
+            return ruling;
+        }
+        try_rule!(Rule::ExpirePause, operator::end_pause(case, local));
+        let members = self.update_members(case, term.topology);
+        steady(case, local, term.topology, members).by(Rule::SteadyPrimary)
+    }
+
+    fn switch_over(&mut self, case: &Case<'_>, local: &mut LocalState) -> Option<Ruling> {
+        if let Some(mut outcome) = switchover::consider(case, &mut local.switchover) {
+            // A waiting switchover may depend on a blocked commit that only the durability rules can release.
+            if outcome.actions.is_empty() {
+                durability::count(case, &mut self.sync);
+                let release = durability::degrade(case, &mut self.sync)
+                    .or_else(|| durability::mark(case, &mut self.sync))
+                    .or_else(|| durability::keep_waiting(case, &local.unmanaged));
+                outcome.actions.extend(release.into_iter().flat_map(|release| release.actions));
+            }
+            return Some(outcome.by(Rule::ValidateSwitchover));
+        }
+        try_rule!(Rule::DrainClients, switchover::lead_away(case, &mut local.switchover));
+        switchover::hand_over(case, &mut local.switchover)
+    }
+
+    fn maintain_sync_set(&mut self, case: &Case<'_>, tracker: &mut Tracker) -> Option<Ruling> {
+        let Self { sync, evictions, .. } = self;
+        try_rule!(Rule::Readmit, shut_out::let_in(case));
+        durability::count(case, sync);
+        try_rule!(Rule::ChangeDurability, terms::change_mode(case, sync, tracker));
+        try_rule!(Rule::ChangeAckCount, terms::change_k(case, sync, tracker));
+        try_rule!(Rule::Degrade, durability::degrade(case, sync));
+        try_rule!(Rule::DisconnectUnmanaged, unmanaged::disconnect_stalled(case, tracker));
+        try_rule!(Rule::WriteMarker, durability::mark(case, sync));
+        try_rule!(Rule::EnforceSemiSync, durability::keep_waiting(case, tracker));
+        try_rule!(Rule::RestoreSemiSync, durability::restore(case, sync, tracker));
+        try_rule!(Rule::RetireMember, durability::retire(case, sync));
+        try_rule!(Rule::RemoveRetiredMember, durability::remove(case, sync));
+        try_rule!(Rule::RecordIncarnation, durability::count_anew(case, sync));
+        try_rule!(Rule::RecordAccounts, shut_out::learn(case));
+        try_rule!(Rule::Evict, shut_out::shut_out(case, evictions));
+        try_rule!(Rule::RecoverEvictions, shut_out::take_over_locks(case, evictions));
+        None
+    }
+
+    /// Returns the transaction that records changed member states, if any.
+    fn update_members(&mut self, case: &Case<'_>, topology: &Seen<Topology>) -> Option<Vec<Op>> {
+        // Only while healthy, or we would flap our own state to NA and back.
+        if !(case.healthy() && case.writable() && case.leased()) {
+            return None;
+        }
+        let elsewhere = rooms::enough_elsewhere(case, &self.sync.degrade);
+        let next = changes::members_changed(&topology.record, case, &mut self.quiet, elsewhere)?;
+        let mut ops = still_there(case, &topology.record, &next);
+        ops.push(Op::set_topology(next, topology.version));
+        Some(ops)
+    }
+}
+
+/// Handles a holder of the lease whose server has failed or was manually fenced.
+fn step_down(case: &Case<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Ruling> {
+    try_rule!(Rule::PrimaryExited, mysqld_exited(case, local, term));
+    try_rule!(Rule::PrimaryUnresponsive, mysqld_silent(case, local, term));
+    try_rule!(Rule::PrimaryManuallyFenced, operator::fenced_primary(case, local, term));
+    None
+}
+
+/// Returns whether mysqld has exited and the failure detector has given up on it.
+fn has_exited(case: &Case<'_>) -> bool {
+    case.exited() && matches!(case.view.server.health, Health::Failed { .. })
+}
+
+/// Returns whether the holder of the lease must still enable writes and publish itself.
+#[must_use]
+pub fn needs_promotion(case: &Case<'_>, topology: &Topology) -> bool {
+    !is_published(case, topology) && !kept_read_only(topology)
+}
 
 /// Takes over `master` and the lease from this agent's previous session.
-pub fn take_over(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn take_over(case: &Case<'_>) -> Option<Outcome> {
     let master = case.predecessors_master()?;
     let topology = case.topology()?;
     let lease = case.lease_node()?;
@@ -59,14 +165,6 @@ pub fn take_over(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
     )
 }
 
-/// Returns `topology` and our local lease if we hold both `master` and the lease for the current epoch.
-pub(super) fn holder<'a>(case: &Case<'a>) -> Option<(&'a Seen<Topology>, &'a Held)> {
-    let topology = case.topology()?;
-    let held = case.view.held.as_ref()?;
-    let ours = case.own_master()?.record.epoch == topology.record.epoch && held.epoch == topology.record.epoch;
-    ours.then_some((topology, held))
-}
-
 fn is_published(case: &Case<'_>, topology: &Topology) -> bool {
     topology.primary.as_deref() == Some(case.me())
 }
@@ -77,15 +175,16 @@ fn kept_read_only(topology: &Topology) -> bool {
 }
 
 /// Gives up the role when mysqld has exited. The server is proven dead, so the failover need not wait.
-pub fn mysqld_exited(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let (topology, held) = holder(case)?;
-    let failed = matches!(case.view.server.health, Health::Failed { .. });
-    if !case.exited() || !failed {
+pub fn mysqld_exited(
+    case: &Case<'_>,
+    local: &mut LocalState,
+    Term { topology, held, .. }: Term<'_>,
+) -> Option<Outcome> {
+    if !has_exited(case) {
         return None;
     }
-    memory.promotion = None;
-    if let Some(stays) = operator::keeps_role(case, &restart::who_starts(case)) {
-        return Some(restart::in_role(case, memory, stays));
+    if let Some(stays) = operator::keeps_role(case, topology, &restart::who_starts(case)) {
+        return Some(restart::in_role(case, &mut local.restart, stays));
     }
     // If our fence killed mysqld, record the original failure as the cause.
     let cause = case.view.server.exit_cause();
@@ -98,10 +197,9 @@ pub fn mysqld_exited(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// Fences an unresponsive mysqld, with SIGKILL if necessary. Gives up the role once the fence is confirmed.
-pub fn mysqld_silent(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let (topology, held) = holder(case)?;
+pub fn mysqld_silent(case: &Case<'_>, local: &LocalState, Term { topology, held, .. }: Term<'_>) -> Option<Outcome> {
     let Health::Failed { since, why } = &case.view.server.health else { return None };
-    if let Some(stays) = operator::keeps_role(case, why) {
+    if let Some(stays) = operator::keeps_role(case, topology, why) {
         return Some(stays);
     }
     // The fence must have completed. The variable already reads ON while the statement waits for commits.
@@ -109,12 +207,11 @@ pub fn mysqld_silent(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let seen = case.facts_at().max(server.fenced_at).is_some_and(|at| at > *since);
     let read_only_since = server.fenced.is_some() && seen && !case.writable();
     if read_only_since {
-        memory.promotion = None;
         let text = format!("releasing the lease of the fenced primary: {why}");
         let ops = release_ops(case, topology, Reason::MysqlSilent, case.stays_closed(held))?;
         return Some(Outcome::wait(Role::Replica, Reason::MysqlSilent, text).write(Purpose::Release, ops).urgent());
     }
-    if let Some(reason) = reason_not_to_fence(case, memory, *since) {
+    if let Some(reason) = reason_not_to_fence(case, local, *since) {
         let text = join(why, &format!("not fencing: {reason}"));
         return Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text));
     }
@@ -124,14 +221,14 @@ pub fn mysqld_silent(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 /// Returns why a primary that has been failing `since` is left running. A stall may end, while a fence may force crash
 /// recovery.
-fn reason_not_to_fence(case: &Case<'_>, memory: &Memory, since: Moment) -> Option<String> {
+fn reason_not_to_fence(case: &Case<'_>, local: &LocalState, since: Moment) -> Option<String> {
     if case.view.server.fenced_by_hand || consent::by_hand(case).is_some() {
         return None;
     }
     if case.view.server.recovering {
         return Some("the server is answering again".to_owned());
     }
-    prospects::failover_obstacle(case, since, consent::cooldown_left(case, memory).is_some())
+    prospects::failover_obstacle(case, since, consent::cooldown_left(case, &local.epochs).is_some())
 }
 
 /// Gives up the role. `proven` means that this server had writes enabled and is now certainly read-only or dead
@@ -157,26 +254,66 @@ pub(super) fn released_lease(case: &Case<'_>) -> Option<Op> {
     Some(Op::Set(Path::Lease, Record::Lease(released), lease.version))
 }
 
-/// Returns this epoch's promotion state, creating it if needed. After a restart since the claim, the full wait
-/// restarts.
-fn promotion<'m>(case: &Case<'_>, memory: &'m mut Memory, topology: &Topology) -> Option<&'m mut Promotion> {
-    let stale = memory.promotion.as_ref().is_none_or(|promotion| promotion.epoch != topology.epoch);
-    if stale {
-        let race = memory.race.take();
-        let claim = race.as_ref().and_then(|race| race.claim);
-        let (_, granted) = case.connected()?;
+/// The role between claiming `master` and being published as the primary.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Promotion {
+    /// Its epoch.
+    epoch: u64,
+    /// The reason for the promotion.
+    cause: Reason,
+    /// The previous primary.
+    from: Option<String>,
+    /// The local received set when this agent became the leader.
+    received: GtidSet,
+    /// The GTIDs known to be acknowledged by the last primary.
+    expected: GtidSet,
+    /// The server stays read-only until then.
+    wait_until: Moment,
+    /// When the replaced lease expires. Any further wait is for the failsafe window.
+    lease_over: Moment,
+    /// Whether the old primary released its lease, which proves that it is read-only or dead.
+    released: bool,
+    /// When the newest heartbeat on this server was written, converted to the local monotonic clock.
+    heartbeat: Option<Moment>,
+    /// The end of the last finished phase.
+    last: Moment,
+    /// Durations so far.
+    phases: Phases,
+    /// When the remote fence of the old primary was first requested.
+    remote_fence: Option<Moment>,
+    /// The last completed stage.
+    reached: Reached,
+}
+
+/// The stages of a promotion.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reached {
+    /// This agent holds `master`.
+    Claimed,
+    /// The old lease cannot be in use any more.
+    Waited,
+    /// The server is writable.
+    Opened,
+}
+
+impl Promotion {
+    /// Starts the promotion for `term`. Without the election that won it, as after a restart, the full wait applies.
+    #[must_use]
+    pub fn new(case: &Case<'_>, term: Term<'_>, race: Option<&Race>) -> Self {
+        let topology = &term.topology.record;
+        let claim = race.and_then(|race| race.claim);
         let proof = Duration::from_millis(case.lease_node().map_or(0, |lease| lease.record.proof_ms));
-        let noticed = race.as_ref().map_or(case.now, |race| race.noticed);
-        let led = race.as_ref().and_then(|race| race.led).unwrap_or(noticed);
-        let caught_up = race.as_ref().and_then(|race| race.caught_up).unwrap_or(led);
-        memory.promotion = Some(Promotion {
+        let noticed = race.map_or(case.now, |race| race.noticed);
+        let led = race.and_then(|race| race.led).unwrap_or(noticed);
+        let caught_up = race.and_then(|race| race.caught_up).unwrap_or(led);
+        Self {
             epoch: topology.epoch,
             cause: topology.reason,
-            from: race.as_ref().and_then(|race| race.from.clone()).or_else(|| topology.last_writer.clone()),
-            received: race.as_ref().map(|race| race.received.clone()).unwrap_or_default(),
-            expected: race.as_ref().map_or_else(|| topology.lost.clone(), |race| race.expected.clone()),
-            wait_until: claim.map_or(case.now + granted.max(proof), |claim| claim.wait_until),
-            lease_over: claim.map_or(case.now + granted, |claim| claim.lease_over),
+            from: race.and_then(|race| race.from.clone()).or_else(|| topology.last_writer.clone()),
+            received: race.map(|race| race.received.clone()).unwrap_or_default(),
+            expected: race.map_or_else(|| topology.lost.clone(), |race| race.expected.clone()),
+            wait_until: claim.map_or(case.now + term.ttl.max(proof), |claim| claim.wait_until),
+            lease_over: claim.map_or(case.now + term.ttl, |claim| claim.lease_over),
             released: claim.is_some_and(|claim| claim.released),
             heartbeat: newest_heartbeat(case),
             last: case.now,
@@ -188,9 +325,37 @@ fn promotion<'m>(case: &Case<'_>, memory: &'m mut Memory, topology: &Topology) -
             },
             remote_fence: None,
             reached: Reached::Claimed,
-        });
+        }
     }
-    memory.promotion.as_mut()
+
+    /// Returns the epoch that this promotion begins.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Returns whether this promotion has made the server writable.
+    #[must_use]
+    pub fn enabled_writes(&self) -> bool {
+        self.reached == Reached::Opened
+    }
+
+    /// Waits for the old lease, enables writes and publishes the new primary.
+    pub fn step(&mut self, case: &Case<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
+        // If the role is kept for a restarted mysqld, its promotion starts over.
+        if has_exited(case) {
+            *self = Self::new(case, term, None);
+        }
+        if let Some(ruling) = step_down(case, local, term) {
+            return ruling;
+        }
+        try_rule!(Rule::AwaitOldLease, wait_old_lease(case, self, local, term));
+        try_rule!(Rule::EnableWrites, open(case, self, local, term.topology));
+        try_rule!(Rule::Publish, publish(case, self, local, term.topology));
+        try_rule!(Rule::WithdrawWinningVote, drop_own_locks(case));
+        try_rule!(Rule::ExpirePause, operator::end_pause(case, local));
+        steady(case, local, term.topology, None).by(Rule::SteadyPrimary)
+    }
 }
 
 /// Returns when the newest applied heartbeat was written. `None` if that is unknown or predates this host's boot.
@@ -223,17 +388,23 @@ fn reach(promotion: &mut Promotion, reached: Reached, now: Moment) {
 
 /// Timeout for remotely fencing the old primary when nothing else delays the promotion.
 const REMOTE_FENCE: Duration = Duration::from_millis(200);
+
 /// Retry interval and timeout (`FENCE_LATER`) for remote fences after the promotion. Each attempt occupies the
 /// executor, but must allow a dozen cross-zone round trips to a server that just resumed. Retries matter because a
 /// suspended VM's clock may have stopped too, so its agent would allow writes for the rest of its lease.
 const FENCE_AGAIN: Duration = Duration::from_secs(1);
+
 const FENCE_LATER: Duration = Duration::from_millis(500);
+
 /// How long after writes are enabled a remote fence may still arrive. It times out in 1 s, but its host may be slow.
 const LATE_FENCE: Duration = Duration::from_secs(5);
+
 /// How long to try enabling writes before yielding the role.
 const OPENING: Duration = Duration::from_secs(5);
+
 /// Delay between attempts to enable writes. Immediate failures would otherwise repeat 300 times a second.
 const OPEN_AGAIN: Duration = Duration::from_millis(100);
+
 /// Retry interval for the remote fence while the promotion waits for it.
 const PROVE_AGAIN: Duration = Duration::from_secs(1);
 
@@ -245,12 +416,12 @@ const PROVE_AGAIN: Duration = Duration::from_secs(1);
 /// The old primary may stay writable for one failsafe window after our quorum stopped its IO threads
 /// (`docs/protocol.md#failsafe`). The wait ends early if a fence that began after its lease expired proves it
 /// read-only. Nothing re-enables writes after that.
-pub fn wait_old_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let (topology, held) = holder(case)?;
-    if is_published(case, &topology.record) || kept_read_only(&topology.record) {
-        return None;
-    }
-    let promotion = promotion(case, memory, &topology.record)?;
+pub fn wait_old_lease(
+    case: &Case<'_>,
+    promotion: &mut Promotion,
+    local: &mut LocalState,
+    Term { topology, held, .. }: Term<'_>,
+) -> Option<Outcome> {
     let proven = proven_after_lease(case, promotion);
     let waits = !held.opened && case.now < promotion.wait_until && !proven;
     let for_proof = waits && case.now >= promotion.lease_over;
@@ -283,7 +454,7 @@ pub fn wait_old_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         // An agent that died may have left it writable.
         Some((name, old)) => {
             promotion.remote_fence.get_or_insert(case.now);
-            memory.unfenced = Some(name);
+            local.unfenced = Some(name);
             outcome.mysql(fence_remote(old, limit))
         }
         None => outcome,
@@ -318,12 +489,12 @@ fn remote_fence(case: &Case<'_>, asked: Moment) -> Option<bool> {
 }
 
 /// Returns the old primary's name, and a remote fence if one is due, until its agent or a fence confirms it read-only.
-fn unfenced(case: &Case<'_>, memory: &mut Memory) -> Option<(String, Option<MysqlAction>)> {
-    let name = memory.unfenced.clone().filter(|name| name != case.me())?;
+fn unfenced(case: &Case<'_>, local: &mut LocalState) -> Option<(String, Option<MysqlAction>)> {
+    let name = local.unfenced.clone().filter(|name| name != case.me())?;
     let by_agent = case.agent(&name).and_then(|agent| agent.server.as_ref()).is_some_and(|server| !server.writable);
     let member = case.topology()?.record.members.get(&name);
     let (Some(member), false) = (member, by_agent || remote_fence(case, Moment(0)) == Some(true)) else {
-        memory.unfenced = None;
+        local.unfenced = None;
         return None;
     };
     let last = case.view.server.failure_of(MysqlKind::FenceRemote);
@@ -332,17 +503,16 @@ fn unfenced(case: &Case<'_>, memory: &mut Memory) -> Option<(String, Option<Mysq
 }
 
 /// Enables writes after `opened` is recorded in the lease. The statement carries the lease's deadline.
-pub fn open(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let (topology, _) = holder(case)?;
-    if is_published(case, &topology.record)
-        || kept_read_only(&topology.record)
-        || case.takes_writes()
-        || !case.healthy()
-    {
+pub fn open(
+    case: &Case<'_>,
+    promotion: &mut Promotion,
+    local: &mut LocalState,
+    topology: &Seen<Topology>,
+) -> Option<Outcome> {
+    if case.takes_writes() || !case.healthy() {
         return None;
     }
     let now = case.now;
-    let promotion = promotion(case, memory, &topology.record)?;
     reach(promotion, Reached::Waited, now);
     // A switchover target may have claimed with an older probe. Use the one taken after its IO thread stopped.
     if promotion.reached < Reached::Opened {
@@ -352,7 +522,7 @@ pub fn open(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let text = match failed {
         Some(failure) if now >= promotion.last + OPENING => {
             if fitness::another_could_lead(case, &topology.record).is_some() {
-                memory.cannot_open = Some((now, failure.why.clone()));
+                local.eligibility.cannot_open = Some((now, failure.why.clone()));
                 return give_up(case, topology, &failure.why);
             }
             format!("cannot enable writes, and no other candidate can take over: {}", failure.why)
@@ -360,20 +530,21 @@ pub fn open(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         Some(failure) => format!("enabling writes; the last attempt failed: {}", failure.why),
         None => "enabling writes".to_owned(),
     };
-    let outcome = opens(case, memory, &topology.record, Outcome::wait(Role::Replica, Reason::Opening, text).urgent());
+    let outcome = opens(case, local, &topology.record, Outcome::wait(Role::Replica, Reason::Opening, text).urgent());
     if !outcome.actions.is_empty() {
         // Record it first. Otherwise a restarted agent could vote while this server still has commits in flight.
-        memory.opened_incarnation = case.facts().map(|facts| facts.incarnation.clone());
+        local.opened_incarnation = case.facts().map(|facts| facts.incarnation.clone());
     }
     Some(outcome)
 }
 
 /// Adds the write-enable action once a renewal has recorded `opened` (`Decision::want_opened`) and no retry delay runs.
-fn opens(case: &Case<'_>, memory: &Memory, topology: &Topology, outcome: Outcome) -> Outcome {
+fn opens(case: &Case<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
     let failed = case.view.server.failure_of(MysqlKind::Open);
     let rests = failed.is_some_and(|failure| case.now.since(failure.at) < OPEN_AGAIN);
+    let outcome = Outcome { opens_lease: true, ..outcome };
     match case.lease() {
-        Some(held) if held.opened && !rests => outcome.mysql(open_action(case, memory, held, topology)),
+        Some(held) if held.opened && !rests => outcome.mysql(open_action(case, local, held, topology)),
         _ => outcome,
     }
 }
@@ -386,10 +557,10 @@ fn give_up(case: &Case<'_>, topology: &Seen<Topology>, why: &str) -> Option<Outc
     Some(Outcome::wait(Role::Replica, Reason::CannotOpen, text).write(Purpose::Release, ops).urgent())
 }
 
-fn open_action(case: &Case<'_>, memory: &Memory, held: &Held, topology: &Topology) -> MysqlAction {
+fn open_action(case: &Case<'_>, local: &LocalState, held: &Held, topology: &Topology) -> MysqlAction {
     let durability = &topology.durability;
     let acknowledgements = match durability.mode {
-        DurabilityMode::Lossless if !durability.degraded => memory.unmanaged.ack_count(durability.sync_replicas),
+        DurabilityMode::Lossless if !durability.degraded => local.unmanaged.ack_count(durability.sync_replicas),
         _ => 0,
     };
     // A paused lease is long. Limit the deadline so that an old decision cannot take effect
@@ -400,18 +571,19 @@ fn open_action(case: &Case<'_>, memory: &Memory, held: &Held, topology: &Topolog
 }
 
 /// Publishes this server as the primary once it is writable.
-pub fn publish(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let (topology, _) = holder(case)?;
+pub fn publish(
+    case: &Case<'_>,
+    promotion: &mut Promotion,
+    local: &mut LocalState,
+    topology: &Seen<Topology>,
+) -> Option<Outcome> {
     // Require a lease. Under the failsafe alone, other members would keep clearing what we publish.
-    if is_published(case, &topology.record) || !case.takes_writes() || !case.leased() {
+    if !case.takes_writes() || !case.leased() {
         return None;
     }
-    memory.opened_incarnation = case.facts().map(|facts| facts.incarnation.clone());
-    memory.clients_to_end = None;
-    // Replicas reconnect now, so acknowledgements missed in earlier epochs are irrelevant.
-    memory.degrade = Counters::unfailed();
-    let now = case.now;
-    reach(promotion(case, memory, &topology.record)?, Reached::Opened, now);
+    local.opened_incarnation = case.facts().map(|facts| facts.incarnation.clone());
+    local.switchover.clients_to_end = None;
+    reach(promotion, Reached::Opened, case.now);
     let next = changes::published(&topology.record, case);
     let mut ops = vec![Op::set_topology(next, topology.version)];
     ops.extend(finished_request(case));
@@ -439,13 +611,11 @@ fn finished_request(case: &Case<'_>) -> Option<Op> {
 }
 
 /// Writes the history record of a completed promotion.
-pub fn record_history(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let (topology, _) = holder(case)?;
-    if !is_published(case, &topology.record) {
+pub fn record_history(case: &Case<'_>, promotion: &Promotion, topology: &Seen<Topology>) -> Option<Outcome> {
+    if !is_published(case, &topology.record) || promotion.epoch != topology.record.epoch {
         return None;
     }
-    memory.race = None;
-    let mut promotion = memory.promotion.take()?;
+    let mut promotion = promotion.clone();
     promotion.phases.published = in_ms(case.now.since(promotion.last));
     let writes_stopped_ms = promotion.heartbeat.map(|heartbeat| in_ms(promotion.last.since(heartbeat)));
     let executed = case.facts()?.executed.clone();
@@ -483,27 +653,26 @@ pub fn record_history(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// Handles a read-only primary. Re-enables writes after a fence or restart, but respects an operator's setting.
-pub fn read_only_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let (topology, _) = holder(case)?;
+pub fn read_only_primary(case: &Case<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
+    let topology = term.topology;
     let facts = case.facts()?;
-    let named = is_published(case, &topology.record) || kept_read_only(&topology.record);
-    if !named || case.takes_writes() || !case.healthy() {
+    if case.takes_writes() || !case.healthy() {
         return None;
     }
     // A switchover has disabled writes, or is about to.
-    if memory.switch.as_ref().is_some_and(|switch| switch.closing.is_some()) {
+    if local.switchover.is_closing() {
         return None;
     }
     if kept_read_only(&topology.record)
         && let Some(request) = consent::by_hand(case).filter(|request| request.record.to != case.me())
     {
-        return give_up_read_only(case, memory, &request.record.to);
+        return give_up_read_only(case, term, &request.record.to);
     }
     let server = &case.view.server;
     // If the process is unknown, the incarnation never changes. Detect a restart from the uptime instead.
     let younger =
         facts.uptime.zip(server.lifted).zip(case.facts_at()).is_some_and(|((ran, open), at)| at >= open + ran);
-    let restarted = younger || memory.opened_incarnation.as_ref().is_some_and(|life| *life != facts.incarnation);
+    let restarted = younger || local.opened_incarnation.as_ref().is_some_and(|life| *life != facts.incarnation);
     // Only fences set `offline_mode`. Neither an obsolete local fence nor a late remote one from a resumed host may
     // leave the primary read-only for good.
     //
@@ -512,7 +681,10 @@ pub fn read_only_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome
     let lately = |at: Option<Moment>| at.is_some_and(|at| case.now.since(at) < LATE_FENCE);
     // A write-enable overtaken by a remote fence counts as failed, but has already cleared `offline_mode`.
     let tried = server.came_of(MysqlKind::Open, case.now - LATE_FENCE).is_some();
-    let late = tried || lately(server.opened) || lately(memory.resumed) || memory.on_acknowledgements.is_some();
+    let late = tried
+        || lately(server.opened)
+        || lately(local.failsafe.resumed)
+        || local.failsafe.on_acknowledgements.is_some();
     // The fence from [`give_up_read_only`] must not undo the operator's setting. The promotion request may expire
     // before the lease is released.
     let made_way = server.fenced.or(server.fence_begun.and(server.fence_for)) == Some(Reason::ReadOnlyByHand);
@@ -538,32 +710,28 @@ pub fn read_only_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome
         "the primary is read-only but still holds the lease; enabling writes",
     )
     .urgent();
-    Some(opens(case, memory, &topology.record, outcome))
+    Some(opens(case, local, &topology.record, outcome))
 }
 
 /// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our
 /// own fence must complete first, since the variable reads ON while the operator's statement waits for commits.
-fn give_up_read_only(case: &Case<'_>, memory: &mut Memory, to: &str) -> Option<Outcome> {
-    let (topology, held) = holder(case)?;
+fn give_up_read_only(case: &Case<'_>, Term { topology, held, .. }: Term<'_>, to: &str) -> Option<Outcome> {
     let closed = case.view.server.fenced.is_some() && case.facts().is_some_and(|facts| facts.super_read_only);
     if !closed {
         let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
         let fence = Action::Fence(Reason::ReadOnlyByHand);
         return Some(Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text).act(fence).urgent());
     }
-    memory.promotion = None;
     let text = format!("manually set read-only; releasing the lease so that {to} can be promoted");
     let ops = release_ops(case, topology, Reason::ReadOnlyByHand, case.stays_closed(held))?;
     Some(Outcome::wait(Role::Replica, Reason::ReadOnlyByHand, text).write(Purpose::Release, ops).urgent())
 }
 
 /// Publishes this server as the primary again after an operator clears read-only.
-pub fn name_again(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let (topology, _) = holder(case)?;
+pub fn name_again(case: &Case<'_>, topology: &Seen<Topology>) -> Option<Outcome> {
     if !kept_read_only(&topology.record) || !case.takes_writes() || !case.leased() {
         return None;
     }
-    memory.promotion = None;
     let mut next = changes::published(&topology.record, case);
     next.reason = Reason::Primary;
     let ops = vec![Op::set_topology(next, topology.version)];
@@ -575,8 +743,7 @@ pub fn name_again(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// Removes our votes from the election that we won.
-pub fn drop_own_locks(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
-    holder(case)?;
+pub fn drop_own_locks(case: &Case<'_>) -> Option<Outcome> {
     let (sequence, lock) = case.own_locks().next()?;
     let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
     Some(
@@ -586,13 +753,12 @@ pub fn drop_own_locks(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 }
 
 /// The primary's steady state: persists settings, updates the members and reports status.
-pub fn steady(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let (topology, _) = holder(case)?;
+pub fn steady(case: &Case<'_>, local: &mut LocalState, topology: &Seen<Topology>, members: Option<Vec<Op>>) -> Outcome {
     // There are no facts if the agent could never log in (see `take_over`).
     if let Some(facts) = case.facts()
         && case.writable()
     {
-        memory.opened_incarnation = Some(facts.incarnation.clone());
+        local.opened_incarnation = Some(facts.incarnation.clone());
     }
     let (reason, text) = match &case.view.server.health {
         Health::Blocked { by } => {
@@ -612,7 +778,7 @@ pub fn steady(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     };
     let text = terms::note(case).map_or_else(|| text.clone(), |note| join(&text, &note));
     let text = shut_out::note(case).map_or_else(|| text.clone(), |note| join(&text, &note));
-    let unfenced = unfenced(case, memory);
+    let unfenced = unfenced(case, local);
     let (reason, text) = match &unfenced {
         Some((old, _)) => (
             if reason == Reason::Primary { Reason::OldPrimaryUnfenced } else { reason },
@@ -628,29 +794,25 @@ pub fn steady(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         None => (reason, text),
     };
     let mut outcome = Outcome::wait(Role::Primary, reason, text);
-    // Member states are updated below only while healthy, or we would flap our own state to NA and back.
-    if let Some(since) = memory.on_acknowledgements.take_if(|_| case.leased()) {
-        memory.resumed = Some(case.now);
+    if let Some(since) = local.failsafe.on_acknowledgements.take_if(|_| case.leased()) {
+        local.failsafe.resumed = Some(case.now);
         outcome = outcome.write(Purpose::Incident, vec![outage_is_over(case, since)]);
     }
-    let elsewhere = rooms::enough_elsewhere(case, memory);
-    if case.healthy()
-        && case.writable()
-        && case.leased()
-        && let Some(next) = changes::members_changed(&topology.record, case, memory, elsewhere)
-    {
-        let mut ops = still_there(case, &topology.record, &next);
-        ops.push(Op::set_topology(next, topology.version));
+    if let Some(ops) = members {
         outcome = outcome.write(Purpose::Members, ops);
     }
     let retry = case.view.server.failed_at().is_none_or(|at| case.now.since(at) > Duration::from_secs(10));
     let missing = case.facts().filter(|_| case.healthy() && retry).and_then(|facts| missing(case, topology, facts));
-    let load = if case.takes_writes() { plugins::load(case, memory, false) } else { None };
+    let load = if case.takes_writes() {
+        plugins::load(case, &mut local.loading, &local.eligibility.progress, false)
+    } else {
+        None
+    };
     let action = load.or(missing).or(unfenced.and_then(|(_, fence)| fence));
-    Some(match action {
+    match action {
         Some(action) => outcome.mysql(action),
         None => outcome,
-    })
+    }
 }
 
 /// Returns the next outstanding setup or cleanup action for a primary.

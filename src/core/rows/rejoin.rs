@@ -3,32 +3,63 @@
 
 use std::time::Duration;
 
-use super::{describe_errant, incident, join, replica, with_hint};
+use super::replica::{self, Replica};
+use super::{describe_errant, incident, join, restart, with_hint};
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose};
 use crate::core::case::Case;
-use crate::core::memory::{Attempt, Memory};
-use crate::core::outcome::Outcome;
+use crate::core::memory::LocalState;
+use crate::core::outcome::{Outcome, Ruling, try_rule};
 use crate::core::reason::Reason;
-use crate::core::records::{AgentRecord, Role};
+use crate::core::records::{AgentRecord, Master, Role};
 use crate::core::rejoin::{
     self, ATTEMPTS, Copy, CopySeen, CopyState, Ended, begin, counted_on, donor, hindered, holds_other_data,
     said_stopped, wanted,
 };
+use crate::core::rule::Rule;
 use crate::core::time::Moment;
 use crate::core::view::Enabling;
 
 /// Delay between clone attempts. It also gives mysqld time to exit after a completed clone.
 const REST: Duration = Duration::from_secs(5);
+
 /// Retry interval after [`ATTEMPTS`] failures, if the data is already gone. The cause may have been fixed since.
 const NOW_AND_THEN: Duration = Duration::from_secs(600);
+
 /// A clone that stalls this long with an unhealthy donor is aborted. MySQL itself would wait for minutes.
 const STUCK: Duration = Duration::from_secs(10);
+
 /// The sum of all timeouts in the action that starts a clone. Only the last action's result is kept, so after this time
 /// we assume that it has finished.
 const BEGINS: Duration = Duration::from_secs(700);
 
 /// How long `rejoin` waits for replication to start before it reports failure. MySQL keeps retrying afterwards.
 const CONNECTS: Duration = Duration::from_secs(60);
+
+/// The role of a server whose data a clone is replacing. It neither votes nor replicates.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Rebuilding {
+    /// When the last attempt was found to have failed.
+    failed_at: Option<Moment>,
+}
+
+impl Rebuilding {
+    /// Drives the clone to completion.
+    pub fn step(&mut self, case: &Case<'_>, local: &mut LocalState, copy: &Copy) -> Ruling {
+        try_rule!(Rule::StartAfterClone, restart::after_copy(case, &mut local.restart));
+        copying(case, self, &mut local.copying, copy).by(Rule::MonitorClone)
+    }
+}
+
+/// A clone attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attempt {
+    /// The id of the `rejoin` request.
+    pub operation: String,
+    /// The attempt number, starting at 1.
+    pub number: u32,
+    /// When the attempt was first requested.
+    pub asked: Moment,
+}
 
 /// The progress of a clone attempt.
 enum Phase<'a> {
@@ -42,9 +73,9 @@ enum Phase<'a> {
     Broken(String),
 }
 
-fn phase<'a>(case: &Case<'a>, memory: &Memory, copy: &Copy) -> Phase<'a> {
+fn phase<'a>(case: &Case<'a>, last: Option<&Attempt>, copy: &Copy) -> Phase<'a> {
     let seen = case.view.server.copying.as_ref().filter(|_| case.healthy());
-    let Some(begun) = seen.filter(|seen| seen.said.began != copy.before) else { return not_begun(case, memory, copy) };
+    let Some(begun) = seen.filter(|seen| seen.said.began != copy.before) else { return not_begun(case, last, copy) };
     match begun.said.state {
         CopyState::Completed => Phase::Complete,
         CopyState::InProgress if begun.said.running && begun.life == copy.life => Phase::Running(begun),
@@ -57,13 +88,12 @@ fn phase<'a>(case: &Case<'a>, memory: &Memory, copy: &Copy) -> Phase<'a> {
 }
 
 /// Returns the phase of a clone that the server has not reported yet.
-fn not_begun<'a>(case: &Case<'a>, memory: &Memory, copy: &Copy) -> Phase<'a> {
-    if begins(case, memory) {
+fn not_begun<'a>(case: &Case<'a>, last: Option<&Attempt>, copy: &Copy) -> Phase<'a> {
+    if begins(case, last) {
         return Phase::Beginning;
     }
     let Some(seen) = case.view.server.copying.as_ref().filter(|_| case.healthy()) else { return Phase::Unknown };
-    let asked =
-        memory.copying.as_ref().filter(|asked| asked.number == copy.attempt && asked.operation == copy.operation);
+    let asked = last.filter(|asked| asked.number == copy.attempt && asked.operation == copy.operation);
     match asked.map(|asked| (asked, case.view.server.came_of(MysqlKind::Clone, asked.asked))) {
         Some((_, Some(Err(failure)))) => Phase::Broken(failure.why.clone()),
         // The clone started after the last probe. A restarted mysqld would report it.
@@ -75,35 +105,33 @@ fn not_begun<'a>(case: &Case<'a>, memory: &Memory, copy: &Copy) -> Phase<'a> {
 
 /// Returns true if `super_read_only` may be off for a clone, which ends when CLONE does. CLONE keeps dropping tables
 /// across an agent restart, and a fence by the new process would kill mysqld midway.
-pub(super) fn lifts(case: &Case<'_>, memory: &Memory) -> bool {
+pub(super) fn lifts(case: &Case<'_>, last: Option<&Attempt>) -> bool {
     let server = &case.view.server;
     let goes_on = || server.copying.as_ref().is_none_or(|seen| seen.said.running);
-    let of_before = server.copy.is_some() && memory.copying.is_none();
-    begins(case, memory) || (of_before && goes_on())
+    let of_before = server.copy.is_some() && last.is_none();
+    begins(case, last) || (of_before && goes_on())
 }
 
 /// Returns true if the action that starts a clone may be running.
-fn begins(case: &Case<'_>, memory: &Memory) -> bool {
-    let Some(asked) = memory.copying.as_ref().filter(|_| case.view.server.copy.is_some()) else { return false };
+fn begins(case: &Case<'_>, last: Option<&Attempt>) -> bool {
+    let Some(asked) = last.filter(|_| case.view.server.copy.is_some()) else { return false };
     let came = case.view.server.came_of(MysqlKind::Clone, asked.asked);
     came.is_none() && case.now.since(asked.asked) < BEGINS
 }
 
 /// Drives an unfinished clone to completion, and keeps the server out of elections and replication meanwhile.
-pub fn copying(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    case.connected()?;
-    let copy = case.view.server.copy.as_ref()?;
+pub fn copying(case: &Case<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>, copy: &Copy) -> Outcome {
     if let Some((sequence, lock)) = case.own_locks().next() {
         let text = "a clone is replacing this server's data; withdrawing its vote";
         let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
-        return Some(rebuilding(text).write(Purpose::Withdraw, ops).urgent());
+        return rebuilding(text).write(Purpose::Withdraw, ops).urgent();
     }
     let from = &copy.donor;
-    let now = phase(case, memory, copy);
+    let now = phase(case, last.as_ref(), copy);
     if !matches!(now, Phase::Broken(_)) {
-        memory.broken = None;
+        state.failed_at = None;
     }
-    Some(match now {
+    match now {
         Phase::Beginning => rebuilding(format!("starting to clone from {from}")),
         Phase::Unknown if case.exited() => {
             let agent_may_start = case.view.own.service_unit.is_some() && case.member().is_some();
@@ -121,8 +149,8 @@ pub fn copying(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             let operation = copy.operation.clone();
             rebuilding(text).mysql(MysqlAction::ForgetCopied { operation }).urgent()
         }
-        Phase::Broken(why) => broken(case, memory, copy, &why),
-    })
+        Phase::Broken(why) => broken(case, state, last, copy, &why),
+    }
 }
 
 fn rebuilding(text: impl Into<String>) -> Outcome {
@@ -162,10 +190,10 @@ fn numbered(attempt: u32) -> String {
     }
 }
 
-fn broken(case: &Case<'_>, memory: &mut Memory, copy: &Copy, why: &str) -> Outcome {
+fn broken(case: &Case<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>, copy: &Copy, why: &str) -> Outcome {
     let server = &case.view.server;
     let what = format!("the clone from {} failed ({}): {why}", copy.donor, numbered(copy.attempt));
-    let since = *memory.broken.get_or_insert(case.now);
+    let since = *state.failed_at.get_or_insert(case.now);
     // A new manual request resets the attempt count.
     let again = server.rejoin.as_ref().filter(|wish| wish.clone && wish.operation != copy.operation);
     if let Some(outcome) = restored(case, copy, since, &what).filter(|_| again.is_none()) {
@@ -213,7 +241,7 @@ fn broken(case: &Case<'_>, memory: &mut Memory, copy: &Copy, why: &str) -> Outco
     match urgent {
         None => rebuilding(text),
         Some(donor) => {
-            attempt(case, memory, operation, next);
+            attempt(case, last, operation, next);
             // Attempts are numbered per request, and a new request supersedes the old one.
             rebuilding(text).mysql(begin(donor, operation, from, next, dropped)).urgent()
         }
@@ -248,10 +276,10 @@ fn failed_just_now(case: &Case<'_>) -> bool {
 }
 
 /// Records when an attempt was first requested.
-fn attempt(case: &Case<'_>, memory: &mut Memory, operation: &str, number: u32) {
-    let known = memory.copying.as_ref().filter(|attempt| attempt.number == number && attempt.operation == operation);
+fn attempt(case: &Case<'_>, last: &mut Option<Attempt>, operation: &str, number: u32) {
+    let known = last.as_ref().filter(|attempt| attempt.number == number && attempt.operation == operation);
     let asked = known.map_or(case.now, |known| known.asked);
-    memory.copying = Some(Attempt { operation: operation.to_owned(), number, asked });
+    *last = Some(Attempt { operation: operation.to_owned(), number, asked });
 }
 
 fn ended(operation: &str, done: bool, detail: impl Into<String>) -> Action {
@@ -259,20 +287,19 @@ fn ended(operation: &str, done: bool, detail: impl Into<String>) -> Action {
 }
 
 /// Starts a pending clone, after this server has left the sync set.
-pub fn rebuild(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    replica::primary(case)?;
+pub fn rebuild(case: &Case<'_>, local: &mut LocalState) -> Option<Outcome> {
     let wanted = wanted(case)?;
     let topology = &case.topology()?.record;
     if let Some(outcome) = void(case, topology.epoch) {
         return Some(outcome);
     }
     // A former primary must be fenced first, which F5 does.
-    if !case.healthy() || hindered(case, &wanted).is_some() || case.may_still_commit(memory) {
+    if !case.healthy() || hindered(case, &wanted).is_some() || local.may_still_commit(case) {
         return None;
     }
     // Let F4 report the errant transactions first, once they have been saved if possible.
     let errant = &case.view.server.errant;
-    let told = memory.diverged.as_ref().is_some_and(|known| known.extra == *errant && known.told);
+    let told = local.diverged.as_ref().is_some_and(|known| known.extra == *errant && known.told);
     if !errant.is_empty() && !told {
         return None;
     }
@@ -291,21 +318,27 @@ pub fn rebuild(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     Some(match donor(case, wanted.from, None) {
         Err(none) => rebuilding(format!("cannot clone yet: {none}")),
-        Ok(donor) => first(case, memory, donor, wanted.operation, wanted.from),
+        Ok(donor) => first(case, &mut local.copying, donor, wanted.operation, wanted.from),
     })
 }
 
-fn first(case: &Case<'_>, memory: &mut Memory, donor: &AgentRecord, operation: &str, from: Option<&str>) -> Outcome {
-    let failed = memory.copying.as_ref().and_then(|known| case.view.server.came_of(MysqlKind::Clone, known.asked));
+fn first(
+    case: &Case<'_>,
+    last: &mut Option<Attempt>,
+    donor: &AgentRecord,
+    operation: &str,
+    from: Option<&str>,
+) -> Outcome {
+    let failed = last.as_ref().and_then(|known| case.view.server.came_of(MysqlKind::Clone, known.asked));
     // The action failed before writing its state file (a `state_dir` disk error). Retry after a delay.
     if let Some(Err(failure)) = failed {
         if case.now.since(failure.at) < REST {
             return rebuilding(format!("cannot clone yet: {}", failure.why));
         }
-        memory.copying = None;
+        *last = None;
     }
-    let new = memory.copying.is_none();
-    attempt(case, memory, operation, 1);
+    let new = last.is_none();
+    attempt(case, last, operation, 1);
     let errant = &case.view.server.errant;
     let lost = if errant.is_empty() { String::new() } else { format!(", including {},", describe_errant(errant)) };
     let text = format!("dropping this server's data{lost} and cloning from {}", donor.name);
@@ -327,17 +360,21 @@ fn void(case: &Case<'_>, epoch: u64) -> Option<Outcome> {
 }
 
 /// Handles a plain `rejoin`, and the last step of a clone: starts replication from the primary or reports why not.
-pub fn follow(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let primary = replica::primary(case)?;
+pub fn rejoin_on_request(
+    case: &Case<'_>,
+    replica: &mut Replica,
+    local: &LocalState,
+    primary: &Master,
+) -> Option<Outcome> {
     let wish = case.view.server.rejoin.as_ref().filter(|wish| !wish.clone)?;
     if let Some(outcome) = void(case, case.topology()?.record.epoch) {
         return Some(outcome);
     }
     let facts = case.facts().filter(|_| case.healthy())?;
-    if facts.writable() || case.may_still_commit(memory) {
+    if facts.writable() || local.may_still_commit(case) {
         return None;
     }
-    let asked = *memory.rejoining.get_or_insert(case.now);
+    let asked = *replica.rejoining.get_or_insert(case.now);
     let errant = &case.view.server.errant;
     let channel = facts.channel.as_ref().filter(|channel| channel.source == primary.address);
     let end = |done: bool, detail: String| {
@@ -390,20 +427,16 @@ pub fn follow(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
     let why = stands.map(|why| format!(": {why}")).unwrap_or_default();
     let text = format!("changing the replication source to {}{why}", primary.name);
-    let due = came.is_none() || replica::rested(case, memory, primary);
+    let due = came.is_none() || replica::rested(case, replica, primary);
     Some(match due {
-        true => replica::follow(case, memory, primary, Reason::Repointing, text),
+        true => replica::follow(case, replica, primary, Reason::Repointing, text),
         false => Outcome::wait(Role::Replica, Reason::Repointing, text),
     })
 }
 
-/// Clears the state of a finished request or clone.
-pub fn forget(case: &Case<'_>, memory: &mut Memory) {
-    if case.view.server.rejoin.is_none() {
-        memory.rejoining = None;
-    }
+/// Clears the state of a finished clone.
+pub fn forget(case: &Case<'_>, last: &mut Option<Attempt>) {
     if case.view.server.copy.is_none() && wanted(case).is_none() {
-        memory.copying = None;
-        memory.broken = None;
+        *last = None;
     }
 }

@@ -12,18 +12,18 @@
 //! **Safety.** A repair uses [`MysqlAction::Follow`](crate::core::action::MysqlAction), which never purges unapplied
 //! transactions. The exception is an unreadable relay log whose transactions the primary has.
 //!
-//! **The agent's own stops** are not faults. It remembers stopping the IO thread ([`Memory::frozen`]), and an election
-//! clears the recorded source (`enter`). Rule F5 then restarts replication without an incident.
+//! **The agent's own stops** are not faults. It remembers stopping the IO thread ([`Receiver::frozen`](crate::core::failsafe::Receiver)), and an election
+//! ends the replica role. Rule F5 then restarts replication without an incident.
 
 use std::time::Duration;
 
 use super::incident;
-use super::replica::{follow, primary};
+use super::replica::{Replica, follow};
 use crate::core::action::Purpose;
 use crate::core::bounds::{Bounds, TRIES};
 use crate::core::case::Case;
 use crate::core::consent;
-use crate::core::memory::{Memory, Repair};
+use crate::core::memory::LocalState;
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{Master, Role};
@@ -31,8 +31,10 @@ use crate::core::view::{Channel, IoThread};
 
 /// How long an applier that has stopped without an error is left alone.
 pub const BY_HAND: Duration = Duration::from_secs(30);
+
 /// Delay before the first repair of any other fault. It doubles with each attempt.
 const FIRST: Duration = Duration::from_secs(2);
+
 /// `ER_KEY_NOT_FOUND` and `ER_DUP_ENTRY`.
 const DATA_DIFFER: [u32; 2] = [1032, 1062];
 
@@ -47,6 +49,15 @@ pub enum Fault {
     Source,
 }
 
+/// A replication repair in progress.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Repair {
+    /// The problem to repair.
+    pub fault: Fault,
+    /// The retry backoff.
+    pub bounds: Bounds,
+}
+
 /// Returns true if the applier stopped on a data conflict, which only an operator can resolve.
 #[must_use]
 pub fn data_differ(channel: &Channel) -> bool {
@@ -54,9 +65,9 @@ pub fn data_differ(channel: &Channel) -> bool {
 }
 
 /// Returns the fault to repair and its description.
-fn fault(case: &Case<'_>, memory: &Memory, primary: &Master) -> Option<(Fault, String)> {
+fn fault(case: &Case<'_>, replica: &Replica, local: &LocalState, primary: &Master) -> Option<(Fault, String)> {
     let facts = case.facts()?;
-    let ran = memory.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation));
+    let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation));
     let Some(channel) = facts.channel.as_ref() else {
         return ran.then(|| (Fault::Source, "replication was reset".to_owned()));
     };
@@ -75,38 +86,37 @@ fn fault(case: &Case<'_>, memory: &Memory, primary: &Master) -> Option<(Fault, S
     if !channel.sql_running && (!stopped || !channel.sql_error.is_empty() || (both_by_hand && ran)) {
         return Some((Fault::Applier, format!("the applier stopped ({})", because(&channel.sql_error))));
     }
-    let frozen = memory.frozen.since.as_ref().is_some_and(|(_, life)| *life == facts.incarnation);
+    let frozen = local.receiver.frozen.since.as_ref().is_some_and(|(_, life)| *life == facts.incarnation);
     (stopped && ran && !frozen)
         .then(|| (Fault::Receiver, format!("the IO thread stopped ({})", because(&channel.io_error))))
 }
 
 /// Returns the delay between detecting a fault and the first repair.
-fn patience(case: &Case<'_>, memory: &Memory, fault: Fault) -> Duration {
+fn patience(case: &Case<'_>, replica: &Replica, local: &LocalState, fault: Fault) -> Duration {
     let Some(facts) = case.facts() else { return FIRST };
     let clean = facts.channel.as_ref().is_some_and(|channel| channel.sql_error.is_empty());
     // The previous agent process died while turning this former primary into a replica.
-    let ours = memory.follow.is_none() && memory.opened_incarnation.as_ref() == Some(&facts.incarnation);
+    let ours = replica.follow.is_none() && local.opened_incarnation.as_ref() == Some(&facts.incarnation);
     if fault == Fault::Applier && clean && !ours { BY_HAND } else { FIRST }
 }
 
 /// Repairs a replication fault, with backoff.
-pub fn repair(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let primary = primary(case)?;
-    let Some((fault, words)) = fault(case, memory, primary) else {
-        memory.repair = memory.repair.take().filter(|repair| !repair.bounds.is_over(case.now));
+pub fn repair(case: &Case<'_>, replica: &mut Replica, local: &LocalState, primary: &Master) -> Option<Outcome> {
+    let Some((fault, words)) = fault(case, replica, local, primary) else {
+        replica.repair = replica.repair.take().filter(|repair| !repair.bounds.is_over(case.now));
         return None;
     };
     let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
     if consent::paused_lease(case) && fault != Fault::Source {
-        memory.repair = None;
+        replica.repair = None;
         return wait(format!(
             "{words}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
         ));
     }
-    let patience = patience(case, memory, fault);
+    let patience = patience(case, replica, local, fault);
     let fresh = Repair { fault, bounds: Bounds::new(case.now, patience) };
-    let repair = memory.repair.take().filter(|repair| repair.fault == fault).unwrap_or(fresh);
-    let repair = memory.repair.insert(repair);
+    let repair = replica.repair.take().filter(|repair| repair.fault == fault).unwrap_or(fresh);
+    let repair = replica.repair.insert(repair);
     repair.bounds.see(case.now);
     if let Some(left) = repair.bounds.left(case.now) {
         return wait(waits(&words, repair, left));
@@ -114,9 +124,9 @@ pub fn repair(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     let tries = repair.bounds.count(case.now, patience);
     let (mends, given_up) = (format!("{words}; {}", does(fault, primary)), format!("{words}; {}", gives_up(fault)));
     let text = if tries > TRIES { given_up.clone() } else { mends.clone() };
-    let outcome = follow(case, memory, primary, Reason::ReplicationBroken, text);
+    let outcome = follow(case, replica, primary, Reason::ReplicationBroken, text);
     // Otherwise replication would look as if it had never run, and be restarted without backoff.
-    if let Some(attempt) = &mut memory.follow {
+    if let Some(attempt) = &mut replica.follow {
         attempt.ran = true;
     }
     let told = match tries {

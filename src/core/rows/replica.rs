@@ -2,54 +2,151 @@
 
 use std::time::Duration;
 
-use super::repair::data_differ;
-use super::{describe_errant, durability, incident, join, plugins, restart, with_hint};
+use super::rejoin::{rebuild, rejoin_on_request};
+use super::repair::{self, Repair, data_differ};
+use super::switchover::Switchover;
+use super::{describe_errant, durability, heartbeats, incident, join, outage, plugins, restart, with_hint};
 use crate::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose};
 use crate::core::case::Case;
-use crate::core::changes;
-use crate::core::memory::{Compared, Diverged, FollowAttempt, Memory};
-use crate::core::no_ops;
-use crate::core::outcome::Outcome;
+use crate::core::gtid::GtidSet;
+use crate::core::memory::LocalState;
+use crate::core::outcome::{Outcome, Ruling, try_rule};
 use crate::core::reason::Reason;
 use crate::core::records::{Handover, Master, Member, MemberState, Progress, Role};
 use crate::core::rejoin::{self, Policy};
+use crate::core::rule::Rule;
+use crate::core::time::Moment;
 use crate::core::view::{Channel, Health, IoThread, ServerFacts};
+use crate::core::{changes, no_ops, permission};
 
 /// Delay before a failed attempt is retried.
 const RETRY: Duration = Duration::from_secs(1);
+
 /// How long the old primary in a switchover waits for its record to be published before it connects without semi-sync.
 const SAYS_SO: Duration = Duration::from_millis(200);
+
 /// How often a rejected replica retries with the configured password.
 const REFUSED_AGAIN: Duration = Duration::from_secs(5);
+
 /// Delay before a failed change of replication account is retried.
 const ACCOUNT_AGAIN: Duration = Duration::from_secs(60);
+
 /// How often a diverged server is compared again.
 const COMPARE_AGAIN: Duration = Duration::from_secs(10);
+
 /// How long the incident for a diverged server waits for the binlog scan.
 const EXAMINED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Returns the `master` record if another agent holds it for the current epoch.
-pub(super) fn primary<'a>(case: &Case<'a>) -> Option<&'a Master> {
-    let master = &case.others_master()?.record;
-    (master.epoch == case.topology()?.record.epoch).then_some(master)
+/// The role of a member that replicates, or waits for a primary to replicate from.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Replica {
+    /// The last attempt to change the replication source.
+    pub follow: Option<FollowAttempt>,
+    /// The replication repair in progress.
+    pub repair: Option<Repair>,
+    /// The check of possibly errant transactions against the primary.
+    pub compared: Option<Compared>,
+    /// When `rejoin` started to change this server's source to the primary.
+    pub rejoining: Option<Moment>,
+    /// When this replica last tried to commit its no-ops on the primary.
+    pub reconciled_at: Option<Moment>,
+}
+
+/// An attempt to change the replication source.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FollowAttempt {
+    /// The new source.
+    pub source: String,
+    /// The local server's incarnation.
+    pub incarnation: String,
+    /// When the attempt was requested.
+    pub at: Moment,
+    /// Whether replication has been seen running since. A busy executor may have dropped the request.
+    pub ran: bool,
+}
+
+impl FollowAttempt {
+    /// Returns whether replication from `source` was seen running in this incarnation.
+    #[must_use]
+    pub fn ran_from(&self, source: &str, life: &str) -> bool {
+        self.ran && self.source == source && self.incarnation == life
+    }
+}
+
+/// A check of transactions that the primary was not known to have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Compared {
+    /// The GTIDs to check.
+    pub extra: GtidSet,
+    /// When the comparison was first requested.
+    pub asked: Moment,
+    /// When it completed.
+    pub ended: Option<Moment>,
+}
+
+/// Errant transactions on the local server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Diverged {
+    /// The errant GTIDs.
+    pub extra: GtidSet,
+    /// When they were detected.
+    pub since: Moment,
+    /// Whether the incident for this set has been written.
+    pub told: bool,
+}
+
+/// Replicates from `primary`, or reports why not.
+pub fn step_replica(
+    case: &Case<'_>,
+    replica: &mut Replica,
+    local: &mut LocalState,
+    primary: &Master,
+) -> Option<Ruling> {
+    try_rule!(Rule::LeaveElection, end_clients(case, &mut local.switchover).or_else(|| withdraw(case)));
+    try_rule!(Rule::StartAsReplica, restart::beside_primary(case, &mut local.restart));
+    try_rule!(Rule::ReplicaUnavailable, unhealthy(case));
+    try_rule!(Rule::ProbePrimary, outage::early(case, replica, local));
+    try_rule!(Rule::StartClone, rebuild(case, local));
+    try_rule!(Rule::DisableAcks, durability::acknowledge_no_more(case));
+    try_rule!(Rule::CopyHeartbeats, heartbeats::give(case, local, primary));
+    try_rule!(Rule::Rejoin, rejoin_on_request(case, replica, local, primary));
+    try_rule!(Rule::NonMember, stranger(case, primary));
+    try_rule!(Rule::Diverged, diverged(case, replica, local, primary));
+    try_rule!(Rule::CompareGtids, compare(case, replica, primary));
+    try_rule!(Rule::AwaitRejoin, left_alone(case, replica, local, primary));
+    try_rule!(Rule::RepairReplication, repair::repair(case, replica, local, primary));
+    try_rule!(Rule::ChangeSource, repoint(case, replica, local, primary));
+    try_rule!(Rule::ReconcileAcks, durability::acknowledge(case));
+    try_rule!(Rule::ReplicationBroken, broken(case, replica, primary));
+    try_rule!(Rule::SteadyReplica, following(case, replica, local, primary));
+    None
+}
+
+/// Returns the handover to another member that delays the election, until its hold expires on our clock.
+#[must_use]
+pub fn pending_handover<'a>(case: &Case<'a>, switchover: &Switchover) -> Option<&'a Handover> {
+    let topology = case.topology()?;
+    let handover = topology.record.handover.as_ref()?;
+    let until = match switchover.source_of(handover) {
+        Some(switch) => switch.deadline,
+        None => permission::held_until(topology, &handover.operation)?,
+    };
+    (handover.to != case.me() && case.now < until).then_some(handover)
+}
+
+/// Waits for the target of a switchover to take over, and connects to it early.
+pub fn await_handover(case: &Case<'_>, replica: &mut Replica, local: &LocalState, handover: &Handover) -> Outcome {
+    let text = format!("switchover: waiting for {} to take over", handover.to);
+    let outcome = Outcome::wait(Role::Replica, Reason::HeldBack, text).urgent();
+    match follow_target(case, replica, local, handover) {
+        Some(follow) => outcome.mysql(follow),
+        None => outcome,
+    }
 }
 
 /// Removes our lock from a finished election. A member may replicate and acknowledge again only once its lock is known
 /// to be gone (`docs/hazards.md#3-stale-votes`).
-pub fn withdraw(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    primary(case)?;
-    // A fetch may use the agent's own account, and it never compared GTID sets. It must not become regular replication.
-    let channel = case.facts().filter(|_| case.healthy()).and_then(|facts| facts.channel.as_ref());
-    let fetched = memory.race.as_ref().is_some_and(|race| race.fetching.is_some());
-    if fetched && channel.is_some_and(|channel| channel.io != IoThread::No) {
-        let outcome = Outcome::wait(Role::Replica, Reason::Repointing, "the election is over; stopping the fetch");
-        return Some(outcome.mysql(MysqlAction::StopIo).urgent());
-    }
-    memory.race = None;
-    memory.promotion = None;
-    if let Some(outcome) = end_clients(case, memory) {
-        return Some(outcome);
-    }
+pub fn withdraw(case: &Case<'_>) -> Option<Outcome> {
     let (sequence, lock) = case.own_locks().next()?;
     let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
     Some(
@@ -61,10 +158,10 @@ pub fn withdraw(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 /// Disconnects the old primary's clients after a switchover. Repeats until it runs, since a busy executor drops
 /// actions.
-fn end_clients(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let asked = memory.clients_to_end.filter(|_| case.healthy())?;
+fn end_clients(case: &Case<'_>, switchover: &mut Switchover) -> Option<Outcome> {
+    let asked = switchover.clients_to_end.filter(|_| case.healthy())?;
     if case.view.server.came_of(MysqlKind::EndClientConnections, asked).is_some() {
-        memory.clients_to_end = None;
+        switchover.clients_to_end = None;
         return None;
     }
     let text = "switchover: closing client connections on the old primary";
@@ -72,8 +169,7 @@ fn end_clients(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// Reports that the local server is down or not responding.
-pub fn unhealthy(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
-    primary(case)?;
+pub fn unhealthy(case: &Case<'_>) -> Option<Outcome> {
     let text = match &case.view.server.health {
         _ if case.exited() => restart::who_starts(case),
         Health::Failed { why, .. } | Health::Unreachable { why } => why.clone(),
@@ -84,8 +180,7 @@ pub fn unhealthy(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 }
 
 /// Leaves a server that is not a member unchanged, and reports how it can join.
-pub fn stranger(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
-    let primary = primary(case)?;
+pub fn stranger(case: &Case<'_>, primary: &Master) -> Option<Outcome> {
     if case.member().is_some() {
         return None;
     }
@@ -110,9 +205,15 @@ pub fn stranger(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 }
 
 /// Starts replication from `primary`, with semi-sync if this member may acknowledge.
-pub(super) fn follow(case: &Case<'_>, memory: &mut Memory, primary: &Master, reason: Reason, text: String) -> Outcome {
+pub(super) fn follow(
+    case: &Case<'_>,
+    replica: &mut Replica,
+    primary: &Master,
+    reason: Reason,
+    text: String,
+) -> Outcome {
     let incarnation = case.facts().map(|facts| facts.incarnation.clone()).unwrap_or_default();
-    memory.follow = Some(FollowAttempt { source: primary.address.clone(), incarnation, at: case.now, ran: false });
+    replica.follow = Some(FollowAttempt { source: primary.address.clone(), incarnation, at: case.now, ran: false });
     Outcome::wait(Role::Replica, reason, text).mysql(to_follow(case, primary)).urgent()
 }
 
@@ -126,8 +227,8 @@ fn to_follow(case: &Case<'_>, primary: &Master) -> MysqlAction {
 
 /// Returns whether a recent attempt must be resubmitted, or `None` if there was none. A busy executor drops actions,
 /// and commits may be waiting for this one.
-fn lately(case: &Case<'_>, memory: &Memory, source: &str, kind: MysqlKind) -> Option<bool> {
-    let attempt = memory.follow.as_ref().filter(|attempt| attempt.source == source)?;
+fn lately(case: &Case<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
+    let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == source)?;
     (case.now.since(attempt.at) < RETRY).then(|| case.view.server.came_of(kind, attempt.at).is_none())
 }
 
@@ -141,10 +242,15 @@ fn lately(case: &Case<'_>, memory: &Memory, source: &str, kind: MysqlKind) -> Op
 /// with a final GTID set, and the target writes nothing before it holds `master`. If the target never claims the role,
 /// the switchover is undone or an election starts. Then [`repoint`] changes the source, or the election stops the IO
 /// thread, as usual.
-pub(super) fn follow_target(case: &Case<'_>, memory: &mut Memory, handover: &Handover) -> Option<MysqlAction> {
+pub(super) fn follow_target(
+    case: &Case<'_>,
+    replica: &mut Replica,
+    local: &LocalState,
+    handover: &Handover,
+) -> Option<MysqlAction> {
     let target = case.topology()?.record.members.get(&handover.to)?;
     let facts = case.facts().filter(|_| case.healthy() && case.view.server.errant.is_empty())?;
-    let gives = memory.switch.as_ref().is_some_and(|switch| switch.operation == handover.operation);
+    let gives = local.switchover.source_of(handover).is_some();
     if gives && enough_others(case, &handover.to) {
         return None;
     }
@@ -155,13 +261,13 @@ pub(super) fn follow_target(case: &Case<'_>, memory: &mut Memory, handover: &Han
         Some(channel) => gives || (channel.io != IoThread::No && channel.sql_running && channel.auto_position),
         None => gives,
     };
-    let lately = lately(case, memory, &target.address, MysqlKind::FollowTarget);
+    let lately = lately(case, replica, &target.address, MysqlKind::FollowTarget);
     let waits = lately == Some(false) || (gives && says_so_soon(case));
     if !runs || waits || case.own_locks().next().is_some() || !handover.final_set.contains(&facts.received()) {
         return None;
     }
     if lately.is_none() {
-        memory.follow = Some(FollowAttempt {
+        replica.follow = Some(FollowAttempt {
             source: target.address.clone(),
             incarnation: facts.incarnation.clone(),
             at: case.now,
@@ -195,18 +301,17 @@ fn enough_others(case: &Case<'_>, primary: &str) -> bool {
 }
 
 /// Returns true if the next attempt to start replication is due.
-pub(super) fn rested(case: &Case<'_>, memory: &Memory, primary: &Master) -> bool {
-    last_attempt_age(case, memory, primary).is_none_or(|age| age > RETRY)
+pub(super) fn rested(case: &Case<'_>, replica: &Replica, primary: &Master) -> bool {
+    last_attempt_age(case, replica, primary).is_none_or(|age| age > RETRY)
 }
 
-fn last_attempt_age(case: &Case<'_>, memory: &Memory, primary: &Master) -> Option<Duration> {
-    let attempt = memory.follow.as_ref().filter(|attempt| attempt.source == primary.address)?;
+fn last_attempt_age(case: &Case<'_>, replica: &Replica, primary: &Master) -> Option<Duration> {
+    let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == primary.address)?;
     Some(case.now.since(attempt.at))
 }
 
 /// Reports errant transactions and keeps the server read-only. Repeats the comparison periodically.
-pub fn diverged(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let primary = primary(case)?;
+pub fn diverged(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState, primary: &Master) -> Option<Outcome> {
     let errant = &case.view.server.errant;
     if errant.is_empty() {
         return None;
@@ -225,13 +330,13 @@ pub fn diverged(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         &format!("run 'mysql-ha-agent rejoin --clone' on {0}, which deletes all data on {0}", case.me()),
     );
     let manual = case.view.own.rejoin == Policy::Manual;
-    let due = !manual && last_attempt_age(case, memory, primary).is_none_or(|age| age > COMPARE_AGAIN);
+    let due = !manual && last_attempt_age(case, replica, primary).is_none_or(|age| age > COMPARE_AGAIN);
     let outcome = if due {
-        follow(case, memory, primary, Reason::Diverged, text)
+        follow(case, replica, primary, Reason::Diverged, text)
     } else {
         Outcome::wait(Role::Replica, Reason::Diverged, text)
     };
-    Some(match tells_of(case, memory, examined.is_some()) {
+    Some(match tells_of(case, &mut local.diverged, examined.is_some()) {
         true => outcome.write(Purpose::Incident, vec![incident(case, Reason::Diverged, case.me(), holds)]),
         false => outcome,
     })
@@ -242,21 +347,20 @@ pub fn diverged(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 ///
 /// This precedes enabling semi-sync, since a diverged member cannot vote. The published set may be stale, for example
 /// after an operator injects an empty transaction, so we query the primary directly.
-pub fn compare(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let primary = primary(case)?;
+pub fn compare(case: &Case<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
     // Changing the source includes its own comparison.
     let replicates = case.facts().is_some_and(|facts| case.healthy() && !wants_follow(facts, primary));
     let extra = changes::held_beyond_published(case).filter(|extra| replicates && !extra.is_empty());
     let Some(extra) = extra else {
-        memory.compared = None;
+        replica.compared = None;
         return None;
     };
     let rested = |known: &Compared| known.ended.is_some_and(|ended| case.now.since(ended) > COMPARE_AGAIN);
-    let known = memory.compared.take().filter(|known| known.extra == extra && !rested(known));
+    let known = replica.compared.take().filter(|known| known.extra == extra && !rested(known));
     let mut known = known.unwrap_or_else(|| Compared { extra: extra.clone(), asked: case.now, ended: None });
     let came = || case.view.server.came_of(MysqlKind::Compare, known.asked);
     known.ended = known.ended.or_else(|| Some(came()?.unwrap_or_else(|failure| failure.at)));
-    let ended = memory.compared.insert(known).ended;
+    let ended = replica.compared.insert(known).ended;
     let text = format!("checking whether {} also has {extra}", primary.name);
     let compare = MysqlAction::Compare { address: primary.address.clone(), server_uuid: primary.server_uuid.clone() };
     ended.is_none().then(|| Outcome::wait(Role::Replica, Reason::Following, text).mysql(compare))
@@ -264,15 +368,14 @@ pub fn compare(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 /// Under `rejoin.policy: manual`, makes a returning server wait for `rejoin`. Running replicas, and the old primary
 /// after a switchover, still change their source automatically.
-pub fn left_alone(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let primary = primary(case)?;
+pub fn left_alone(case: &Case<'_>, replica: &Replica, local: &LocalState, primary: &Master) -> Option<Outcome> {
     let facts = case.facts()?;
-    if case.view.own.rejoin != Policy::Manual || !wants_follow(facts, primary) || case.may_still_commit(memory) {
+    if case.view.own.rejoin != Policy::Manual || !wants_follow(facts, primary) || local.may_still_commit(case) {
         return None;
     }
-    let ran = memory.follow.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
+    let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
     let runs = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
-    let switched = case.view.server.fenced == Some(Reason::Switchover) || memory.switch.is_some();
+    let switched = case.view.server.fenced == Some(Reason::Switchover) || local.switchover.switch.is_some();
     if ran || runs || switched {
         return None;
     }
@@ -285,30 +388,29 @@ pub fn left_alone(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 /// Returns true if the divergence incident is due. It is written once per errant set, after the binlog scan finishes or
 /// times out.
-pub(super) fn tells_of(case: &Case<'_>, memory: &mut Memory, examined: bool) -> bool {
+pub(super) fn tells_of(case: &Case<'_>, last: &mut Option<Diverged>, examined: bool) -> bool {
     let errant = &case.view.server.errant;
     let fresh = Diverged { extra: errant.clone(), since: case.now, told: false };
-    let known = memory.diverged.take().filter(|known| known.extra == *errant).unwrap_or(fresh);
+    let known = last.take().filter(|known| known.extra == *errant).unwrap_or(fresh);
     let tells = !known.told && (examined || case.now.since(known.since) > EXAMINED_WITHIN);
-    memory.diverged = Some(Diverged { told: known.told || tells, ..known });
+    *last = Some(Diverged { told: known.told || tells, ..known });
     tells
 }
 
 /// Changes the source to the primary and starts replication, if needed.
-pub fn repoint(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let primary = primary(case)?;
+pub fn repoint(case: &Case<'_>, replica: &mut Replica, local: &LocalState, primary: &Master) -> Option<Outcome> {
     let facts = case.facts()?;
     if !wants_follow(facts, primary) {
         return None;
     }
     // If the previous agent process died while fencing, its statement waits forever for unacknowledged commits. A new
     // fence escalates until they end.
-    if case.may_still_commit(memory) {
+    if local.may_still_commit(case) {
         let text = "another server is primary; fencing this former primary";
         let fence = Action::Fence(Reason::LeaseLost);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).act(fence).urgent());
     }
-    let gives = memory.switch.as_ref().is_some_and(|switch| switch.closing.is_some() && case.now < switch.deadline);
+    let gives = local.switchover.is_handing_over(case.now);
     if gives && case.topology()?.record.primary.is_none() && enough_others(case, &primary.name) {
         let text = format!("switchover: waiting for {} to become writable", primary.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
@@ -324,11 +426,11 @@ pub fn repoint(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         }
         None => format!("changing the replication source to {}", primary.name),
     };
-    if let Some(again) = lately(case, memory, &primary.address, MysqlKind::Follow) {
+    if let Some(again) = lately(case, replica, &primary.address, MysqlKind::Follow) {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
         return Some(if again { outcome.mysql(to_follow(case, primary)) } else { outcome });
     }
-    Some(follow(case, memory, primary, Reason::Repointing, text))
+    Some(follow(case, replica, primary, Reason::Repointing, text))
 }
 
 fn wants_follow(facts: &ServerFacts, primary: &Master) -> bool {
@@ -346,8 +448,7 @@ fn wants_follow(facts: &ServerFacts, primary: &Master) -> bool {
 
 /// Reports broken replication from the correct source. Retries after a purged binlog or a rejected login, since the
 /// configuration may have a newer password than the channel.
-pub fn broken(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let primary = primary(case)?;
+pub fn broken(case: &Case<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
     let channel = case.facts()?.channel.as_ref()?;
     let mut text = what_is_broken(channel)?;
     let durability = &case.topology()?.record.durability;
@@ -357,9 +458,9 @@ pub fn broken(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             primary.name
         );
     }
-    let rested = last_attempt_age(case, memory, primary).is_none_or(|age| age > REFUSED_AGAIN);
+    let rested = last_attempt_age(case, replica, primary).is_none_or(|age| age > REFUSED_AGAIN);
     if channel.sql_running && (is_refused(channel) || channel.is_purged()) && rested {
-        return Some(follow(case, memory, primary, Reason::ReplicationBroken, text));
+        return Some(follow(case, replica, primary, Reason::ReplicationBroken, text));
     }
     Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
 }
@@ -405,33 +506,32 @@ pub(super) fn what_is_purged(channel: &Channel) -> Option<String> {
 }
 
 /// A replica's steady state.
-pub fn following(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let primary = primary(case)?;
+pub fn following(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState, primary: &Master) -> Option<Outcome> {
     let facts = case.facts()?;
-    if !memory.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation)) {
+    if !replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation)) {
         // Replication has run, so a later stop of both threads in this incarnation is deliberate.
-        memory.follow = Some(FollowAttempt {
+        replica.follow = Some(FollowAttempt {
             source: primary.address.clone(),
             incarnation: facts.incarnation.clone(),
             at: case.now,
             ran: true,
         });
     }
-    if let Some(outcome) = other_account(case, memory, primary) {
+    if let Some(outcome) = other_account(case, replica, primary) {
         return Some(outcome);
     }
     // It no longer matters that this incarnation was once writable.
-    memory.opened_incarnation = None;
+    local.opened_incarnation = None;
     let outcome = Outcome::wait(Role::Replica, Reason::Following, format!("replicating from {}", primary.name));
     // Load the plugins first, so that the persisted settings include theirs.
-    if let Some(load) = plugins::load(case, memory, true) {
+    if let Some(load) = plugins::load(case, &mut local.loading, &local.eligibility.progress, true) {
         return Some(outcome.mysql(load));
     }
     let retry = case.view.server.failed_at().is_none_or(|at| case.now.since(at) > COMPARE_AGAIN);
     if !facts.persisted_read_only && retry {
         return Some(outcome.mysql(MysqlAction::PersistReadOnly));
     }
-    if let Some(reconcile) = no_ops::reconcile(case, memory, primary) {
+    if let Some(reconcile) = no_ops::reconcile(case, &mut replica.reconciled_at, primary) {
         return Some(outcome.mysql(reconcile));
     }
     Some(if named_by_a_switch(case) { outcome.mysql(MysqlAction::FlushBinaryLog) } else { outcome })
@@ -439,7 +539,7 @@ pub fn following(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 
 /// Switches the channel to the configured replication account. A sync set member acknowledges only once the account is
 /// recorded ([`super::shut_out`]). If the new login fails, the channel is left unchanged.
-fn other_account(case: &Case<'_>, memory: &mut Memory, primary: &Master) -> Option<Outcome> {
+fn other_account(case: &Case<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
     let channel = case.facts()?.channel.as_ref()?;
     let wanted = &case.view.own.replication_user;
     let failed = case.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
@@ -455,7 +555,7 @@ fn other_account(case: &Case<'_>, memory: &mut Memory, primary: &Master) -> Opti
     if !rested || named_by_a_switch(case) {
         return failed.is_some().then(|| Outcome::wait(Role::Replica, Reason::Following, text));
     }
-    Some(follow(case, memory, primary, Reason::Following, text))
+    Some(follow(case, replica, primary, Reason::Following, text))
 }
 
 /// Returns true if a pending switchover targets this server and it has not prepared yet. Preparing while the primary is
@@ -464,12 +564,4 @@ fn named_by_a_switch(case: &Case<'_>) -> bool {
     let Some(request) = case.view.ensemble.switchover.here() else { return false };
     let prepared = case.view.server.came_of(MysqlKind::FlushBinaryLog, request.first_seen).is_some();
     request.record.progress == Progress::Requested && request.record.to == case.me() && !prepared
-}
-
-/// Fallback rule: waits while `master` and `topology` have different epochs, or a vacancy is not yet confirmed.
-pub fn between(_: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
-    Some(
-        Outcome::wait(Role::Replica, Reason::WaitingForPrimary, "waiting to confirm which server is the primary")
-            .urgent(),
-    )
 }

@@ -33,25 +33,34 @@
 
 use std::time::Duration;
 
-use super::race::{enter, vacancy};
-use super::replica::primary;
 use super::{incident, join};
 use crate::core::action::{Action, Purpose};
 use crate::core::bounds::{Bounds, TRIES};
 use crate::core::case::Case;
 use crate::core::consent;
-use crate::core::memory::{Memory, Restart};
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::Role;
+use crate::core::time::Moment;
 use crate::core::unit::{Hand, OwnEnd, Start, Unit};
 
 /// How long systemd gets to restart mysqld first. Also the initial retry delay, which then doubles.
 pub const FIRST: Duration = Duration::from_secs(5);
+
 /// Delay before the first start while there is no primary.
 pub const SETTLED: Duration = Duration::from_secs(30);
+
 /// Maximum age of a usable unit state.
 const FRESH: Duration = Duration::from_secs(10);
+
+/// A mysqld that we stopped and that has not been restarted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restart {
+    /// When this agent noticed it.
+    pub since: Moment,
+    /// The backoff for starting the unit.
+    pub bounds: Bounds,
+}
 
 /// A mysqld that is down because of a fence or a clone.
 struct Down<'a> {
@@ -69,37 +78,35 @@ fn down<'a>(case: &Case<'a>) -> Option<Down<'a>> {
 }
 
 /// Starts mysqld after it exited at the end of a clone.
-pub fn after_copy(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn after_copy(case: &Case<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
     let copy = case.view.server.copy.as_ref()?;
     let down = down(case).filter(|down| down.end.hand == Hand::Copy)?;
     let what = format!("the clone from {} is complete and mysqld has exited", copy.donor);
-    Some(start(case, memory, &down, FIRST, Reason::Rebuilding, &what))
+    Some(start(case, state, &down, FIRST, Reason::Rebuilding, &what))
 }
 
 /// Starts a mysqld that a fence killed, while there is no primary.
-pub fn without_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let cause = vacancy(case, memory)?;
+pub fn without_primary(case: &Case<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
     let down = fenced(case)?;
-    enter(case, memory, cause)?;
-    Some(start(case, memory, &down, SETTLED, Reason::Unhealthy, FENCED))
+    Some(start(case, state, &down, SETTLED, Reason::Unhealthy, FENCED))
 }
 
 /// Starts a mysqld that a fence killed, while another member is primary.
-pub fn beside_primary(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    primary(case)?;
+pub fn beside_primary(case: &Case<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
     let down = fenced(case)?;
-    Some(start(case, memory, &down, FIRST, Reason::Unhealthy, FENCED))
+    Some(start(case, state, &down, FIRST, Reason::Unhealthy, FENCED))
 }
 
 /// Starts a mysqld that a fence killed, on a primary that keeps its role (`stays`). There is no election to wait for.
-pub(super) fn in_role(case: &Case<'_>, memory: &mut Memory, stays: Outcome) -> Outcome {
+pub(super) fn in_role(case: &Case<'_>, state: &mut Option<Restart>, stays: Outcome) -> Outcome {
     // Let `stays` publish first that no server is writable.
     let Some(down) = fenced(case).filter(|_| stays.actions.is_empty()) else { return stays };
-    let started = start(case, memory, &down, FIRST, stays.reason, FENCED);
+    let started = start(case, state, &down, FIRST, stays.reason, FENCED);
     Outcome { role: stays.role, detail: join(&stays.detail, &started.detail), ..started }
 }
 
 const FENCED: &str = "mysqld was stopped by a fence";
+
 const EXITED: &str = "mysqld is not running";
 
 /// Returns a message that mysqld is down, with a hint on how to start it.
@@ -125,7 +132,7 @@ fn fenced<'a>(case: &Case<'a>) -> Option<Down<'a>> {
 /// Starts the unit when an attempt is due, or reports why not.
 fn start(
     case: &Case<'_>,
-    memory: &mut Memory,
+    state: &mut Option<Restart>,
     down: &Down<'_>,
     patience: Duration,
     reason: Reason,
@@ -133,7 +140,7 @@ fn start(
 ) -> Outcome {
     let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{what}; {text}"));
     let fresh = Restart { since: case.now, bounds: Bounds::new(case.now, FIRST) };
-    let restart = memory.restart.get_or_insert(fresh);
+    let restart = state.get_or_insert(fresh);
     restart.bounds.see(case.now);
     if let Some(why) = left_alone(case, down) {
         return wait(why);
@@ -220,8 +227,8 @@ fn gives_up(case: &Case<'_>, unit: &str) -> String {
 }
 
 /// Resets the backoff once mysqld has been healthy for a while.
-pub fn forget(case: &Case<'_>, memory: &mut Memory) {
+pub fn forget(case: &Case<'_>, state: &mut Option<Restart>) {
     if case.healthy() {
-        memory.restart = memory.restart.take().filter(|restart| !restart.bounds.is_over(case.now));
+        *state = state.take().filter(|restart| !restart.bounds.is_over(case.now));
     }
 }

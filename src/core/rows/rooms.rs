@@ -15,26 +15,27 @@ use std::time::Duration;
 
 use super::durability::{able, primary};
 use crate::core::case::Case;
-use crate::core::memory::Memory;
+use crate::core::degrade::Counters;
+use crate::core::time::Moment;
 
 /// Returns true if enough sync set members in other zones acknowledge and the last check missed no acknowledgement.
 #[must_use]
-pub(super) fn enough_elsewhere(case: &Case<'_>, memory: &Memory) -> bool {
+pub(super) fn enough_elsewhere(case: &Case<'_>, counters: &Counters) -> bool {
     let Some(topology) = primary(case) else { return false };
     let durability = &topology.record.durability;
     let elsewhere =
         able(case, durability).filter(|name| case.in_another_room(name) && !durability.retiring.contains(name)).count();
     // Members needed for a higher ack count must join before it can be raised.
     let k = durability.k().max(case.view.own.sync_replicas);
-    let (missing, _) = memory.degrade.in_a_row();
+    let (missing, _) = counters.in_a_row();
     missing == 0 && u32::try_from(elsewhere).is_ok_and(|elsewhere| elsewhere >= k)
 }
 
 /// Returns true if `elsewhere` has held for longer than `granted`.
-pub(super) fn settled(case: &Case<'_>, memory: &mut Memory, elsewhere: bool, granted: Duration) -> bool {
+pub(super) fn settled(case: &Case<'_>, since: &mut Option<Moment>, elsewhere: bool, granted: Duration) -> bool {
     if !elsewhere {
-        memory.elsewhere = None;
+        *since = None;
         return false;
     }
-    case.now.since(*memory.elsewhere.get_or_insert(case.now)) > granted
+    case.now.since(*since.get_or_insert(case.now)) > granted
 }

@@ -3,16 +3,16 @@
 use super::{plugins, rejoin};
 use crate::core::action::{Action, Op, Path, Purpose};
 use crate::core::case::Case;
-use crate::core::failsafe;
-use crate::core::fitness;
-use crate::core::memory::Memory;
+use crate::core::memory::LocalState;
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{Lease, Role};
+use crate::core::time::Moment;
 use crate::core::view::Node;
+use crate::core::{failsafe, fitness};
 
 /// Exits without changing anything if the agent cannot manage this server.
-pub fn unsupported(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn unsupported(case: &Case<'_>) -> Option<Outcome> {
     let unsuited =
         || fitness::settings(case.facts()?, case.view.own.durability).into_iter().next().map(|unfit| unfit.why);
     let why = case.view.server.unsupported.clone().or_else(unsuited)?;
@@ -22,7 +22,7 @@ pub fn unsupported(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 }
 
 /// Exits if another server has our `server_uuid`, because their GTIDs would collide.
-pub fn duplicate_uuid(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn duplicate_uuid(case: &Case<'_>) -> Option<Outcome> {
     let uuid = &case.facts()?.server_uuid;
     case.connected()?;
     let recorded = case.topology().and_then(|topology| {
@@ -54,7 +54,7 @@ pub fn duplicate_uuid(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 }
 
 /// Exits if this server is writable but was never a member. An operator must decide its role.
-pub fn foreign_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn foreign_writable(case: &Case<'_>) -> Option<Outcome> {
     let topology = &case.topology()?.record;
     // A clone disables `super_read_only` while it drops tables. S4 handles that case.
     if case.member().is_some() || !case.writable() || case.view.own.managed || case.view.server.copy.is_some() {
@@ -73,24 +73,22 @@ pub fn foreign_writable(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 /// Fences a managed server that is writable without a valid lease, in any state (`docs/protocol.md#guarantees`). The
 /// fencing task handles lease expiry independently. This rule covers the other causes: a restart after expiry, an
 /// operator's `SET GLOBAL`, or a lease that another agent took.
-pub fn writable_without_lease(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn writable_without_lease(case: &Case<'_>, local: &LocalState, adopting: Option<Moment>) -> Option<Outcome> {
     // We manage this server if the marker file says so, we have held a lease, or our name is registered. Otherwise we
     // may be a second agent on the lease holder's server. The lease must count before a new session registers the name,
     // because its first read may show a new epoch, which ends the failsafe.
-    //
-    // Remember that we held a lease. A lost lease has no deadline, so a second disconnect would leave MySQL unfenced.
-    memory.had_lease |= case.view.held.as_ref().is_some_and(|held| held.opened && !held.inherited);
-    let ours = case.view.own.managed || memory.had_lease || (case.topology().is_some() && case.connected().is_some());
+
+    let ours = case.view.own.managed || local.had_lease || (case.topology().is_some() && case.connected().is_some());
     // `offline_mode` is not enough: CONNECTION_ADMIN accounts can still write, and commits waiting for semi-sync block
     // read-only until the fence escalates. Ignore a previous incarnation's facts, or we could kill a starting mysqld.
     let read_only = case.unread() || case.facts().is_none_or(|facts| facts.super_read_only);
     // Our own actions briefly disable `super_read_only` but keep `read_only`.
-    let lifts = rejoin::lifts(case, memory) || plugins::loads(case, memory);
+    let lifts = rejoin::lifts(case, local.copying.as_ref()) || plugins::loads(case, local.loading.as_ref());
     let lifted = lifts && case.facts().is_some_and(|facts| facts.read_only);
     if !ours || read_only || case.may_write() || lifted {
         return None;
     }
-    if has_begun_epoch(case) || has_adopted(case, memory) {
+    if has_begun_epoch(case) || has_adopted(case, local, adopting) {
         let text = "started a new epoch; waiting for ZooKeeper to confirm the lease";
         return Some(Outcome::wait(Role::Primary, Reason::Adopted, text).urgent());
     }
@@ -118,13 +116,13 @@ fn has_begun_epoch(case: &Case<'_>) -> bool {
 }
 
 /// Returns true while a first adoption may be awaiting confirmation. The other members respect the lease it wrote.
-fn has_adopted(case: &Case<'_>, memory: &Memory) -> bool {
-    let lately = memory.adopting.is_some_and(|at| case.now < at + case.view.own.op_timeout * 2);
-    lately && !memory.had_lease && case.view.held.is_none() && case.others_master().is_none()
+fn has_adopted(case: &Case<'_>, local: &LocalState, adopting: Option<Moment>) -> bool {
+    let lately = adopting.is_some_and(|at| case.now < at + case.view.own.op_timeout * 2);
+    lately && !local.had_lease && case.view.held.is_none() && case.others_master().is_none()
 }
 
 /// Suspends all later rules while ZooKeeper is unavailable.
-pub fn no_zookeeper(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn no_zookeeper(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
     if case.connected().is_some() {
         return None;
     }
@@ -132,7 +130,7 @@ pub fn no_zookeeper(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         Some(held) if held.opened => Outcome::wait(
             Role::Primary,
             Reason::NoZookeeper,
-            match &memory.pause {
+            match &local.pause {
                 Some(_) => "paused: ZooKeeper is unavailable, but the primary stays writable".to_owned(),
                 None => format!(
                     "waiting for ZooKeeper; the lease allows writes for another {:.1} s; if it expires, {}",
@@ -167,7 +165,7 @@ fn on_acknowledgements(case: &Case<'_>) -> String {
 }
 
 /// Suspends role changes while `topology` is unreadable.
-pub fn unreadable_topology(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn unreadable_topology(case: &Case<'_>) -> Option<Outcome> {
     let Node::Unreadable { why, .. } = &case.view.ensemble.topology else { return None };
     let role = if case.may_write() { Role::Primary } else { Role::Unknown };
     Some(Outcome::wait(
@@ -179,10 +177,10 @@ pub fn unreadable_topology(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
 
 /// Removes a `master` that our session owns without a lease, because it blocks the other members. A transaction that
 /// timed out and was applied later can leave one (`docs/hazards.md#20-ambiguous-write`).
-pub fn stray_master(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn stray_master(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
     let master = case.own_master()?;
     // Our pending release will delete the node.
-    if memory.switch.as_ref().is_some_and(|switch| switch.closing.is_some() && case.now < switch.deadline) {
+    if local.switchover.is_handing_over(case.now) {
         return None;
     }
     let epoch = case.topology().map(|topology| topology.record.epoch);
@@ -195,7 +193,6 @@ pub fn stray_master(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         let text = "this agent owns the master node; waiting for ZooKeeper to confirm the lease";
         return Some(Outcome::wait(Role::Replica, Reason::StrayMaster, text).urgent());
     }
-    memory.promotion = None;
     // Every claim rewrites `topology`, but each new `master` has version 0. Without the `topology` check, this could
     // delete the next holder's node (`docs/hazards.md#1-stale-renewal`).
     let topology = case.topology()?;

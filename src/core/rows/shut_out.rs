@@ -40,7 +40,6 @@ use super::{incident, join};
 use crate::core::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::core::case::Case;
 use crate::core::consent::paused_lease;
-use crate::core::memory::{Memory, ShuttingOut};
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};
@@ -49,8 +48,31 @@ use crate::core::view::{AccountChange, Seen};
 
 /// Retry delay after a failed eviction, usually for a missing privilege. Other actions have separate delays.
 const AGAIN: Duration = Duration::from_secs(60);
+
 /// Retry delay after a failed readmission. It is shorter because commits may be waiting for the member.
 const IN_AGAIN: Duration = Duration::from_secs(15);
+
+/// The primary's progress in evicting members. It lasts for one term.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Evictions {
+    /// Sync set members without an agent, and since when.
+    pub absent: BTreeMap<String, Moment>,
+    /// The eviction in progress.
+    pub shutting_out: Option<ShuttingOut>,
+    /// The epoch and start time of the search for evictions that `topology` does not record.
+    pub finding_locked: Option<(u64, Moment)>,
+}
+
+/// An eviction in progress. Steps completed in an earlier epoch do not count.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShuttingOut {
+    /// The member.
+    pub member: String,
+    /// The epoch.
+    pub epoch: u64,
+    /// When locking the accounts was first requested, after the eviction was recorded.
+    pub asked: Moment,
+}
 
 /// Returns a server's configured and current replication users. `None` if they are not known yet. `Some(None)` if the
 /// agent does not report them, as with older versions, which also ignore the recorded accounts.
@@ -70,7 +92,7 @@ pub(super) fn covered(case: &Case<'_>, durability: &Durability) -> bool {
 }
 
 /// Records a sync set member's accounts when its agent reports a change. The member does not acknowledge until then.
-pub fn learn(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn learn(case: &Case<'_>) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
     let (name, version, users) = durability.sync.iter().find_map(|name| {
@@ -133,20 +155,20 @@ pub fn own_accounts<'a>(
 /// enough others must acknowledge.
 fn gone<'a>(
     case: &Case<'a>,
-    memory: &mut Memory,
+    state: &mut Evictions,
     topology: &'a Topology,
 ) -> Option<(&'a String, &'a BTreeSet<String>)> {
     let (_, granted) = case.connected()?;
     let durability = &topology.durability;
     let agents = &case.view.ensemble.agents;
     for name in durability.sync.iter().filter(|name| !agents.contains_key(*name)) {
-        memory.absent.entry(name.clone()).or_insert(case.now);
+        state.absent.entry(name.clone()).or_insert(case.now);
     }
-    memory.absent.retain(|name, _| durability.sync.contains(name) && !agents.contains_key(name));
+    state.absent.retain(|name, _| durability.sync.contains(name) && !agents.contains_key(name));
     if durability.degraded || paused_lease(case) || case.view.ensemble.pause.here().is_some() {
         return None;
     }
-    let long = |name: &&String| memory.absent.get(*name).is_some_and(|since| case.now.since(*since) > granted);
+    let long = |name: &&String| state.absent.get(*name).is_some_and(|since| case.now.since(*since) > granted);
     let enough_without =
         |name: &&String| durability.is_enough(able(case, durability).filter(|able| able != name).count());
     let mut retiring = durability.retiring.iter().filter(long).filter(enough_without);
@@ -161,11 +183,11 @@ fn rested(case: &Case<'_>, rest: Duration) -> bool {
 
 /// Evicts a member: records the intent, locks its accounts, awaits an acknowledged heartbeat, then shrinks the sync
 /// set.
-pub fn shut_out(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn shut_out(case: &Case<'_>, state: &mut Evictions) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
-    let Some((name, users)) = gone(case, memory, &topology.record) else {
-        memory.shutting_out = None;
+    let Some((name, users)) = gone(case, state, &topology.record) else {
+        state.shutting_out = None;
         return None;
     };
     if !durability.is_locked_at(name, case.me()) {
@@ -175,13 +197,13 @@ pub fn shut_out(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return Some(record(topology, next, Vec::new(), text));
     }
     let epoch = topology.record.epoch;
-    let begun = memory.shutting_out.take().filter(|begun| begun.member == *name && begun.epoch == epoch);
+    let begun = state.shutting_out.take().filter(|begun| begun.member == *name && begun.epoch == epoch);
     let asked = begun.map_or(case.now, |begun| begun.asked);
-    memory.shutting_out = Some(ShuttingOut { member: name.clone(), epoch, asked });
+    state.shutting_out = Some(ShuttingOut { member: name.clone(), epoch, asked });
     let action = MysqlAction::ShutOut { member: name.clone(), users: users.clone() };
     let of_this_term = |change: &&AccountChange| change.action == action && change.begun >= asked;
     if let Some(change) = case.view.server.accounts.as_ref().filter(of_this_term) {
-        return without(case, memory, topology, name, users, change.ended);
+        return without(case, state, topology, name, users, change.ended);
     }
     let text = format!(
         "evicting {name}, whose agent is down: locking account {} and closing its connections",
@@ -193,7 +215,7 @@ pub fn shut_out(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 /// Removes a member locked out at `since` from the sync set, once the others have acknowledged a later heartbeat.
 fn without(
     case: &Case<'_>,
-    memory: &mut Memory,
+    state: &mut Evictions,
     topology: &Seen<Topology>,
     name: &str,
     users: &BTreeSet<String>,
@@ -204,7 +226,7 @@ fn without(
     let uuid = &topology.record.members.get(name)?.server_uuid;
     // If it is still connected, it uses an unrecorded account.
     if facts.replicas.iter().any(|connected| connected.eq_ignore_ascii_case(uuid)) {
-        memory.shutting_out = memory.shutting_out.take().filter(|_| case.now.since(since) < AGAIN);
+        state.shutting_out = state.shutting_out.take().filter(|_| case.now.since(since) < AGAIN);
         return None;
     }
     let watermark = acknowledged_since(case, since, durability.k())?;
@@ -246,7 +268,7 @@ fn does_no_harm(case: &Case<'_>, durability: &Durability, name: &str) -> bool {
 
 /// Unlocks the accounts of a returning member that this server evicted in any epoch. Commits may be waiting for it, so
 /// this runs right after writes are enabled. A read-only server rejects account statements.
-pub fn let_in(case: &Case<'_>, _: &mut Memory) -> Option<Outcome> {
+pub fn let_in(case: &Case<'_>) -> Option<Outcome> {
     let topology = writing(case)?;
     let durability = &topology.record.durability;
     let by_us = |(_, by): &(&String, &BTreeSet<String>)| by.contains(case.me());
@@ -278,12 +300,12 @@ fn is_refused(case: &Case<'_>, agent: &AgentRecord) -> bool {
 ///
 /// The search runs only if a replica is rejected. Once per epoch is enough, since new locks are recorded first. A lock
 /// is recorded only when readmission is safe, because a non-member would be readmitted immediately.
-pub fn take_over_locks(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn take_over_locks(case: &Case<'_>, state: &mut Evictions) -> Option<Outcome> {
     let topology = writing(case)?;
     let (durability, epoch) = (&topology.record.durability, topology.record.epoch);
     let refused = case.others().find(|agent| is_refused(case, agent))?;
-    let of_this_term = memory.finding_locked.filter(|(of, _)| *of == epoch);
-    let (_, since) = *memory.finding_locked.insert(of_this_term.unwrap_or((epoch, case.now)));
+    let of_this_term = state.finding_locked.filter(|(of, _)| *of == epoch);
+    let (_, since) = *state.finding_locked.insert(of_this_term.unwrap_or((epoch, case.now)));
     let Some(locked) = case.view.server.locked.as_ref().filter(|locked| locked.begun >= since) else {
         let text = format!("{} cannot replicate; checking for accounts locked by an earlier eviction", refused.name);
         let outcome = Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::FindLocked);

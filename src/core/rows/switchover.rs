@@ -13,29 +13,91 @@
 
 use std::time::Duration;
 
+use super::describe_errant;
 use super::primary::released_lease;
-use super::{describe_errant, durability};
 use crate::core::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::core::case::Case;
-use crate::core::changes;
-use crate::core::fitness;
-use crate::core::memory::{FailedClose, Memory, Switch};
-use crate::core::outcome::Outcome;
+use crate::core::outcome::{Outcome, Ruling, try_rule};
 use crate::core::reason::Reason;
 use crate::core::records::{Handover, Mode, Progress, Role, SwitchoverRequest, Topology};
+use crate::core::rule::Rule;
 use crate::core::time::Moment;
 use crate::core::view::{Ensemble, Health, Seen, ServerFacts};
+use crate::core::{changes, fitness};
 
 /// How long one attempt to disable writes may block them.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+
 /// Delay between attempts to disable writes.
 const TRY_AGAIN: Duration = Duration::from_secs(4);
+
 /// Retry delay if a blocking session was found before writes were affected.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
+
 /// How long clients get to drain, from when we see `closing` in `topology`. They see it at about the same time.
 const LED_AWAY: Duration = Duration::from_millis(20);
+
 /// Time limit from starting to disable writes until the target's claim. The target has already caught up.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
+
+/// This agent's side of a switchover away from its server. It outlasts the primary role.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Switchover {
+    /// The switchover in progress.
+    pub switch: Option<Switch>,
+    /// When a switchover demoted this server, if its clients must still be disconnected.
+    pub clients_to_end: Option<Moment>,
+}
+
+impl Switchover {
+    /// Returns whether the switchover has begun to disable writes.
+    #[must_use]
+    pub fn is_closing(&self) -> bool {
+        self.switch.as_ref().is_some_and(|switch| switch.closing.is_some())
+    }
+
+    /// Like [`Self::is_closing`], but only until the switchover's deadline.
+    #[must_use]
+    pub fn is_handing_over(&self, now: Moment) -> bool {
+        self.switch.as_ref().is_some_and(|switch| switch.closing.is_some() && now < switch.deadline)
+    }
+
+    /// Returns the switchover in progress if it led to this handover.
+    #[must_use]
+    pub fn source_of(&self, handover: &Handover) -> Option<&Switch> {
+        self.switch.as_ref().filter(|switch| switch.operation == handover.operation)
+    }
+}
+
+/// The old primary's state during a switchover.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Switch {
+    /// The request's operation id.
+    pub operation: String,
+    /// The target's name.
+    pub to: String,
+    /// When the request was first seen.
+    pub started: Moment,
+    /// The switchover is rolled back after this time.
+    pub deadline: Moment,
+    /// When preparation for the current attempt to disable writes started.
+    pub preparing: Option<Moment>,
+    /// When the server was asked to become read-only.
+    pub closing: Option<Moment>,
+    /// The last attempt to disable writes, if it failed.
+    pub failed: Option<FailedClose>,
+}
+
+/// A failed attempt to disable writes for a switchover.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FailedClose {
+    /// The error message.
+    pub why: String,
+    /// The number of attempts that have blocked writes so far.
+    pub tries: u32,
+    /// The earliest time of the next attempt. Writes continue until then.
+    pub again: Moment,
+}
 
 /// Returns the pending switchover request if we are the primary.
 fn pending<'a>(case: &Case<'a>) -> Option<(&'a Seen<SwitchoverRequest>, &'a Seen<Topology>)> {
@@ -52,11 +114,11 @@ fn answer(seen: &Seen<SwitchoverRequest>, progress: Progress, detail: String) ->
 }
 
 /// Ends a request as refused if writes were never blocked, and otherwise as rolled back.
-fn refuse(memory: &mut Memory, seen: &Seen<SwitchoverRequest>, why: String) -> Outcome {
-    let switch = memory.switch.take();
+fn refuse(state: &mut Switchover, seen: &Seen<SwitchoverRequest>, why: String) -> Outcome {
+    let switch = state.switch.take();
     let tries = switch.as_ref().and_then(|switch| switch.failed.as_ref()).map_or(0, |failed| failed.tries);
-    // Keep the count so that a repeated answer is the same. Rule W0 clears it once the answer is visible.
-    memory.switch = switch.filter(|_| tries > 0);
+    // Keep the count so that a repeated answer is the same. `forget` clears it once the answer is visible.
+    state.switch = switch.filter(|_| tries > 0);
     let (progress, reason, word) = match tries {
         0 => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
         _ => (Progress::Undone, Reason::SwitchoverUndone, "rolled back"),
@@ -67,9 +129,9 @@ fn refuse(memory: &mut Memory, seen: &Seen<SwitchoverRequest>, why: String) -> O
 }
 
 /// Waits until the request times out, then refuses it. Writes continue meanwhile.
-fn wait_or_refuse(case: &Case<'_>, memory: &mut Memory, seen: &Seen<SwitchoverRequest>, why: String) -> Outcome {
-    if memory.switch.as_ref().is_none_or(|switch| case.now >= switch.deadline) {
-        return refuse(memory, seen, why);
+fn wait_or_refuse(case: &Case<'_>, state: &mut Switchover, seen: &Seen<SwitchoverRequest>, why: String) -> Outcome {
+    if state.switch.as_ref().is_none_or(|switch| case.now >= switch.deadline) {
+        return refuse(state, seen, why);
     }
     Outcome::wait(Role::Primary, Reason::Switchover, format!("switchover to {} is waiting: {why}", seen.record.to))
         .urgent()
@@ -189,9 +251,9 @@ pub(crate) fn caught_up_within(case: &Case<'_>) -> Duration {
 }
 
 /// Validates a request. Refuses it if it cannot succeed, and waits if the target is not ready yet.
-pub fn consider(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn consider(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
     let (request, topology) = pending(case)?;
-    let outcome = considered(case, memory, request, topology)?;
+    let outcome = considered(case, state, request, topology)?;
     // Send the answer first. Later rules clean up.
     if !outcome.actions.is_empty() {
         return Some(outcome);
@@ -200,34 +262,26 @@ pub fn consider(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     if topology.record.closing {
         return Some(tell_clients(outcome, topology, false));
     }
-    Some(meanwhile(case, memory, outcome))
-}
-
-/// Runs the durability rules while the switchover waits. Otherwise it could wait for an unacknowledged commit that only
-/// those rules can release.
-fn meanwhile(case: &Case<'_>, memory: &mut Memory, outcome: Outcome) -> Outcome {
-    let rows = [durability::count, durability::degrade, durability::mark, durability::keep_waiting];
-    let needed = rows.into_iter().find_map(|row| row(case, memory));
-    needed.into_iter().flat_map(|needed| needed.actions).fold(outcome, Outcome::act)
+    Some(outcome)
 }
 
 fn considered(
     case: &Case<'_>,
-    memory: &mut Memory,
+    state: &mut Switchover,
     request: &Seen<SwitchoverRequest>,
     topology: &Seen<Topology>,
 ) -> Option<Outcome> {
     let wanted = &request.record;
     if wanted.epoch != topology.record.epoch || wanted.from != case.me() {
         return Some(refuse(
-            memory,
+            state,
             request,
             format!("the request is for epoch {}, but the current epoch is {}", wanted.epoch, topology.record.epoch),
         ));
     }
-    let known = memory.switch.as_ref().is_some_and(|switch| switch.operation == wanted.operation);
+    let known = state.switch.as_ref().is_some_and(|switch| switch.operation == wanted.operation);
     if !known {
-        memory.switch = Some(Switch {
+        state.switch = Some(Switch {
             operation: wanted.operation.clone(),
             to: wanted.to.clone(),
             started: case.now,
@@ -238,7 +292,7 @@ fn considered(
             failed: None,
         });
     }
-    let switch = memory.switch.as_ref()?;
+    let switch = state.switch.as_ref()?;
     if switch.closing.is_some() {
         return None;
     }
@@ -246,47 +300,47 @@ fn considered(
     if !case.writable() {
         let failed = switch.failed.as_ref().map(|failed| failed.why.clone());
         let why = failed.unwrap_or_else(|| format!("the primary {} is currently read-only", case.me()));
-        return Some(refuse(memory, request, why));
+        return Some(refuse(state, request, why));
     }
     if let Some(against) = unfit(case, &topology.record, &wanted.to, wanted.allow_newer) {
         return Some(match against.passes {
-            true => wait_or_refuse(case, memory, request, against.why),
-            false => refuse(memory, request, against.why),
+            true => wait_or_refuse(case, state, request, against.why),
+            false => refuse(state, request, against.why),
         });
     }
-    if let Some(outcome) = not_permitted(case, memory, request) {
+    if let Some(outcome) = not_permitted(case, state, request) {
         return Some(outcome);
     }
-    let switch = memory.switch.as_ref()?;
+    let switch = state.switch.as_ref()?;
     if case.now >= switch.deadline
         && let Some(failed) = &switch.failed
     {
         let times = if failed.tries > 1 { format!("tried {} times: ", failed.tries) } else { String::new() };
         let why = format!("{times}{}", failed.why);
-        return Some(refuse(memory, request, why));
+        return Some(refuse(state, request, why));
     }
     // Check this first: if our heartbeat is blocked, the target only appears to lag.
     if let Health::Blocked { by } | Health::Slow { why: by } = &case.view.server.health {
         let why = format!("a write on {} is blocked: {by}", case.me());
-        return Some(wait_or_refuse(case, memory, request, why));
+        return Some(wait_or_refuse(case, state, request, why));
     }
-    behind(case, memory, request)
+    behind(case, state, request)
 }
 
 /// Waits for the target's `pre_promote` hook while writes continue. Returns `None` if it approved or there is no hook.
-fn not_permitted(case: &Case<'_>, memory: &mut Memory, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
+fn not_permitted(case: &Case<'_>, state: &mut Switchover, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
     let (to, said) = (&request.record.to, case.agent(&request.record.to)?.pre_promote.as_ref()?);
     if said.operation != request.record.operation {
         let why = format!("hooks.pre_promote on {to} has not finished");
-        return Some(wait_or_refuse(case, memory, request, why));
+        return Some(wait_or_refuse(case, state, request, why));
     }
     let why = format!("hooks.pre_promote on {to} refused the promotion: {}", said.refused.as_ref()?);
-    Some(refuse(memory, request, why))
+    Some(refuse(state, request, why))
 }
 
 /// Waits for the target to catch up. Returns `None` once it has.
-fn behind(case: &Case<'_>, memory: &mut Memory, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
-    let (to, switch) = (&request.record.to, memory.switch.as_ref()?);
+fn behind(case: &Case<'_>, state: &mut Switchover, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
+    let (to, switch) = (&request.record.to, state.switch.as_ref()?);
     // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
     let fresh = switch.started + case.view.own.heartbeat_interval;
     let late = case.now >= switch.deadline;
@@ -297,7 +351,7 @@ fn behind(case: &Case<'_>, memory: &mut Memory, request: &Seen<SwitchoverRequest
     let lag = case.agent(to)?.server.as_ref()?.lag_ms.map(Duration::from_millis);
     if lag.is_some_and(|lag| lag <= caught_up_within(case)) {
         let why = "the request timed out before the switchover could start".to_owned();
-        return late.then(|| refuse(memory, request, why));
+        return late.then(|| refuse(state, request, why));
     }
     // Lag compares two hosts' clocks, which may disagree.
     let behind = match lag.map(|lag| lag.as_secs_f64()) {
@@ -306,13 +360,13 @@ fn behind(case: &Case<'_>, memory: &mut Memory, request: &Seen<SwitchoverRequest
         }
         None => "its lag is unknown".to_owned(),
     };
-    Some(wait_or_refuse(case, memory, request, format!("{to} has not caught up: {behind}")))
+    Some(wait_or_refuse(case, state, request, format!("{to} has not caught up: {behind}")))
 }
 
 /// Tells clients to drain, after checking that no session would block read-only.
-pub fn lead_away(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn lead_away(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
     let (request, topology) = pending(case)?;
-    let switch = memory.switch.as_mut()?;
+    let switch = state.switch.as_mut()?;
     if switch.closing.is_some() || switch.failed.as_ref().is_some_and(|failed| case.now < failed.again) {
         return None;
     }
@@ -343,10 +397,17 @@ fn tell_clients(outcome: Outcome, topology: &Seen<Topology>, closing: bool) -> O
     outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)])
 }
 
+/// Disables writes and releases the lease. The release is repeated until ZooKeeper shows it.
+pub fn hand_over(case: &Case<'_>, state: &mut Switchover) -> Option<Ruling> {
+    try_rule!(Rule::DisableWrites, close(case, state));
+    try_rule!(Rule::HandOver, release(case, state));
+    None
+}
+
 /// Disables writes, retrying until the timeout. The role is not released before this succeeds.
-pub fn close(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn close(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
     let (request, topology) = pending(case)?;
-    let switch = memory.switch.as_mut()?;
+    let switch = state.switch.as_mut()?;
     match switch.closing {
         Some(closing) => {
             let failure = case.view.server.failure.as_ref();
@@ -391,9 +452,9 @@ fn closed<'a>(case: &Case<'a>, switch: &Switch) -> Option<&'a ServerFacts> {
 }
 
 /// Releases the lease to the target with the final GTID set, in one transaction.
-pub fn release(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn release(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
     let (request, topology) = pending(case)?;
-    let switch = memory.switch.as_mut()?;
+    let switch = state.switch.as_mut()?;
     let facts = closed(case, switch)?;
     switch.deadline = switch.deadline.min(switch.closing? + HAND_OVER_WITHIN);
     if case.now >= switch.deadline {
@@ -429,13 +490,13 @@ pub fn release(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
 }
 
 /// Clears the state of a finished or abandoned switchover.
-pub fn forget(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
-    let switch = memory.switch.as_ref()?;
+pub fn forget(case: &Case<'_>, state: &mut Switchover) {
+    let Some(switch) = &state.switch else { return };
     let named = case.topology().is_some_and(|topology| topology.record.primary.as_deref() == Some(case.me()));
     if !named && switch.closing.is_none() && case.own_master().is_some() {
         // The server became read-only for another reason, which rule P6 handles.
-        memory.switch = None;
-        return None;
+        state.switch = None;
+        return;
     }
     let request = case.view.ensemble.switchover.record();
     let over = request.is_none_or(|request| {
@@ -448,8 +509,7 @@ pub fn forget(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
             .topology()
             .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != case.me()));
         let to_end = another && switch.closing.is_some() && case.view.own.kill_connections;
-        memory.clients_to_end = to_end.then_some(case.now);
-        memory.switch = None;
+        state.clients_to_end = to_end.then_some(case.now);
+        state.switch = None;
     }
-    None
 }

@@ -20,15 +20,17 @@
 
 use std::collections::BTreeMap;
 
-use super::durability::{able, acknowledged_since, certainly_degraded, follower, primary, record, settled, writing};
+use super::durability::{
+    SyncState, able, acknowledged_since, certainly_degraded, follower, primary, record, settled, writing,
+};
 use super::incident;
 use crate::core::case::Case;
 use crate::core::changes;
 use crate::core::degrade::Counters;
-use crate::core::memory::Memory;
 use crate::core::outcome::Outcome;
 use crate::core::reason::Reason;
 use crate::core::records::{Durability, DurabilityMode, Mode, Role, Topology};
+use crate::core::unmanaged::Tracker;
 use crate::core::view::Seen;
 
 /// Returns true if the cluster should leave `lossless`: we are configured for `async` and no running agent disagrees.
@@ -68,16 +70,16 @@ fn not_yet(case: &Case<'_>) -> Option<String> {
 }
 
 /// Switches between `lossless` and `async`.
-pub fn change_mode(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn change_mode(case: &Case<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = writing(case)?;
     let durability = &topology.record.durability;
     match (durability.mode, case.view.own.durability) {
         (DurabilityMode::Lossless, DurabilityMode::Async) if gives_up(case, durability) => {
-            give_up(case, memory, topology)
+            give_up(case, state, unmanaged, topology)
         }
         (DurabilityMode::Async, DurabilityMode::Lossless) if not_yet(case).is_none() => {
-            memory.degrade = Counters::unfailed();
-            memory.setting = None;
+            state.degrade = Counters::unfailed();
+            state.setting = None;
             let mut next = Durability {
                 mode: DurabilityMode::Lossless,
                 degraded: true,
@@ -95,23 +97,23 @@ pub fn change_mode(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
     }
 }
 
-fn give_up(case: &Case<'_>, memory: &mut Memory, topology: &Seen<Topology>) -> Option<Outcome> {
+fn give_up(case: &Case<'_>, state: &mut SyncState, unmanaged: &Tracker, topology: &Seen<Topology>) -> Option<Outcome> {
     let durability = &topology.record.durability;
     if !durability.degraded {
-        memory.setting = None;
-        memory.degraded_over = Some(topology.version);
+        state.setting = None;
+        state.degraded_over = Some(topology.version);
         let next = Durability { degraded: true, ..durability.clone() };
         let text = "failover.durability is changing to async; semi-sync will be disabled";
         return Some(recorded(case, topology, next, text.to_owned()));
     }
-    if let Some(first) = certainly_degraded(memory, topology) {
+    if let Some(first) = certainly_degraded(state, topology) {
         return Some(first);
     }
     let text = "failover.durability is async; disabling semi-sync";
-    match settled(case, memory, 0) {
+    match settled(case, state, unmanaged, 0) {
         Err(action) => action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action)),
         Ok(_) => {
-            memory.setting = None;
+            state.setting = None;
             let next = Durability {
                 mode: DurabilityMode::Async,
                 degraded: false,
@@ -128,7 +130,7 @@ fn give_up(case: &Case<'_>, memory: &mut Memory, topology: &Seen<Topology>) -> O
 }
 
 /// Changes the ack count.
-pub fn change_k(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
+pub fn change_k(case: &Case<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = primary(case)?;
     let durability = &topology.record.durability;
     let next = Durability { sync_replicas: case.view.own.sync_replicas, ..durability.clone() };
@@ -141,10 +143,10 @@ pub fn change_k(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         return None;
     }
     if higher_k(case, durability).is_none() {
-        memory.setting = None;
+        state.setting = None;
         return None;
     }
-    let since = match settled(case, memory, to) {
+    let since = match settled(case, state, unmanaged, to) {
         Ok(since) => since,
         Err(action) => {
             let text = format!("failover.sync_replicas: raising the ack count to {to}");
@@ -152,7 +154,7 @@ pub fn change_k(case: &Case<'_>, memory: &mut Memory) -> Option<Outcome> {
         }
     };
     let floor = acknowledged_since(case, since, to)?.clone();
-    memory.setting = None;
+    state.setting = None;
     Some(recorded(case, topology, Durability { floor, ..next }, text))
 }
 

@@ -76,7 +76,7 @@ fn diverged(world: &mut World) {
 
 /// A switchover has sent its read-only statement, but the latest observation still shows a writable server.
 fn closing() -> World {
-    asked().with(|world| world.memory.switch = Some(switch(Some(NOW - SECOND / 10))))
+    asked().with(|world| world.local().switchover.switch = Some(switch(Some(NOW - SECOND / 10))))
 }
 
 /// The lease has expired, but an acknowledged heartbeat keeps the primary writable.

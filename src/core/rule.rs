@@ -1,0 +1,202 @@
+//! Names the rule behind each decision. The ids appear in logs and in `agents/<name>`, and are never reused.
+//!
+//! They are only labels. Each role's `step` function defines which rules apply, and in what order.
+
+macro_rules! rules {
+    ($($(#[$doc:meta])* $name:ident = $id:literal,)*) => {
+        /// A rule of the controller.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Rule {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Rule {
+            /// All rules.
+            pub const ALL: &[Rule] = &[$(Rule::$name,)*];
+
+            /// Returns the stable id, such as `R7`.
+            #[must_use]
+            pub fn id(self) -> &'static str {
+                match self {
+                    $(Rule::$name => $id,)*
+                }
+            }
+        }
+    };
+}
+
+// W0 and D0 are retired.
+rules! {
+    /// Unsupported server: exit without changes.
+    UnsupportedServer = "S1",
+    /// Duplicate `server_uuid`: exit without changes.
+    DuplicateUuid = "S2",
+    /// Writable non-member in an existing cluster: exit without changes.
+    WritableNonMember = "S3",
+    /// Writable without a valid lease: fence.
+    WritableWithoutLease = "S4",
+    /// Primary with an unmanaged semi-sync replica: raise the ack count.
+    RaiseAckCount = "U1",
+    /// ZooKeeper just lost, and the primary does not answer: stop the IO thread early.
+    ProbePrimaryWithoutSession = "F11",
+    /// ZooKeeper unavailable: wait.
+    AwaitZookeeper = "S5",
+    /// Unreadable topology: keep the current roles.
+    UnreadableTopology = "S6",
+    /// Own master node without a lease: remove it.
+    StrayMaster = "S7",
+    /// Not adopted, no response from MySQL yet: wait.
+    AwaitFirstProbe = "A1",
+    /// Not adopted, two writable servers: refuse.
+    SeveralWritable = "A2",
+    /// Not adopted, writable: adopt, or report what is missing.
+    Adopt = "A3",
+    /// Not adopted, read-only: wait.
+    AwaitAdoption = "A4",
+    /// Primary in failsafe, ZooKeeper is back: recreate master.
+    ResumeAfterFailsafe = "P12",
+    /// Nodes of the previous session: take over the role.
+    ResumeAfterRestart = "P1",
+    /// Paused, master node lost: recreate it.
+    ResumeDuringPause = "O1",
+    /// Primary, mysqld has exited: release.
+    PrimaryExited = "P2",
+    /// Primary, mysqld unresponsive: fence, then release.
+    PrimaryUnresponsive = "P3",
+    /// Primary, manually fenced: fence, then release.
+    PrimaryManuallyFenced = "O3",
+    /// Switchover requested: refuse, wait for the target, or proceed.
+    ValidateSwitchover = "W1",
+    /// Switchover: drain clients unless a session blocks read-only.
+    DrainClients = "W4",
+    /// Switchover: disable writes.
+    DisableWrites = "W2",
+    /// Switchover: release the lease to the target.
+    HandOver = "W3",
+    /// Promoted: wait for the old lease to expire.
+    AwaitOldLease = "P4",
+    /// Manual read-only cleared: publish the primary again.
+    Republish = "P5",
+    /// Primary, read-only: enable writes unless set manually.
+    PrimaryReadOnly = "P6",
+    /// Promoted: enable writes.
+    EnableWrites = "P7",
+    /// Promoted and writable: publish.
+    Publish = "P8",
+    /// Promoted and published: write history.
+    RecordHistory = "P9",
+    /// Primary with a leftover vote: withdraw it.
+    WithdrawWinningVote = "P10",
+    /// Primary: readmit an evicted member.
+    Readmit = "D11",
+    /// Primary: apply a change of `failover.durability`.
+    ChangeDurability = "D7",
+    /// Primary: apply a change of `failover.sync_replicas`.
+    ChangeAckCount = "D8",
+    /// Primary, acknowledgements missing: degrade and disable semi-sync.
+    Degrade = "D5",
+    /// Primary: unmanaged replicas block commits: disconnect them.
+    DisconnectUnmanaged = "U2",
+    /// Primary, commits blocked, a replica resumed semi-sync: write a marker.
+    WriteMarker = "D6",
+    /// Primary: enforce the recorded semi-sync settings.
+    EnforceSemiSync = "D1",
+    /// Primary, degraded, enough replicas acknowledge: restore semi-sync.
+    RestoreSemiSync = "D2",
+    /// Primary: ask a failing member to leave the sync set.
+    RetireMember = "D3",
+    /// Primary: remove a member that disabled semi-sync from the sync set.
+    RemoveRetiredMember = "D4",
+    /// Primary, a restarted member caught up: count its vote again.
+    RecordIncarnation = "D12",
+    /// Primary: record a sync set member's replication accounts.
+    RecordAccounts = "D9",
+    /// Primary: evict a sync set member whose agent is down.
+    Evict = "D10",
+    /// Primary, a replica cannot connect: find and record locked accounts.
+    RecoverEvictions = "D13",
+    /// Primary: remove an expired pause.
+    ExpirePause = "O4",
+    /// Primary: steady.
+    SteadyPrimary = "P11",
+    /// Clone complete, mysqld exited: start its unit, with backoff.
+    StartAfterClone = "C5",
+    /// Clone running or failed: monitor or retry it, and do not vote.
+    MonitorClone = "C1",
+    /// No primary, lease paused: keep the current roles.
+    Paused = "O2",
+    /// No primary, just reconnected: wait for a renewal.
+    AwaitRenewal = "R1",
+    /// No primary: clear `topology.primary`.
+    ClearPrimary = "R2",
+    /// Switchover to another server: wait.
+    AwaitHandover = "R3",
+    /// Switchover to this server: catch up, claim.
+    AcceptHandover = "R4",
+    /// Switchover timed out: reclaim the role.
+    ReclaimHandover = "R5",
+    /// No primary, mysqld stopped by a fence: start its unit, with backoff.
+    StartWithoutPrimary = "R16",
+    /// No primary, ineligible: do not vote.
+    Abstain = "R6",
+    /// No primary or leader, promotion not allowed: wait without voting.
+    AwaitPermission = "O6",
+    /// Manual promotion under a paused lease: fence the old primary.
+    FencePausedPrimary = "O8",
+    /// No primary, the old one may be writable: fence it remotely.
+    FenceBeforeVoting = "R15",
+    /// No primary: stop the IO thread.
+    StopIoThread = "R7",
+    /// No primary: vote.
+    Vote = "R8",
+    /// Another candidate leads: wait and apply the relay log.
+    AwaitLeader = "R9",
+    /// Leader: wait for a quorum.
+    AwaitQuorum = "R10",
+    /// Leader, behind another voter or unable to apply or fetch: yield.
+    Yield = "R11",
+    /// Leader: apply the relay log.
+    ApplyRelayLog = "R12",
+    /// Leader: fetch missing transactions.
+    Fetch = "R13",
+    /// Leader, `pre_promote` has not succeeded: wait or yield.
+    AwaitHook = "R17",
+    /// Leader, caught up: claim the role.
+    Claim = "R14",
+    /// Another server is primary: withdraw the vote.
+    LeaveElection = "F1",
+    /// Mysqld stopped by a fence: start its unit, with backoff.
+    StartAsReplica = "F13",
+    /// Replica, MySQL unavailable: wait.
+    ReplicaUnavailable = "F2",
+    /// Ageing lease: probe the primary, and stop the IO thread if unreachable.
+    ProbePrimary = "F10",
+    /// Rebuild requested: leave the sync set, then clone.
+    StartClone = "C2",
+    /// Replica outside the sync set: disable semi-sync.
+    DisableAcks = "F14",
+    /// Replica with only errant heartbeats: copy them to the primary.
+    CopyHeartbeats = "F16",
+    /// Rejoin requested: replicate from the primary, or report why not.
+    Rejoin = "C3",
+    /// Not a member: report how to join.
+    NonMember = "F3",
+    /// Replica with errant transactions: stay read-only.
+    Diverged = "F4",
+    /// Replica with possibly errant transactions: compare with the primary.
+    CompareGtids = "F15",
+    /// Returning server, `rejoin.policy` is manual: wait.
+    AwaitRejoin = "C4",
+    /// Replication stopped or was changed: repair it, with backoff.
+    RepairReplication = "F12",
+    /// Replica not replicating from the primary: change the source.
+    ChangeSource = "F5",
+    /// Replica: enable semi-sync only while in the sync set.
+    ReconcileAcks = "F9",
+    /// Replication is broken: report the error.
+    ReplicationBroken = "F6",
+    /// Replica: steady.
+    SteadyReplica = "F7",
+    /// Roles are changing: wait.
+    AwaitRoles = "F8",
+}
