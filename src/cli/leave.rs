@@ -21,6 +21,7 @@ use tokio::time::timeout;
 use super::session::{self, Tree};
 use crate::config::Config;
 use crate::core::action::{Op, Path, Purpose, Write};
+use crate::core::changes;
 use crate::core::gtid::GtidSet;
 use crate::core::records::{DurabilityMode, Member, Topology};
 use crate::core::rejoin::others_acknowledge;
@@ -244,15 +245,7 @@ fn is_gone(ensemble: &Ensemble, name: &str) -> bool {
 }
 
 fn removal(config: &Config, topology: &Seen<Topology>, ensemble: &Ensemble, floor: &GtidSet) -> Vec<Op> {
-    let mut next = topology.record.clone();
-    next.members.remove(&config.name);
-    next.durability.forget(&config.name);
-    // Account locks on this server no longer concern the cluster.
-    next.durability.shut_out.retain(|_, by| {
-        by.remove(&config.name);
-        !by.is_empty()
-    });
-    next.durability.floor = next.durability.floor.union(floor);
+    let next = changes::left(topology.record.clone(), &config.name, floor);
     let mut ops = vec![Op::set_topology(next, topology.version)];
     // Delete the stopped agent's node, or the primary would add this host again.
     ops.extend(

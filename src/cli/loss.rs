@@ -8,15 +8,13 @@ use super::side_effects::Warning;
 use crate::core::case::Case;
 use crate::core::changes;
 use crate::core::consent;
-use crate::core::election;
-use crate::core::fitness;
-use crate::core::gtid::GtidSet;
-use crate::core::records::{AgentRecord, DurabilityMode, Mode, Topology, Vote};
-use crate::core::rows::race::votes_missing;
+use crate::core::election::Lock;
+use crate::core::prospects::{ExpectedVotes, best_candidate};
+use crate::core::records::{DurabilityMode, Topology};
 use crate::core::rows::switchover::unfit_to_lead;
 use crate::core::status::Ages;
-use crate::core::time::{Moment, Wall};
-use crate::core::view::{Ensemble, Seen};
+use crate::core::time::Wall;
+use crate::core::view::Ensemble;
 
 /// Returns whether there is a primary whose agent can perform a switchover.
 pub(super) fn hands_over(case: &Case<'_>, topology: &Topology) -> bool {
@@ -49,15 +47,8 @@ pub(super) fn plan(mut plan: Plan, case: &Case<'_>, topology: &Topology, wanted:
     plan.after_loss = true;
     plan.from = Some(old.clone().unwrap_or_else(|| "nobody".to_owned()));
     plan.candidates = topology.members.keys().map(|name| candidate(case, name, unfit(name))).collect();
-    let fit: Vec<&AgentRecord> = case
-        .view
-        .ensemble
-        .agents
-        .values()
-        .map(|seen| &seen.record)
-        .filter(|agent| unfit(&agent.name).is_none())
-        .collect();
-    let missing = missing(case, topology, &voters(case, topology));
+    let votes = ExpectedVotes::without(case, None);
+    let missing = votes.obstacle(case, topology);
     plan.refused = match (wanted.and_then(unfit), &missing, plan.forced) {
         (Some(why), ..) => Some(why),
         (None, Some(why), false) => Some(format!(
@@ -70,41 +61,29 @@ pub(super) fn plan(mut plan: Plan, case: &Case<'_>, topology: &Topology, wanted:
         (None, ..) => None,
     };
     if plan.refused.is_none() {
-        plan.to = wanted.map(str::to_owned).or_else(|| best(&fit));
+        plan.to = wanted.or_else(|| best_candidate(case, topology, plan.allow_newer)).map(str::to_owned);
         if plan.to.is_none() {
             plan.refused = Some("no available server can be promoted".to_owned());
         }
     }
     if plan.forced || topology.durability.mode == DurabilityMode::Async {
-        plan.would_be_lost = would_be_lost(case, topology, &voters(case, topology));
+        plan.would_be_lost = would_be_lost(case, topology, &votes.locks());
     }
     if plan.forced {
         plan.second_writer = second_writer(case, old.as_deref());
-        plan.warnings.extend(no_replica_left(topology.durability.mode, &voters(case, topology), plan.to.as_deref()));
+        let voters: Vec<&str> = votes.locks().into_iter().map(|(_, lock)| lock.record.name.as_str()).collect();
+        plan.warnings.extend(no_replica_left(topology.durability.mode, &voters, plan.to.as_deref()));
     }
     plan
 }
 
 /// Warns if no other server is available to acknowledge the commits of `target`.
-fn no_replica_left(mode: DurabilityMode, voters: &[&AgentRecord], target: Option<&str>) -> Option<Warning> {
+fn no_replica_left(mode: DurabilityMode, voters: &[&str], target: Option<&str>) -> Option<Warning> {
     let target = target.filter(|_| mode == DurabilityMode::Lossless)?;
-    voters.iter().all(|agent| agent.name == target).then(|| Warning {
+    voters.iter().all(|voter| *voter == target).then(|| Warning {
         problem: format!("no replica is left: writes on {target} hang until one connects or durability degrades"),
         hint: "restore a replica; degrading takes degrade.check_period × degrade.allow_times, if enabled",
     })
-}
-
-/// Returns the agents that can vote. Ineligible members count, because they may have acknowledged writes.
-fn voters<'a>(case: &Case<'a>, topology: &Topology) -> Vec<&'a AgentRecord> {
-    let agents = case.view.ensemble.agents.values().map(|seen| &seen.record);
-    let votes = |agent: &&AgentRecord| {
-        let recorded = topology.members.get(&agent.name);
-        let server = agent.server.as_ref().filter(|server| server.healthy && server.errant.is_empty());
-        let ours = server.zip(recorded).is_some_and(|(server, member)| server.server_uuid == member.server_uuid);
-        let whole = !fitness::lacks_data(agent) || topology.last_writer.as_ref() == Some(&agent.name);
-        ours && whole && agent.mode != Mode::Observe
-    };
-    agents.filter(votes).collect()
 }
 
 fn candidate(case: &Case<'_>, name: &str, against: Option<String>) -> Candidate {
@@ -120,48 +99,10 @@ fn candidate(case: &Case<'_>, name: &str, against: Option<String>) -> Candidate 
     Candidate { name: name.to_owned(), fit: against.is_none(), soon: false, why }
 }
 
-/// Returns what would prevent a lossless election if `voters` voted now.
-fn missing(case: &Case<'_>, topology: &Topology, voters: &[&AgentRecord]) -> Option<String> {
-    let votes: Vec<Seen<Vote>> = voters.iter().filter_map(|agent| vote(agent)).collect();
-    let counted: Vec<election::Lock<'_>> = (0..).zip(&votes).collect();
-    if let Some(missing) = votes_missing(case, &counted) {
-        return Some(missing);
-    }
-    if topology.durability.mode == DurabilityMode::Async {
-        return None;
-    }
-    let lacking = changes::acknowledged(topology, case).subtract(&election::received(&counted));
-    (!lacking.is_empty()).then(|| format!("no available server has the acknowledged transactions {lacking}"))
-}
-
-/// Returns the vote that `agent` would cast now.
-fn vote(agent: &AgentRecord) -> Option<Seen<Vote>> {
-    let server = agent.server.as_ref()?;
-    let record = Vote {
-        name: agent.name.clone(),
-        received: server.received(),
-        priority: agent.priority,
-        topology_version: 0,
-        incarnation: server.incarnation.clone().unwrap_or_default(),
-        frozen: true,
-        frozen_ms: 0,
-    };
-    Some(Seen { record, version: 0, owner: 0, created: 0, first_seen: Moment(0) })
-}
-
-fn would_be_lost(case: &Case<'_>, topology: &Topology, voters: &[&AgentRecord]) -> String {
-    let here = voters
-        .iter()
-        .filter_map(|agent| agent.server.as_ref())
-        .fold(GtidSet::new(), |all, server| all.union(&server.received()));
-    let lost = changes::acknowledged(topology, case).subtract(&here);
+fn would_be_lost(case: &Case<'_>, topology: &Topology, votes: &[Lock<'_>]) -> String {
+    let lost = changes::not_received(topology, case, votes);
     let known = if lost.is_empty() { String::new() } else { format!("{lost} and ") };
     format!("{known}any commits since the last lease renewal that only unavailable servers have")
-}
-
-fn best(fit: &[&AgentRecord]) -> Option<String> {
-    let received = |agent: &AgentRecord| agent.server.as_ref().map_or(0, |server| server.received().count());
-    fit.iter().max_by_key(|agent| (received(agent), agent.priority)).map(|agent| agent.name.clone())
 }
 
 /// Returns a split-brain warning unless the lease was released or the old primary is reported read-only.
@@ -213,8 +154,7 @@ mod tests {
 
     #[test]
     fn warns_when_no_replica_is_left_in_lossless_mode() {
-        let ensemble = silent_since_10();
-        let warns = |mode, target| no_replica_left(mode, &[&ensemble.agents["db1"].record], target).is_some();
+        let warns = |mode, target| no_replica_left(mode, &["db1"], target).is_some();
         assert!(warns(DurabilityMode::Lossless, Some("db1")));
         assert!(!warns(DurabilityMode::Lossless, Some("db2")));
         assert!(!warns(DurabilityMode::Lossless, None));

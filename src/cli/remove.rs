@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::session;
 use crate::config::Config;
 use crate::core::action::{Op, Path, Purpose, Write};
+use crate::core::changes;
 use crate::core::records::{DurabilityMode, Topology};
 use crate::core::rows::shut_out::own_accounts;
 use crate::core::view::{Ensemble, Seen};
@@ -150,13 +151,7 @@ async fn nobody_lets_it_in(
 }
 
 fn removal(topology: &Seen<Topology>, ensemble: &Ensemble, names: &[String]) -> Vec<Op> {
-    let mut next = topology.record.clone();
-    for name in names {
-        next.members.remove(name);
-        // Its account must never be unlocked, even if the cluster returns to `lossless`.
-        next.durability.shut_out.remove(name);
-        next.durability.forget(name);
-    }
+    let next = names.iter().fold(topology.record.clone(), |next, name| changes::removed(next, name));
     let mut ops = vec![Op::set_topology(next, topology.version)];
     ops.extend(ensemble.master.here().map(|master| Op::Check(Path::Master, master.version)));
     ops

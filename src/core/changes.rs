@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::action::{Op, Path, Record};
 use super::case::Case;
+use super::election::{self, Lock};
 use super::gtid::GtidSet;
 use super::reason::Reason;
 use super::records::{AgentRecord, Durability, DurabilityMode, Handover, Member, MemberState, Mode, Topology};
@@ -69,6 +70,31 @@ pub fn without_primary(topology: &Topology, case: &Case<'_>, reason: Reason) -> 
     next.handover = None;
     next.closing = false;
     next
+}
+
+/// Returns the topology after `remove` has dropped a member that is permanently down.
+#[must_use]
+pub fn removed(mut topology: Topology, name: &str) -> Topology {
+    topology.members.remove(name);
+    // Its account must never be unlocked, even if the cluster returns to `lossless`.
+    topology.durability.shut_out.remove(name);
+    topology.durability.forget(name);
+    topology
+}
+
+/// Returns the topology after a member has left. The others must have acknowledged everything in `floor`.
+#[must_use]
+pub fn left(mut topology: Topology, name: &str, floor: &GtidSet) -> Topology {
+    topology.members.remove(name);
+    let durability = &mut topology.durability;
+    durability.forget(name);
+    // Account locks on that server no longer concern the cluster.
+    durability.shut_out.retain(|_, by| {
+        by.remove(name);
+        !by.is_empty()
+    });
+    durability.floor = durability.floor.union(floor);
+    topology
 }
 
 /// Returns the topology after the primary has disabled writes for a switchover.
@@ -159,6 +185,12 @@ fn shut_out_by_others(topology: &Topology, case: &Case<'_>) -> Vec<String> {
 pub fn acknowledged(topology: &Topology, case: &Case<'_>) -> GtidSet {
     let watermark = case.lease_node().map(|lease| lease.record.watermark.clone()).unwrap_or_default();
     watermark.union(&topology.durability.floor)
+}
+
+/// Returns the GTIDs known to be acknowledged that no voter has received.
+#[must_use]
+pub fn not_received(topology: &Topology, case: &Case<'_>, counted: &[Lock<'_>]) -> GtidSet {
+    acknowledged(topology, case).subtract(&election::received(counted))
 }
 
 /// Returns the acknowledged GTIDs, plus those that `topology` records as lost.

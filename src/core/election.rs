@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 
 use super::gtid::GtidSet;
-use super::records::{Durability, DurabilityMode, Vote};
+use super::records::{AgentRecord, Durability, DurabilityMode, Vote};
 use super::view::Seen;
 
 /// A vote and the sequence number of its lock.
@@ -85,7 +85,7 @@ pub fn quorum_missing(counted: &[Lock<'_>], durability: &Durability, last_writer
         ));
     }
     let needed = durability.votes_needed();
-    let have = durability.sync.iter().filter(|name| counts(name)).count();
+    let have = sync_set_votes(counted, durability);
     if have >= needed {
         return None;
     }
@@ -96,6 +96,14 @@ pub fn quorum_missing(counted: &[Lock<'_>], durability: &Durability, last_writer
     }
     text.push_str(&not_counted(counted, durability, last_writer).unwrap_or_default());
     Some(text)
+}
+
+/// Returns how many votes count towards the quorum.
+#[must_use]
+pub fn sync_set_votes(counted: &[Lock<'_>], durability: &Durability) -> usize {
+    let counts =
+        |vote: &&Vote| durability.sync.contains(&vote.name) && durability.kept_all(&vote.name, &vote.incarnation);
+    counted.iter().map(|(_, lock)| &lock.record).filter(counts).count()
 }
 
 /// Describes the votes that were rejected because of their incarnation, with a hint.
@@ -142,7 +150,14 @@ pub struct Standing<'a> {
     pub received: GtidSet,
 }
 
-impl Standing<'_> {
+impl<'a> Standing<'a> {
+    /// Returns an agent's standing. `no_ops` are ignored, because they say nothing about who is ahead.
+    #[must_use]
+    pub fn of(agent: &'a AgentRecord, no_ops: &GtidSet) -> Option<Self> {
+        let received = agent.server.as_ref()?.received().subtract(no_ops);
+        Some(Self { name: &agent.name, priority: agent.priority, received })
+    }
+
     fn is_ahead_of(&self, other: &Standing<'_>) -> bool {
         let key = |s: &Standing<'_>| (s.priority > 0, s.received.count(), s.priority);
         key(self).cmp(&key(other)).then_with(|| other.name.cmp(self.name)).is_gt()

@@ -352,6 +352,19 @@ pub(super) fn has(agent: &AgentRecord, fault: Fault) -> bool {
     agent.server.as_ref().is_some_and(|server| server.unfit.iter().any(|unfit| unfit.fault == fault))
 }
 
+/// Returns whether an agent's record shows that it can vote. That does not make it promotable, and its vote may not count
+/// towards the quorum ([`super::election::quorum_missing`]).
+#[must_use]
+pub fn can_vote(case: &Case<'_>, agent: &AgentRecord) -> bool {
+    let member = case.topology().and_then(|topology| topology.record.members.get(&agent.name));
+    let usable = agent.server.as_ref().zip(member).is_some_and(|(server, member)| {
+        server.healthy && server.errant.is_empty() && server.server_uuid == member.server_uuid
+    });
+    // The last writer's data is authoritative, whatever its filters are.
+    let complete = !lacks_data(agent) || case.last_writer() == Some(&agent.name);
+    usable && complete && agent.mode != Mode::Observe
+}
+
 /// Returns why this server votes with priority 0, or `None` if it may lead.
 #[must_use]
 pub fn steps_back(case: &Case<'_>, state: &Eligibility) -> Option<String> {
@@ -380,16 +393,10 @@ pub fn another_could_lead<'a>(case: &Case<'a>, topology: &Topology) -> Option<&'
 
 /// Returns whether an agent has no eligibility problems and could be promoted automatically.
 fn could_lead(case: &Case<'_>, topology: &Topology, agent: &AgentRecord) -> bool {
-    let recorded = topology.members.get(&agent.name);
     consent::is_candidate(agent)
         && agent.mode == Mode::Automatic
-        && agent.server.as_ref().is_some_and(|server| {
-            server.healthy
-                && server.errant.is_empty()
-                && server.unfit.is_empty()
-                && catches_up(server)
-                && recorded.is_some_and(|member| member.server_uuid == server.server_uuid)
-        })
+        && can_vote(case, agent)
+        && agent.server.as_ref().is_some_and(|server| server.unfit.is_empty() && catches_up(server))
         && too_new(&case.view.ensemble, topology, &agent.name, case.last_writer()).is_none()
 }
 

@@ -8,14 +8,17 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::case::Case;
-use super::consent;
+use super::election::{self, Lock, Standing};
 use super::fitness;
 use super::gtid::GtidSet;
-use super::records::{AgentRecord, DurabilityMode, HistoryRecord, Limits, Mode, Topology};
+use super::records::{AgentRecord, DurabilityMode, HistoryRecord, Limits, Mode, Topology, Vote};
+use super::rows::race::votes_missing;
 use super::rows::switchover::unfit_to_lead;
 use super::status::Ages;
 use super::time::Moment;
 use super::unmanaged;
+use super::view::Seen;
+use super::{changes, consent, no_ops};
 
 /// The expected result of a failover. The codes are metric labels and must stay stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -141,7 +144,7 @@ fn failover_from(case: &Case<'_>, topology: &Topology, primary: &str, cooling: b
         return Prospect::NoCandidate;
     }
     // Check this before the mode. `promote` needs a quorum too, and manual mode would otherwise hide the problem.
-    if lossless && voters(case, topology).count() < topology.durability.votes_needed() {
+    if votes_missing(case, &ExpectedVotes::without(case, Some(primary)).locks()).is_some() {
         return Prospect::NoQuorum;
     }
     if !candidates.iter().any(|agent| agent.mode == Mode::Automatic) {
@@ -262,9 +265,10 @@ fn in_words(case: &Case<'_>, prospect: Prospect, lost: Option<u64>) -> String {
         Prospect::NoQuorum => {
             let Some(topology) = topology else { return String::new() };
             let durability = &topology.durability;
+            let votes = ExpectedVotes::without(case, case.last_writer());
             return format!(
                 "too few voters: {} available in the sync set ({}), {} required",
-                voters(case, topology).count(),
+                election::sync_set_votes(&votes.locks(), durability),
                 durability.sync.join(", "),
                 durability.votes_needed()
             );
@@ -315,15 +319,59 @@ fn would_be_lost(case: &Case<'_>, topology: &Topology) -> Option<u64> {
     Some(executed.subtract(&received).count())
 }
 
-/// Returns the sync set members whose votes would count: healthy, not diverged and in their recorded incarnation.
-fn voters<'a>(case: &'a Case<'_>, topology: &'a Topology) -> impl Iterator<Item = &'a String> {
-    let durability = &topology.durability;
-    durability.sync.iter().filter(move |name| {
-        let agent = case.agent(name).filter(|agent| agent.mode != Mode::Observe && !fitness::lacks_data(agent));
-        let server = agent.and_then(|agent| agent.server.as_ref());
-        let server = server.filter(|server| server.healthy && server.errant.is_empty());
-        server.is_some_and(|server| durability.kept_all(name, server.incarnation.as_deref().unwrap_or_default()))
-    })
+/// The votes that the members would cast now, according to their published records.
+#[derive(Debug)]
+pub struct ExpectedVotes(Vec<Seen<Vote>>);
+
+impl ExpectedVotes {
+    /// Returns the votes of all members that can vote, except `lost`.
+    #[must_use]
+    pub fn without(case: &Case<'_>, lost: Option<&str>) -> Self {
+        let agents = case.view.ensemble.agents.values().map(|seen| &seen.record);
+        let voters = agents.filter(|agent| Some(agent.name.as_str()) != lost && fitness::can_vote(case, agent));
+        let vote = |agent: &AgentRecord| {
+            let server = agent.server.as_ref()?;
+            let record = Vote {
+                name: agent.name.clone(),
+                received: server.received(),
+                priority: agent.priority,
+                topology_version: 0,
+                incarnation: server.incarnation.clone().unwrap_or_default(),
+                frozen: true,
+                frozen_ms: 0,
+            };
+            Some(Seen { record, version: 0, owner: 0, created: 0, first_seen: Moment(0) })
+        };
+        Self(voters.filter_map(vote).collect())
+    }
+
+    /// Returns the votes in the form in which an election counts them.
+    #[must_use]
+    pub fn locks(&self) -> Vec<Lock<'_>> {
+        (0..).zip(&self.0).collect()
+    }
+
+    /// Returns why an election with these votes would refuse to promote any server, if it would.
+    #[must_use]
+    pub fn obstacle(&self, case: &Case<'_>, topology: &Topology) -> Option<String> {
+        let locks = self.locks();
+        votes_missing(case, &locks).or_else(|| {
+            let lacking = changes::not_received(topology, case, &locks);
+            (topology.durability.mode == DurabilityMode::Lossless && !lacking.is_empty())
+                .then(|| format!("no available server has the acknowledged transactions {lacking}"))
+        })
+    }
+}
+
+/// Returns the promotable member that an election would rank first.
+#[must_use]
+pub fn best_candidate<'a>(case: &Case<'a>, topology: &Topology, allow_newer: bool) -> Option<&'a str> {
+    let ensemble = &case.view.ensemble;
+    let no_ops = no_ops::proven_by_peers(ensemble, "");
+    let agents = ensemble.agents.values().map(|seen| &seen.record);
+    let promotable = agents.filter(|agent| unfit_to_lead(ensemble, topology, &agent.name, allow_newer).is_none());
+    let all: Vec<Standing<'a>> = promotable.filter_map(|agent| Standing::of(agent, &no_ops)).collect();
+    all.iter().find(|standing| election::rank(standing, &all) == 0).map(|standing| standing.name)
 }
 
 /// Returns how many sync set members report that they acknowledge and are connected to this server. `None` unless this

@@ -9,9 +9,11 @@ use mysql_ha_agent::core::fitness::{Fault, Unfit};
 use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::left_out::LeftOut;
 use mysql_ha_agent::core::no_ops::Scan;
-use mysql_ha_agent::core::prospects::forecast;
+use mysql_ha_agent::core::prospects::{ExpectedVotes, best_candidate, forecast};
+use mysql_ha_agent::core::published::agent_record;
 use mysql_ha_agent::core::reason::Reason;
-use support::world::{NOW, T, World, beat_at, gtids, handed_over, names, primary, replica, uuid, voted, write};
+use mysql_ha_agent::core::view::Health;
+use support::world::{NOW, T, World, beat_at, gtids, handed_over, names, primary, replica, uuid, vacant, voted, write};
 
 const SHARED: &str = "Replicate_Ignore_DB: scratch";
 
@@ -131,4 +133,39 @@ fn leader_does_not_yield_for_a_no_op() {
     assert_eq!(names(&world.clone().step()), ["Withdraw"]);
     world.agent("db3").no_ops = gtid("db3");
     assert_eq!(names(&world.step()), ["Fetch"]);
+}
+
+#[test]
+fn a_member_is_expected_to_vote_exactly_if_it_votes() {
+    type Change = fn(&mut World);
+    let changes: [(&str, Change, bool); 6] = [
+        ("healthy", |_| {}, true),
+        ("delayed", |w| w.channel().delay = T, true),
+        ("unreachable", |w| w.view.server.health = Health::Unreachable { why: "access denied".into() }, false),
+        ("errant", |w| w.view.server.errant = gtid("db2"), false),
+        ("filtered", |w| w.channel().filters = vec![SHARED.into()], false),
+        ("new server_uuid", |w| w.facts().server_uuid = uuid("db9"), false),
+    ];
+    for (name, change, votes) in changes {
+        let mut world = vacant().with(change);
+        let decision = world.step();
+        assert_eq!(names(&decision) == ["Vote"], votes, "{name}: {}", decision.outcome.detail);
+
+        let record = agent_record(&world.view.own, &world.view.server, Some(&decision), world.view.wall.clone(), NOW);
+        world.view.ensemble.agents.get_mut("db2").unwrap().record = record;
+        let expected = ExpectedVotes::without(&Case { view: &world.view, now: NOW }, None);
+        assert_eq!(expected.locks().iter().any(|(_, lock)| lock.record.name == "db2"), votes, "{name}");
+    }
+}
+
+#[test]
+fn promote_picks_the_member_that_would_vote_first() {
+    let mut world = vacant();
+    let topology = world.topology().clone();
+    assert_eq!(best_candidate(&Case { view: &world.view, now: NOW }, &topology, false), Some("db2"));
+    assert_eq!(names(&world.clone().step()), ["Vote"]);
+
+    world.agent("db3").retrieved = gtids(10);
+    assert_eq!(best_candidate(&Case { view: &world.view, now: NOW }, &topology, false), Some("db3"));
+    assert!(names(&world.step()).is_empty());
 }

@@ -42,7 +42,7 @@ pub fn quorum(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
         return Some(Outcome::wait(Role::Replica, Reason::NoQuorum, text).urgent());
     }
     let voted = |name: &str| counted.iter().any(|(_, lock)| lock.record.name == name);
-    let silent = case.others().find(|agent| !voted(&agent.name) && is_candidate(&topology.record, agent));
+    let silent = case.others().find(|agent| !voted(&agent.name) && is_candidate(case, agent));
     if let Some(agent) = silent
         && case.now < race.noticed + VOTE_PATIENCE
     {
@@ -50,9 +50,7 @@ pub fn quorum(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
         return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
     }
     if mode == DurabilityMode::Lossless && !forced {
-        let lacking = changes::acknowledged(&topology.record, case)
-            .subtract(&election::received(&counted))
-            .subtract(&case.facts()?.received());
+        let lacking = changes::not_received(&topology.record, case, &counted).subtract(&case.facts()?.received());
         if !lacking.is_empty() {
             let text =
                 format!("failover is blocked: no candidate has received the acknowledged transactions {lacking}");

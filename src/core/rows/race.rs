@@ -16,7 +16,7 @@ use crate::core::memory::LocalState;
 use crate::core::outcome::{Outcome, Ruling, try_rule};
 use crate::core::permission::{self, Permission};
 use crate::core::reason::Reason;
-use crate::core::records::{AgentRecord, MemberState, Mode, Progress, Role, ServerRecord, Topology, Vote};
+use crate::core::records::{AgentRecord, MemberState, Progress, Role, ServerRecord, Topology, Vote};
 use crate::core::rule::Rule;
 use crate::core::time::Moment;
 use crate::core::view::{Enabling, Health, IoThread, Seen, ServerFacts};
@@ -478,15 +478,8 @@ fn rank(case: &Case<'_>, facts: &ServerFacts) -> u32 {
     let no_ops = no_ops::known(case);
     let others: Vec<Standing<'_>> = case
         .others()
-        .filter(|agent| case.topology().is_some_and(|topology| is_candidate(&topology.record, agent)))
-        .filter_map(|agent| {
-            let server = agent.server.as_ref()?;
-            Some(Standing {
-                name: &agent.name,
-                priority: agent.priority,
-                received: server.received().subtract(&no_ops),
-            })
-        })
+        .filter(|agent| is_candidate(case, agent))
+        .filter_map(|agent| Standing::of(agent, &no_ops))
         .collect();
     let published = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
     // Compare published sets. Using a fresher local one would make every agent rank itself first.
@@ -495,11 +488,9 @@ fn rank(case: &Case<'_>, facts: &ServerFacts) -> u32 {
 }
 
 /// Returns true if this agent is likely to vote. `topology` marks a lost primary `NA` before its own record changes.
-pub(super) fn is_candidate(topology: &Topology, agent: &AgentRecord) -> bool {
-    topology.members.get(&agent.name).is_some_and(|member| member.state != MemberState::Na)
-        && agent.mode != Mode::Observe
-        && !fitness::lacks_data(agent)
-        && agent.server.as_ref().is_some_and(|server| server.healthy && server.errant.is_empty())
+pub(super) fn is_candidate(case: &Case<'_>, agent: &AgentRecord) -> bool {
+    let member = case.topology().and_then(|topology| topology.record.members.get(&agent.name));
+    member.is_some_and(|member| member.state != MemberState::Na) && fitness::can_vote(case, agent)
 }
 
 /// Returns the currently valid votes, and `topology`.
