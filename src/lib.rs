@@ -40,6 +40,7 @@ pub mod host;
 pub mod http;
 #[cfg(feature = "agent")]
 pub mod local;
+pub mod model;
 #[cfg(feature = "agent")]
 pub mod mysql;
 #[cfg(feature = "agent")]

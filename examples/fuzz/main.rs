@@ -9,8 +9,8 @@ mod records;
 use std::io::Cursor;
 use std::sync::LazyLock;
 
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::serving::Sight;
+use mysql_ha_agent::core::report::health_checks::Sight;
+use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::{binlog, config};
 use support::world;
 

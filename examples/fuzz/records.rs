@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use hyper::{Method, StatusCode, Uri};
-use mysql_ha_agent::core::records::{HistoryRecord, Incident};
-use mysql_ha_agent::core::serving::Sight;
-use mysql_ha_agent::core::status::Ages;
-use mysql_ha_agent::core::time::Wall;
-use mysql_ha_agent::core::view::{Node, Seen};
+use mysql_ha_agent::core::readiness::Ages;
+use mysql_ha_agent::core::report::health_checks::Sight;
 use mysql_ha_agent::http::metrics::Metrics;
 use mysql_ha_agent::http::routes::{AgentState, route};
+use mysql_ha_agent::model::records::{HistoryRecord, Incident};
+use mysql_ha_agent::model::snapshot::{Node, Seen};
+use mysql_ha_agent::model::time::Wall;
 use mysql_ha_agent::zookeeper::tree::{Tree, decode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::core::view::Ensemble;
+use crate::model::snapshot::Ensemble;
 use crate::zookeeper::writer::Writer;
 
 /// Interval between audits while the ACLs are correct.

@@ -14,8 +14,8 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::config::Config;
-use crate::core::view::Ensemble;
 use crate::local::target::account;
+use crate::model::snapshot::Ensemble;
 use crate::mysql::connect::Place;
 use crate::mysql::fault::Fault;
 

@@ -1,5 +1,5 @@
 //! Finds errant transactions in the binlog, determines whether they may have been acknowledged
-//! ([`crate::core::divergence`]), and saves a copy ([`crate::host::diverged`]).
+//! ([`crate::core::recovery::divergence`]), and saves a copy ([`crate::host::diverged`]).
 //!
 //! File I/O runs on a blocking thread, so a full or stalled disk delays neither decisions nor lease renewals. The
 //! result goes to [`Server::examined`], and the rule for diverged servers reports it.
@@ -17,14 +17,16 @@ use tracing::{info, warn};
 use super::shared::{ServerCell, Shared};
 use crate::binlog::event::Fault;
 use crate::binlog::extract::{self, Beginning, Found};
-use crate::core::divergence::{Examined, Trace, Verdict, judge};
-use crate::core::gtid::GtidSet;
-use crate::core::records::Topology;
-use crate::core::rewind::{Former, ServerFiles};
-use crate::core::view::{Ensemble, Server};
+use crate::core::recovery::divergence::{Trace, judge};
+use crate::core::recovery::rewind::Former;
 use crate::host::decrypted::{self, Client, Decrypted};
 use crate::host::diverged::{self, About, MOST_BYTES, Part, TOOL};
 use crate::host::{clock, datadir};
+use crate::model::facts::ServerFiles;
+use crate::model::gtid::GtidSet;
+use crate::model::records::Topology;
+use crate::model::server::{Examined, Server, Verdict};
+use crate::model::snapshot::Ensemble;
 use crate::store;
 
 /// Maximum number of transactions in one copy.
@@ -408,7 +410,7 @@ mod tests {
     use super::*;
     use crate::agent::run;
     use crate::agent::shared::GuardsFile;
-    use crate::core::holdings::Holdings;
+    use crate::model::high_water_mark::Holdings;
 
     /// Covers a host without `mysqlbinlog`.
     #[test]

@@ -14,17 +14,17 @@ use tracing::{debug, error, info, warn};
 use super::hooks::Order;
 use super::http::HTTP_THREAD;
 use super::shared::{Deadline, Shared, now};
-use crate::core::fencing::{Rung, time_for};
-use crate::core::reason::Reason;
-use crate::core::records::Mode;
-use crate::core::time::{Moment, in_ms};
-use crate::core::unit::{Hand, OwnEnd};
+use crate::core::fencing::escalation::{Rung, time_for};
 use crate::http::metrics::NO_RUNG;
+use crate::model::reason::Reason;
+use crate::model::records::Mode;
+use crate::model::time::{Moment, in_ms};
+use crate::model::unit::{Hand, OwnEnd};
 use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, limit_of_use};
 use crate::store::ExitRecord;
 
 /// Maximum sleep between deadline checks. Renewals only postpone the deadline, so they need not wake this task. A new
-/// lease is noticed within this time, long before it expires (see [`crate::core::timing`]).
+/// lease is noticed within this time, long before it expires (see [`crate::model::timing`]).
 const LOOK: Duration = Duration::from_millis(250);
 /// Polling interval while fencing is due, but the server is read-only or was just fenced.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);

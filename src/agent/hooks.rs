@@ -1,4 +1,4 @@
-//! Runs hooks (`hooks.*`) one at a time, in event order. [`crate::core::hooks`] decides which to run.
+//! Runs hooks (`hooks.*`) one at a time, in event order. [`crate::core::hooks::events`] decides which to run.
 //!
 //! One task watches the control loop, and another runs the programs. Nothing waits for them, except that a promotion
 //! waits for `pre_promote`.
@@ -11,15 +11,15 @@ use tracing::warn;
 use super::shared::{ServerCell, Shared, now};
 use crate::config::Config;
 use crate::config::sections::{CommandLine, Hooks};
-use crate::core::action::{Op, Path, Purpose, Record, Write};
-use crate::core::case::Case;
-use crate::core::hooks::{Call, Event, Story};
-use crate::core::permission::Asked;
-use crate::core::reason::Reason;
-use crate::core::records::{Incident, Mode};
-use crate::core::serving::Sight;
+use crate::core::context::Case;
+use crate::core::hooks::events::{Call, Event, Story};
+use crate::core::report::health_checks::Sight;
 use crate::host::clock;
 use crate::host::hook::Hook;
+use crate::model::action::{Op, Path, Purpose, Record, Write};
+use crate::model::reason::Reason;
+use crate::model::records::{Incident, Mode};
+use crate::model::server::Asked;
 use crate::store::{self, InBoot, Persisted};
 
 /// A request from another task.
@@ -202,7 +202,7 @@ mod tests {
     use std::task::{Context, Wake, Waker};
 
     use super::*;
-    use crate::core::holdings::Holdings;
+    use crate::model::high_water_mark::Holdings;
 
     /// Simulates the fastest possible hook by checking for the request as it is sent.
     struct Quick {

@@ -9,13 +9,13 @@ use tracing::{debug, error};
 
 use super::shared::{Shared, now};
 use crate::config::Config;
-use crate::core::records::HistoryRecord;
-use crate::core::serving::Sight;
-use crate::core::view::Ensemble;
+use crate::core::report::health_checks::Sight;
 use crate::host::clock;
 use crate::host::limits::raise_open_files;
 use crate::http::routes::{AgentState, route};
 use crate::http::server::{Handler, Limits, serve};
+use crate::model::records::HistoryRecord;
+use crate::model::snapshot::Ensemble;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::Writer;
 

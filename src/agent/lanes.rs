@@ -11,12 +11,12 @@ use tracing::{debug, info, warn};
 use super::rejoin::{note_begin, note_copied};
 use super::shared::{Busy, Shared, Taken, now};
 use super::watcher::Hands;
-use crate::core::action::{MysqlAction, MysqlKind, Purpose, Write};
-use crate::core::rejoin::Copy;
-use crate::core::time::{Moment, in_ms};
-use crate::core::view::{Failure, LockedFor, Server};
 use crate::host::datadir;
 use crate::host::presence::StopNote;
+use crate::model::action::{MysqlAction, MysqlKind, Purpose, Write};
+use crate::model::rejoin::Copy;
+use crate::model::server::{Failure, LockedFor, Server};
+use crate::model::time::{Moment, in_ms};
 use crate::mysql::control::{ControlError, Done};
 use crate::store::Persisted;
 use crate::zookeeper::lease_keeper::LeaseKeeper;
@@ -202,7 +202,7 @@ impl MysqlLane {
         }
     }
 
-    /// `opening` is the previous value of [`crate::core::view::Server::opening`]: an earlier action may still enable
+    /// `opening` is the previous value of `Server::opening`: an earlier action may still enable
     /// writes.
     async fn run(self, action: MysqlAction, taken: Taken, opening: Option<Moment>) {
         let kind = action.kind();

@@ -1,4 +1,4 @@
-//! Records what `prestart` needs to know after mysqld has died ([`crate::core::rewind::LastSeen`]).
+//! Records what `prestart` needs to know after mysqld has died (`LastSeen`).
 //!
 //! This is a separate task, so its disk I/O blocks nothing else. The file can lag by the duration of a write and never
 //! permits a rewind alone: `topology` must confirm that the epoch was neither degraded nor forced.
@@ -17,12 +17,14 @@ use tracing::warn;
 use super::shared::Shared;
 use crate::config::HostPort;
 use crate::config::sections::Endpoint;
-use crate::core::records::{DurabilityMode, Role, Topology};
-use crate::core::rewind::{FileId, LastSeen, ServerFiles, Wrote};
-use crate::core::view::{Ensemble, Server, ServerFacts};
+use crate::core::recovery::rewind::{FileId, LastSeen, Wrote};
 use crate::host::datadir::{self, DatadirError};
 use crate::host::process::{FindError, Mysqld};
 use crate::local::mysqld::Watched;
+use crate::model::facts::{ServerFacts, ServerFiles};
+use crate::model::records::{DurabilityMode, Role, Topology};
+use crate::model::server::Server;
+use crate::model::snapshot::Ensemble;
 use crate::store::{self, Persisted};
 
 /// The task that maintains the state file.
@@ -193,8 +195,8 @@ fn last_seen(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::rewind::Former;
-    use crate::core::view::{SemiSync, SemiSyncSource};
+    use crate::core::recovery::rewind::Former;
+    use crate::model::facts::{SemiSync, SemiSyncSource};
 
     fn facts(waits: bool) -> ServerFacts {
         let source = SemiSyncSource { on: waits, count: 1, strict: true };

@@ -7,9 +7,11 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::shared::ServerCell;
-use crate::core::gtid::GtidSet;
-use crate::core::no_ops::{candidates, proofs_survive, proven_by_peers};
-use crate::core::view::{Ensemble, Server, ServerFacts};
+use crate::core::eligibility::no_ops::{candidates, proofs_survive, proven_by_peers};
+use crate::model::facts::ServerFacts;
+use crate::model::gtid::GtidSet;
+use crate::model::server::Server;
+use crate::model::snapshot::Ensemble;
 use crate::mysql::connect::Target;
 use crate::mysql::no_ops::Scanner;
 

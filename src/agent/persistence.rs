@@ -8,12 +8,12 @@ use tracing::{info, warn};
 
 use super::shared::{ServerCell, ServerWriters};
 use crate::config::Config;
-use crate::core::consent::OpenedEpoch;
-use crate::core::holdings::Holdings;
-use crate::core::left_out::LeftOut;
-use crate::core::records::Mode;
-use crate::core::rejoin::Copy;
-use crate::core::time::Moment;
+use crate::core::policy::OpenedEpoch;
+use crate::model::filtered::LeftOut;
+use crate::model::high_water_mark::Holdings;
+use crate::model::records::Mode;
+use crate::model::rejoin::Copy;
+use crate::model::time::Moment;
 use crate::store::{self, InBoot, Member, Persisted, StateFile};
 
 /// Restores the server state that the previous process persisted. Call before any task runs, so that a restarted agent

@@ -12,11 +12,11 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::shared::{ServerCell, Shared, now};
-use crate::core::action::MysqlAction;
-use crate::core::left_out::LeftOut;
-use crate::core::rejoin::{Begin, Copy, CopySeen, Ended, Wish};
-use crate::core::view::Server;
 use crate::local::mysqld::{Watched, incarnation};
+use crate::model::action::MysqlAction;
+use crate::model::filtered::LeftOut;
+use crate::model::rejoin::{Begin, Copy, CopySeen, Ended, Wish};
+use crate::model::server::Server;
 use crate::mysql::connect::{Line, Target};
 use crate::mysql::copy;
 use crate::store::{self, with_timeout};

@@ -9,9 +9,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::shared::ServerCell;
-use crate::core::rewind::ServerFiles;
-use crate::core::view::{Health, Room};
 use crate::host::datadir;
+use crate::model::facts::ServerFiles;
+use crate::model::server::{Health, Room};
 
 /// Polling interval.
 const LOOK: Duration = Duration::from_secs(10);

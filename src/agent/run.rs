@@ -28,12 +28,8 @@ use super::unit::Units;
 use super::watcher::{Hands, Watcher};
 use crate::config::Config;
 use crate::config::sections::{Hooks, Readers};
-use crate::core::degrade::Policy;
-use crate::core::gtid::GtidSet;
-use crate::core::memory::DurableState;
-use crate::core::records::{Mode, Role};
-use crate::core::table::Controller;
-use crate::core::view::{Held, Own};
+use crate::core::controller::Controller;
+use crate::core::local_state::DurableState;
 use crate::host::clock;
 use crate::host::exit::{End, Exit};
 use crate::host::lease_file::{self, LeaseFile};
@@ -45,6 +41,10 @@ use crate::local::directories::trusted_directories;
 use crate::local::mysqld::{self, Watched};
 use crate::local::reload::reloads;
 use crate::local::target::{files, own_target, replication_target};
+use crate::model::gtid::GtidSet;
+use crate::model::node_config::{Own, Policy};
+use crate::model::records::{Mode, Role};
+use crate::model::view::Held;
 use crate::store::{self, ExitRecord, Persisted, StateDir, StoreError};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::name::Name;
@@ -554,7 +554,7 @@ async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force
 
 /// A moment long past, for tests of the inherited lease.
 #[cfg(test)]
-const NEVER: crate::core::time::Moment = crate::core::time::Moment(1);
+const NEVER: crate::model::time::Moment = crate::model::time::Moment(1);
 
 #[cfg(test)]
 mod tests {

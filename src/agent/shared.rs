@@ -8,17 +8,19 @@ use tokio::sync::{Mutex, Notify, watch};
 use tracing::{info, warn};
 
 use crate::config::Config;
-use crate::core::fenced::{Killed, Told, Word};
-use crate::core::gtid::GtidSet;
-use crate::core::holdings::Holdings;
-use crate::core::left_out::LeftOut;
-use crate::core::outcome::Decision;
-use crate::core::time::Moment;
-use crate::core::unit::OwnEnd;
-use crate::core::view::{Own, Server, ServerFacts};
+use crate::core::decision::Decision;
+use crate::core::fencing::tracking::{Killed, Told, Word};
 use crate::host::beside::Beside;
 use crate::host::{clock, presence};
 use crate::http::metrics::Metrics;
+use crate::model::facts::ServerFacts;
+use crate::model::filtered::LeftOut;
+use crate::model::gtid::GtidSet;
+use crate::model::high_water_mark::Holdings;
+use crate::model::node_config::Own;
+use crate::model::server::Server;
+use crate::model::time::Moment;
+use crate::model::unit::OwnEnd;
 use crate::store::{self, FenceState, Persisted};
 
 /// Returns the fence state to persist.

@@ -12,21 +12,22 @@ use super::hooks;
 use super::lanes::{MysqlLane, ZookeeperLane, is_note};
 use super::persistence::keep_opened_epoch;
 use super::shared::{Deadline, Shared, now};
-use crate::core::action::{Action, Write};
-use crate::core::case::Case;
+use crate::core::context::Case;
+use crate::core::controller::Controller;
+use crate::core::decision::{Decision, Reported};
+use crate::core::durability::unmanaged::HINT;
+use crate::core::eligibility::filters;
+use crate::core::local_state::DurableState;
+use crate::core::policy::OpenedEpoch;
+use crate::core::report::health_checks::Sight;
+use crate::model::action::{Action, Write};
+use crate::model::reason::Reason;
+use crate::model::records::Mode;
+use crate::model::rejoin::Ended;
+use crate::model::snapshot::Ensemble;
+use crate::model::time::Moment;
+use crate::model::view::{Held, View};
 
-use crate::core::consent::OpenedEpoch;
-use crate::core::left_out;
-use crate::core::memory::DurableState;
-use crate::core::outcome::{Decision, Reported};
-use crate::core::reason::Reason;
-use crate::core::records::Mode;
-use crate::core::rejoin::Ended;
-use crate::core::serving::Sight;
-use crate::core::table::Controller;
-use crate::core::time::Moment;
-use crate::core::unmanaged::HINT;
-use crate::core::view::{Ensemble, Held, View};
 use crate::host::clock;
 use crate::host::notify::Notifier;
 use crate::store::{InBoot, Member, Persisted};
@@ -174,7 +175,7 @@ impl Turn {
 
     /// Adopts the filter state that the previous process published, if we have none. The next step sees it.
     fn take_over(&self, view: &View) {
-        let taken_over = left_out::taken_over(&Case { view, now: now() }).filter(|_| view.server.left_out.is_none());
+        let taken_over = filters::taken_over(&Case { view, now: now() }).filter(|_| view.server.left_out.is_none());
         if let Some(left_out) = taken_over {
             self.shared.server.change(|server| {
                 server.left_out.get_or_insert(left_out);

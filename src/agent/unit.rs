@@ -1,5 +1,5 @@
 //! Polls mysqld's systemd unit (`mysql.service_unit`) after a fence or clone has terminated mysqld, and starts it on
-//! request. The rules are in [`crate::core::rows::restart`].
+//! request. The rules are in [`crate::core::recovery::restart`].
 //!
 //! Nothing waits for this task, because systemd can hang and a start can take minutes.
 
@@ -11,11 +11,11 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::shared::{Shared, now};
-use crate::core::unit::{Hand, OwnEnd, Start, UnitSeen};
-use crate::core::view::Server;
 use crate::host::presence::StopNote;
 use crate::host::systemctl::Systemctl;
 use crate::local::mysqld::Watched;
+use crate::model::server::Server;
+use crate::model::unit::{Hand, OwnEnd, Start, UnitSeen};
 
 /// Polling interval.
 const LOOK: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ impl Units {
     }
 
     /// Returns the mysqld incarnation that we terminated, according to our fences, the guard's report and the `prestop`
-    /// state file (cases 2 and 4 in [`crate::core::rows::restart`]).
+    /// state file (cases 2 and 4 in [`crate::core::recovery::restart`]).
     async fn end(&mut self) -> Option<OwnEnd> {
         let known = self.shared.server.look(|server| server.own_end.clone());
         let guards = match known {

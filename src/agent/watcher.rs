@@ -9,13 +9,16 @@ use tracing::{debug, info, warn};
 
 use super::shared::{Shared, now};
 use crate::config::Config;
-use crate::core::gtid::GtidSet;
-use crate::core::health::{self, Judge, Next, Outcome};
-use crate::core::view::{Ensemble, Health, Own, ServerFacts};
+use crate::core::health::detector::{self, Judge, Next, Outcome};
 use crate::host::process::Mysqld;
 use crate::host::shutdown::{self, Shutdown};
 use crate::local::mysqld::{Watched, incarnation};
 use crate::local::target::{account, own_target, tcp};
+use crate::model::facts::ServerFacts;
+use crate::model::gtid::GtidSet;
+use crate::model::node_config::Own;
+use crate::model::server::Health;
+use crate::model::snapshot::Ensemble;
 use crate::mysql::control::{Control, Settings};
 use crate::mysql::facts::Reading;
 use crate::mysql::probe::{Beat, Prober};
@@ -109,7 +112,7 @@ impl Watcher {
             .admin
             .as_ref()
             .map(|address| account(config, tcp(address), &config.mysql.user, &config.mysql.password));
-        let judge = Judge::new(health::Config {
+        let judge = Judge::new(detector::Config {
             retries: config.heartbeat.retries,
             recover_after: config.heartbeat.recover_after,
             exit_grace: config.heartbeat.exit_grace,
@@ -172,7 +175,7 @@ impl Watcher {
     }
 
     fn known_exited(&self) -> bool {
-        matches!(self.judge.process(), crate::core::view::Process::Exited { .. })
+        matches!(self.judge.process(), crate::model::server::Process::Exited { .. })
     }
 
     /// Runs one probe, and cancels it if mysqld exits.
@@ -295,10 +298,10 @@ mod tests {
     use super::*;
     use crate::agent::run;
     use crate::agent::shared::{GuardsFile, ServerCell};
-    use crate::core::holdings::Holdings;
-    use crate::core::outcome::{self, Decision};
-    use crate::core::reason::Reason;
-    use crate::core::records::Role;
+    use crate::core::decision::{self, Decision};
+    use crate::model::high_water_mark::Holdings;
+    use crate::model::reason::Reason;
+    use crate::model::records::Role;
 
     fn with_period(period: &str) -> Config {
         let text = format!(
@@ -312,7 +315,7 @@ mod tests {
     fn primary() -> Decision {
         Decision {
             row: "",
-            outcome: outcome::Outcome::wait(Role::Primary, Reason::Primary, ""),
+            outcome: decision::Outcome::wait(Role::Primary, Reason::Primary, ""),
             epoch: 1,
             heartbeat_write: true,
             want_opened: true,

@@ -9,7 +9,7 @@ use super::event::{Fault, kind};
 use super::heartbeat::Touched;
 use super::reader::{Events, Next};
 use super::{head, origin};
-use crate::core::gtid::GtidSet;
+use crate::model::gtid::GtidSet;
 
 /// Information from a file's first two events.
 #[derive(Debug, Clone, PartialEq, Eq)]

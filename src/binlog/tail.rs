@@ -8,8 +8,8 @@ use super::head;
 use super::origin::{self, array, text};
 use super::reader::{Events, Next};
 use super::statement::Query;
-use crate::core::gtid::GtidSet;
-use crate::core::rewind::{Ending, Tail, Transaction};
+use crate::core::recovery::rewind::{Ending, Tail, Transaction};
+use crate::model::gtid::GtidSet;
 
 /// Upper bound on in-flight transactions. Each needs its own session.
 const MOST: usize = 100_000;

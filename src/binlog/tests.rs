@@ -5,9 +5,10 @@ use proptest::prelude::*;
 
 use super::event::{Fault, kind, number32};
 use super::{head, tail};
-use crate::core::gtid::GtidSet;
-use crate::core::rewind::{Cut, Ending, FileId, LastSeen, Leave, ServerFiles, Tail, cut};
-use crate::core::view::Ensemble;
+use crate::core::recovery::rewind::{Cut, Ending, FileId, LastSeen, Leave, Tail, cut};
+use crate::model::facts::ServerFiles;
+use crate::model::gtid::GtidSet;
+use crate::model::snapshot::Ensemble;
 
 const FILE: &[u8] = include_bytes!("in_flight.binlog");
 const UUID: &str = "061126ad-4e48-4e7a-8acd-d326c2209ca1";

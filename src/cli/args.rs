@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::{Args, Command, Parser, Subcommand};
 
 use crate::config;
-use crate::core::duration;
+use crate::model::duration;
 
 /// Automatic failover for MySQL GTID replication.
 #[derive(Debug, Clone, PartialEq, Eq, Parser)]

@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use super::session::{self, Tree};
 use crate::config::Config;
-use crate::core::action::{Op, Path, Purpose, Record, Write};
 use crate::core::bootstrap::{Candidate, first};
-use crate::core::fitness;
-use crate::core::records::Terms;
-use crate::core::view::{Ensemble, ServerFacts};
+use crate::core::eligibility::problems;
 use crate::host::clock;
 use crate::host::exit::{Exit, refused};
 use crate::local::directories::trusted_directories;
 use crate::local::target::own_target;
+use crate::model::action::{Op, Path, Purpose, Record, Write};
+use crate::model::facts::ServerFacts;
+use crate::model::records::Terms;
+use crate::model::snapshot::Ensemble;
 use crate::mysql::connect::Line;
 use crate::mysql::facts::{self, Reading};
 use crate::zookeeper::writer::Outcome;
@@ -68,7 +69,7 @@ async fn begun(config: &Config) -> Result<String, (Exit, String)> {
 async fn read(config: &Config) -> Result<ServerFacts, (Exit, String)> {
     let mut line = Line::new(own_target(config));
     match facts::once(&mut line, &config.heartbeat.schema, LIMIT).await {
-        Ok(Reading::Facts(facts)) => match fitness::settings(&facts, config.failover.durability).into_iter().next() {
+        Ok(Reading::Facts(facts)) => match problems::settings(&facts, config.failover.durability).into_iter().next() {
             Some(unfit) => Err(refused(unfit.why)),
             None => Ok(*facts),
         },

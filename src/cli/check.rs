@@ -24,15 +24,16 @@ use self::report::{LIMIT, Report};
 use super::listens;
 use super::session;
 use crate::config::Config;
-use crate::core::fitness;
-use crate::core::records::{DurabilityMode, Mode, Terms};
-use crate::core::status::{UNREADABLE_TOPOLOGY, status};
-use crate::core::view::{Ensemble, Node, ServerFacts, Session};
+use crate::core::eligibility::problems;
+use crate::core::report::status::{UNREADABLE_TOPOLOGY, status};
 use crate::host::exit::Exit;
 use crate::host::presence;
 use crate::host::process::FindError;
 use crate::local::mysqld;
 use crate::local::target::own_target;
+use crate::model::facts::ServerFacts;
+use crate::model::records::{DurabilityMode, Mode, Terms};
+use crate::model::snapshot::{Ensemble, Node, Session};
 use crate::mysql::connect::Line;
 use crate::mysql::facts::{self, Reading};
 use crate::mysql::fault::Fault;
@@ -126,7 +127,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
                 format!("connected to MySQL {} at {}", facts.version, target.place()),
                 "",
             );
-            for unfit in fitness::settings(&facts, config.failover.durability) {
+            for unfit in problems::settings(&facts, config.failover.durability) {
                 report.must("mysql-server", false, unfit.why, "correct this so that the server can join the cluster");
             }
             settings::settings(config, &mut line, report, &facts).await;

@@ -11,11 +11,11 @@ use tokio::time::timeout;
 
 use super::session::{self, may_write_for};
 use crate::config::Config;
-use crate::core::fencing::Rung;
-use crate::core::records::Mode;
-use crate::core::view::Ensemble;
+use crate::core::fencing::escalation::Rung;
 use crate::host::exit::Exit;
 use crate::local::mysqld::{self, Watched};
+use crate::model::records::Mode;
+use crate::model::snapshot::Ensemble;
 use crate::mysql::fence::Fenced;
 use crate::store;
 
@@ -170,8 +170,8 @@ pub fn unfence(config: &Config) -> (Exit, String) {
 mod tests {
     use super::*;
     use crate::cli::made_up::seen;
-    use crate::core::records::AgentRecord;
-    use crate::core::view::Node;
+    use crate::model::records::AgentRecord;
+    use crate::model::snapshot::Node;
 
     /// db1 was fenced, and db2's agent is running.
     fn ensemble(primary: Option<&str>, mode: &str) -> Ensemble {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::config::Config;
-use crate::core::prospects::Forecast;
-use crate::core::reason::Reason;
-use crate::core::records::HistoryRecord;
+use crate::core::readiness::Forecast;
 use crate::local::target::own_target;
+use crate::model::reason::Reason;
+use crate::model::records::HistoryRecord;
 use crate::mysql::blockers;
 use crate::mysql::connect::Line;
 
@@ -126,9 +126,9 @@ impl Foresight {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::gtid::GtidSet;
-    use crate::core::records::Phases;
-    use crate::core::time::Wall;
+    use crate::model::gtid::GtidSet;
+    use crate::model::records::Phases;
+    use crate::model::time::Wall;
 
     fn took(cause: Reason, ms: f64) -> HistoryRecord {
         HistoryRecord {

@@ -3,9 +3,9 @@
 
 use super::plan::Plan;
 use crate::config::Config;
-use crate::core::records::Mode;
-use crate::core::view::Ensemble;
 use crate::host::exit::Exit;
+use crate::model::records::Mode;
+use crate::model::snapshot::Ensemble;
 
 /// Returns the exit code and the reason for not switching over, or `None` if `plan` decides.
 ///
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
     use crate::cli::made_up::{seen, switched};
     use crate::cli::promote::plan;
-    use crate::core::view::Node;
+    use crate::model::snapshot::Node;
 
     /// Evaluates `stays` on `host` with the given `failover.mode`.
     fn kept(host: &str, mode: &str, ensemble: &Ensemble) -> Option<(Exit, String)> {

@@ -20,14 +20,14 @@ use tokio::time::timeout;
 
 use super::session::{self, Tree};
 use crate::config::Config;
-use crate::core::action::{Op, Path, Purpose, Write};
-use crate::core::changes;
-use crate::core::gtid::GtidSet;
-use crate::core::records::{DurabilityMode, Member, Topology};
-use crate::core::rejoin::others_acknowledge;
-use crate::core::view::{Ensemble, Seen};
+use crate::core::recovery::preconditions::others_acknowledge;
+use crate::core::topology;
 use crate::host::exit::{Exit, refused};
 use crate::local::target::own_target;
+use crate::model::action::{Op, Path, Purpose, Write};
+use crate::model::gtid::GtidSet;
+use crate::model::records::{DurabilityMode, Member, Topology};
+use crate::model::snapshot::{Ensemble, Seen};
 use crate::mysql::accounts;
 use crate::mysql::connect::Line;
 use crate::mysql::leave;
@@ -245,7 +245,7 @@ fn is_gone(ensemble: &Ensemble, name: &str) -> bool {
 }
 
 fn removal(config: &Config, topology: &Seen<Topology>, ensemble: &Ensemble, floor: &GtidSet) -> Vec<Op> {
-    let next = changes::left(topology.record.clone(), &config.name, floor);
+    let next = topology::left(topology.record.clone(), &config.name, floor);
     let mut ops = vec![Op::set_topology(next, topology.version)];
     // Delete the stopped agent's node, or the primary would add this host again.
     ops.extend(
@@ -259,7 +259,7 @@ fn removal(config: &Config, topology: &Seen<Topology>, ensemble: &Ensemble, floo
 mod tests {
     use super::*;
     use crate::cli::made_up::switched;
-    use crate::core::view::Node;
+    use crate::model::snapshot::Node;
 
     #[test]
     fn a_member_that_could_not_leave_acknowledges_only_where_it_is_counted_on() {

@@ -5,16 +5,14 @@ use std::time::Duration;
 
 use super::plan::{Candidate, Plan};
 use super::side_effects::Warning;
-use crate::core::case::Case;
-use crate::core::changes;
-use crate::core::consent;
-use crate::core::election::Lock;
-use crate::core::prospects::{ExpectedVotes, best_candidate};
-use crate::core::records::{DurabilityMode, Topology};
-use crate::core::rows::switchover::unfit_to_lead;
-use crate::core::status::Ages;
-use crate::core::time::Wall;
-use crate::core::view::Ensemble;
+use crate::core::context::Case;
+use crate::core::eligibility::candidates::why_not_promotable;
+use crate::core::quorum::Lock;
+use crate::core::readiness::{Ages, ExpectedVotes, best_candidate};
+use crate::core::{policy, topology};
+use crate::model::records::{DurabilityMode, Topology};
+use crate::model::snapshot::Ensemble;
+use crate::model::time::Wall;
 
 /// Returns whether there is a primary whose agent can perform a switchover.
 pub(super) fn hands_over(case: &Case<'_>, topology: &Topology) -> bool {
@@ -42,7 +40,7 @@ pub(super) fn silent_lease(ensemble: &Ensemble, ages: &Ages) -> Option<Duration>
 
 /// Completes the plan.
 pub(super) fn plan(mut plan: Plan, case: &Case<'_>, topology: &Topology, wanted: Option<&str>) -> Plan {
-    let unfit = |name: &str| unfit_to_lead(&case.view.ensemble, topology, name, plan.allow_newer);
+    let unfit = |name: &str| why_not_promotable(&case.view.ensemble, topology, name, plan.allow_newer);
     let old = case.last_writer().map(str::to_owned);
     plan.after_loss = true;
     plan.from = Some(old.clone().unwrap_or_else(|| "nobody".to_owned()));
@@ -56,7 +54,7 @@ pub(super) fn plan(mut plan: Plan, case: &Case<'_>, topology: &Topology, wanted:
              hint: bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'"
         )),
         // Under a paused lease, only force can replace a dead host: its server cannot be proven read-only.
-        (None, None, true) if consent::paused_lease(case) => None,
+        (None, None, true) if policy::paused_lease(case) => None,
         (None, None, true) => Some("promotion is possible without data loss; hint: omit --allow-data-loss".to_owned()),
         (None, ..) => None,
     };
@@ -100,7 +98,7 @@ fn candidate(case: &Case<'_>, name: &str, against: Option<String>) -> Candidate 
 }
 
 fn would_be_lost(case: &Case<'_>, topology: &Topology, votes: &[Lock<'_>]) -> String {
-    let lost = changes::not_received(topology, case, votes);
+    let lost = topology::not_received(topology, case, votes);
     let known = if lost.is_empty() { String::new() } else { format!("{lost} and ") };
     format!("{known}any commits since the last lease renewal that only unavailable servers have")
 }
@@ -124,8 +122,8 @@ fn second_writer(case: &Case<'_>, old: Option<&str>) -> Option<String> {
 mod tests {
     use super::*;
     use crate::cli::made_up::{at, seen};
-    use crate::core::view::Node;
     use crate::host::clock;
+    use crate::model::snapshot::Node;
 
     /// db1 is the primary with a 10 s lease. Its agent last published at second 10.
     fn silent_since_10() -> Ensemble {

@@ -338,8 +338,8 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
 /// ZooKeeper fixtures for the subcommands' tests.
 #[cfg(test)]
 mod made_up {
-    use crate::core::time::{Moment, Wall};
-    use crate::core::view::{Ensemble, Node, Seen};
+    use crate::model::snapshot::{Ensemble, Node, Seen};
+    use crate::model::time::{Moment, Wall};
 
     pub(super) fn seen<T>(record: T) -> Seen<T> {
         Seen { record, version: 0, owner: 0, created: 1, first_seen: Moment(0) }

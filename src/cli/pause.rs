@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use super::session::Tree;
 use crate::config::Config;
-use crate::core::action::{Op, Path, Record};
-use crate::core::records::{Mode, Pause};
-use crate::core::view::Ensemble;
 use crate::host::clock;
 use crate::host::exit::Exit;
+use crate::model::action::{Op, Path, Record};
+use crate::model::records::{Mode, Pause};
+use crate::model::snapshot::Ensemble;
 use crate::zookeeper::writer::Outcome;
 
 /// Returns how long to wait for the primary's agent, which confirms immediately or with its next renewal.

@@ -4,7 +4,7 @@
 //!
 //! mysqld waits for this command, so every step has a time limit. The exception is work that grows with the binlog,
 //! which continues as long as it makes progress. If roles are unsettled, ZooKeeper is unreachable or the disk stalls,
-//! exit code 7 makes the drop-in try again instead of starting mysqld ([`crate::core::successor::held`]).
+//! exit code 7 makes the drop-in try again instead of starting mysqld (`successor::held`).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,20 +18,20 @@ use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use super::rewind::{Done, Keep, Open, Scene, Successor, find};
 use super::session::{self, Tree};
 use crate::config::Config;
-use crate::core::action::{self, Op, Record};
-use crate::core::case::Case;
-use crate::core::gtid::GtidSet;
-use crate::core::prospects;
-use crate::core::reason::Reason;
-use crate::core::records::{Incident, Mode};
-use crate::core::rewind::{FileId, Kind, LastSeen, Leave, Wrote};
-use crate::core::successor::{
+use crate::core::context::Case;
+use crate::core::readiness;
+use crate::core::recovery::rewind::{FileId, Kind, LastSeen, Leave, Wrote};
+use crate::core::recovery::successor::{
     self, Down, MayMove, NewPrimary, Noted, Ours, Patience, Roles, held, roles, still_counts,
 };
-use crate::core::view::Node;
 use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::local::target::own_target;
+use crate::model::action::{self, Op, Record};
+use crate::model::gtid::GtidSet;
+use crate::model::reason::Reason;
+use crate::model::records::{Incident, Mode};
+use crate::model::snapshot::Node;
 use crate::mysql::executed;
 use crate::store::ExitRecord;
 use crate::zookeeper::writer::Outcome;
@@ -295,7 +295,7 @@ async fn settled(config: &Config, seen: &LastSeen, wrote: Wrote, end: Instant) -
     }
 }
 
-/// If there is no new primary yet, decides whether to wait for an imminent one ([`successor::about_to`]).
+/// If there is no new primary yet, decides whether to wait for an imminent one (`successor::about_to`).
 async fn awaited(config: &Config, tree: &Tree, leave: Leave) -> Leave {
     let own = crate::agent::run::own(config, "prestart", false).ok().filter(|_| leave.row == "C3");
     let Some(own) = own else { return leave };
@@ -308,8 +308,8 @@ async fn awaited(config: &Config, tree: &Tree, leave: Leave) -> Leave {
     }
     let case = Case { view: &view, now: clock::now() };
     let newest = timeout(LAST_LOOK, tree.writer.history(1)).await.ok().and_then(Result::ok).unwrap_or_default();
-    let cooling = prospects::cooling_by(&case, &session::ages(config), newest.last());
-    successor::about_to(leave, &prospects::forecast(&case, cooling))
+    let cooling = readiness::cooling_by(&case, &session::ages(config), newest.last());
+    successor::about_to(leave, &readiness::forecast(&case, cooling))
 }
 
 /// Reads the new primary's executed set from its server.

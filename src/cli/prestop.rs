@@ -20,11 +20,11 @@ use tokio::time::timeout;
 use super::{promote, session};
 use crate::config::Config;
 use crate::config::sections::Endpoint;
-use crate::core::records::DurabilityMode;
 use crate::host::exit::Exit;
 use crate::host::process::{FindError, Mysqld};
 use crate::host::{clock, presence};
 use crate::local::mysqld;
+use crate::model::records::DurabilityMode;
 use crate::mysql::stop::Stop;
 
 /// Timeout for reading the cluster state, allowing for one failed ZooKeeper member.

@@ -8,18 +8,18 @@ use super::loss;
 use super::plan::{Candidate, Plan};
 use super::session::{self, Tree};
 use crate::config::Config;
-use crate::core::action::{Op, Path, Record};
-use crate::core::case::Case;
-use crate::core::changes;
-use crate::core::permission::held_until;
-use crate::core::prospects;
-use crate::core::reason::Reason;
-use crate::core::records::{Progress, SwitchoverRequest, Topology};
-use crate::core::rows::switchover::{caught_up_within, unfit};
-use crate::core::time::Moment;
-use crate::core::view::{Ensemble, Own};
+use crate::core::context::Case;
+use crate::core::hooks::pre_promote::held_until;
+use crate::core::switchover::{max_target_lag, obstacle};
+use crate::core::{readiness, topology};
 use crate::host::clock;
 use crate::host::exit::Exit;
+use crate::model::action::{Op, Path, Record};
+use crate::model::node_config::Own;
+use crate::model::reason::Reason;
+use crate::model::records::{Progress, SwitchoverRequest, Topology};
+use crate::model::snapshot::Ensemble;
+use crate::model::time::Moment;
 use crate::zookeeper::writer::Outcome;
 
 /// Evaluates the candidates and plans the promotion.
@@ -58,7 +58,7 @@ pub fn plan(own: &Own, ensemble: &Ensemble, wanted: Option<&str>, force: bool, a
     plan.refused = if force {
         Some("a switchover is possible without data loss; hint: omit --allow-data-loss".to_owned())
     } else {
-        let against = wanted.and_then(|name| unfit(&case, topology, name, allow_newer));
+        let against = wanted.and_then(|name| obstacle(&case, topology, name, allow_newer));
         against.filter(|against| !against.passes).map(|against| against.why)
     };
     if plan.refused.is_none() {
@@ -74,7 +74,7 @@ fn candidates(case: &Case<'_>, topology: &Topology, allow_newer: bool) -> Vec<Ca
     let others = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(name));
     others
         .map(|name| {
-            let against = unfit(case, topology, name, allow_newer);
+            let against = obstacle(case, topology, name, allow_newer);
             let lag = case.agent(name).and_then(|agent| agent.server.as_ref()?.lag_ms);
             let follows = match lag {
                 Some(ms) => format!("replicating, last heartbeat {ms} ms ago"),
@@ -94,7 +94,7 @@ fn best(case: &Case<'_>, candidates: &[Candidate]) -> Option<String> {
     let key = |candidate: &&Candidate| {
         let (name, agent) = (&candidate.name, case.agent(&candidate.name));
         let lag = agent.and_then(|agent| agent.server.as_ref()?.lag_ms).map_or(Duration::MAX, Duration::from_millis);
-        let behind = if lag <= caught_up_within(case) { Duration::ZERO } else { lag };
+        let behind = if lag <= max_target_lag(case) { Duration::ZERO } else { lag };
         (candidate.soon, behind, std::cmp::Reverse(agent.map_or(0, |agent| agent.priority)), name.clone())
     };
     let able = candidates.iter().filter(|candidate| candidate.fit || candidate.soon);
@@ -108,7 +108,7 @@ pub async fn foresee(config: &Config, own: &Own, tree: &Tree, plan: &Plan) -> Fo
     let case = Case { view: &view, now: clock::now() };
     let ages = session::ages(config);
     let history = tree.writer.history(HISTORY).await.unwrap_or_default();
-    let cooling = prospects::cooling_by(&case, &ages, history.last());
+    let cooling = readiness::cooling_by(&case, &ages, history.last());
     let primary = plan.from.as_ref().filter(|_| !plan.after_loss);
     let member = primary.and_then(|name| ensemble.topology.record()?.members.get(name));
     let asked = match member {
@@ -126,7 +126,7 @@ pub async fn foresee(config: &Config, own: &Own, tree: &Tree, plan: &Plan) -> Fo
         not_asked,
         lease_left_ms: lease_left.and_then(|left| u64::try_from(left.as_millis()).ok()),
         expected_gap: Gap::of(&history, !plan.after_loss && lease_left.is_none()),
-        failover: prospects::forecast(&case, cooling),
+        failover: readiness::forecast(&case, cooling),
     }
 }
 
@@ -277,7 +277,7 @@ async fn comes_back(tree: &mut Tree, from: &str, to: &str) -> String {
 fn follows(ensemble: &Ensemble, from: &str, to: &str) -> Option<()> {
     let primary = ensemble.topology.record()?.members.get(to)?;
     let agent = &ensemble.agents.get(from)?.record;
-    (changes::follows(agent, &primary.server_uuid) && changes::receives(agent)).then_some(())
+    (topology::follows(agent, &primary.server_uuid) && topology::receives(agent)).then_some(())
 }
 
 /// Time allowed beyond the timeout for a switchover to complete or roll back.
@@ -435,9 +435,9 @@ fn under_way(request: &SwitchoverRequest, ensemble: &Ensemble) -> bool {
 mod tests {
     use super::*;
     use crate::cli::made_up::{at, seen, switched};
-    use crate::core::gtid::GtidSet;
-    use crate::core::records::{Handover, SourceRecord};
-    use crate::core::view::Node;
+    use crate::model::gtid::GtidSet;
+    use crate::model::records::{Handover, SourceRecord};
+    use crate::model::snapshot::Node;
 
     /// If the primary fails after the release and no election can succeed, a manual promotion must still work.
     #[test]

@@ -11,12 +11,14 @@ use tokio::time::Instant;
 use super::args::RejoinArgs;
 use super::session::{self, Tree};
 use crate::config::Config;
-use crate::core::case::Case;
-use crate::core::records::{AgentRecord, Mode};
-use crate::core::rejoin::{RejoinProgress, RejoinRecord, Wanted, Wish, donor, hindered};
-use crate::core::view::{Ensemble, Own};
+use crate::core::context::Case;
+use crate::core::recovery::preconditions::{Wanted, donor, hindered};
 use crate::host::clock;
 use crate::host::exit::{Exit, refused};
+use crate::model::node_config::Own;
+use crate::model::records::{AgentRecord, Mode, RejoinProgress, RejoinRecord};
+use crate::model::rejoin::Wish;
+use crate::model::snapshot::Ensemble;
 use crate::store::{self, StoreError};
 
 /// How long the agent may take to report that it has seen the request.

@@ -2,7 +2,7 @@
 //!
 //! A member can be removed only once it provably cannot acknowledge, for example after its agent confirmed leaving the
 //! sync set. Eviction is not enough, because it locks the account on only one server. The next primary needs the
-//! member's record to count and evict it again ([`crate::core::rows::shut_out`]). Without that record, a host that
+//! member's record to count and evict it again ([`crate::core::durability::eviction`]). Without that record, a host that
 //! resumes and replicates from the next primary would acknowledge without being counted.
 //!
 //! The operator must therefore run `DROP USER` for the account on the primary. That is acknowledged and replicated, so
@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use super::session;
 use crate::config::Config;
-use crate::core::action::{Op, Path, Purpose, Write};
-use crate::core::changes;
-use crate::core::records::{DurabilityMode, Topology};
-use crate::core::rows::shut_out::own_accounts;
-use crate::core::view::{Ensemble, Seen};
+use crate::core::durability::eviction::dedicated_accounts;
+use crate::core::topology;
 use crate::host::exit::{Exit, refused};
 use crate::local::target::own_target;
+use crate::model::action::{Op, Path, Purpose, Write};
+use crate::model::records::{DurabilityMode, Topology};
+use crate::model::snapshot::{Ensemble, Seen};
 use crate::mysql::accounts;
 use crate::zookeeper::writer::Outcome;
 
@@ -99,7 +99,7 @@ fn may_go<'a>(
     if durability.mode == DurabilityMode::Async || (!counts && !durability.shut_out.contains_key(name)) {
         return Ok(None);
     }
-    Err(match own_accounts(record, &ensemble.agents, name) {
+    Err(match dedicated_accounts(record, &ensemble.agents, name) {
         Ok(users) if !counts => return Ok(Some(users)),
         Ok(_) => format!(
             "{name} is still in the sync set; \
@@ -151,7 +151,7 @@ async fn nobody_lets_it_in(
 }
 
 fn removal(topology: &Seen<Topology>, ensemble: &Ensemble, names: &[String]) -> Vec<Op> {
-    let next = names.iter().fold(topology.record.clone(), |next, name| changes::removed(next, name));
+    let next = names.iter().fold(topology.record.clone(), |next, name| topology::removed(next, name));
     let mut ops = vec![Op::set_topology(next, topology.version)];
     ops.extend(ensemble.master.here().map(|master| Op::Check(Path::Master, master.version)));
     ops

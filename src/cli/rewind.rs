@@ -1,5 +1,5 @@
 //! The file operations of `prestart`: inspects and truncates the binlog while mysqld is stopped. They use only the
-//! local disk. The safety argument is in [`crate::core::rewind`].
+//! local disk. The safety argument is in [`crate::core::recovery::rewind`].
 //!
 //! **Crash safety.** The copy is durable before the truncation, which is one system call. mysqld's start is recorded
 //! last. A crash before the truncation leaves only a spare copy. After it, a second run finds nothing to rewind.
@@ -13,11 +13,12 @@ use std::time::{Duration, Instant};
 
 use crate::binlog::head::{self, Head};
 use crate::binlog::tail;
-use crate::core::gtid::GtidSet;
-use crate::core::rewind::{Cut, LastSeen, Leave, ServerFiles, Site, StartedOn, Wrote, cut, on_this_host};
-use crate::core::view::Ensemble;
+use crate::core::recovery::rewind::{Cut, LastSeen, Leave, Site, StartedOn, Wrote, cut, on_this_host};
 use crate::host::datadir::{self, DatadirError, Stopped};
 use crate::host::rewind::keep_copy;
+use crate::model::facts::ServerFiles;
+use crate::model::gtid::GtidSet;
+use crate::model::snapshot::Ensemble;
 use crate::store;
 
 /// Read buffer size in bytes.

@@ -8,14 +8,17 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::config::Config;
-use crate::core::action::{Op, Purpose, Write};
-use crate::core::case::Case;
-use crate::core::prospects;
-use crate::core::status::{self, Ages, Status};
-use crate::core::view::{Ensemble, Node, Own, Server, View};
+use crate::core::context::Case;
+use crate::core::readiness::{self, Ages};
+use crate::core::report::status::{self, Status};
 use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::host::lease_file::{self, LeaseFile, LeaseState};
+use crate::model::action::{Op, Purpose, Write};
+use crate::model::node_config::Own;
+use crate::model::server::Server;
+use crate::model::snapshot::{Ensemble, Node};
+use crate::model::view::View;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Writer};
 
@@ -160,7 +163,7 @@ pub async fn status(tree: &mut Tree, own: &Own, ages: &Ages) -> Status {
     let case = Case { view: &view, now: clock::now() };
     let mut status = status::status(&own.cluster, &seen, ages)
         .with_newest(newest.last())
-        .with_failover(prospects::forecast(&case, prospects::cooling_by(&case, ages, newest.last())));
+        .with_failover(readiness::forecast(&case, readiness::cooling_by(&case, ages, newest.last())));
     if let Some(why) = misnamed {
         status.problems = vec![why];
     }
@@ -176,7 +179,7 @@ pub fn ages(config: &Config) -> Ages {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::time::Moment;
+    use crate::model::time::Moment;
 
     #[test]
     fn a_lease_of_this_boot_that_has_not_ended_lets_the_server_write() {

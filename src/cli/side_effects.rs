@@ -8,9 +8,9 @@ use futures_util::future::join_all;
 use serde::Serialize;
 
 use crate::config::Config;
-use crate::core::records::Topology;
-use crate::core::view::Ensemble;
 use crate::local::target::own_target;
+use crate::model::records::Topology;
+use crate::model::snapshot::Ensemble;
 use crate::mysql::setup::{self, Setup};
 
 /// The longest that an unresponsive member delays the command.

@@ -1,15 +1,15 @@
-//! Text output and exit codes of `status` and `history`. [`crate::core::status`] computes the content.
+//! Text output and exit codes of `status` and `history`. [`crate::core::report::status`] computes the content.
 
 use std::iter::once;
 
 use comfy_table::{Table, presets};
 
 use super::wrap::{INDENT, WIDTH, wrap};
-use crate::core::reason::Reason;
-use crate::core::records::{HistoryRecord, MemberState, Phases};
-use crate::core::status::{MemberStatus, Status};
+use crate::core::report::status::{MemberStatus, Status};
 use crate::host::exit::Exit;
 use crate::host::hint;
+use crate::model::reason::Reason;
+use crate::model::records::{HistoryRecord, MemberState, Phases};
 
 /// Returns exit code 0 if the cluster is healthy, otherwise 1.
 #[must_use]
@@ -257,11 +257,12 @@ mod tests {
 
     use super::*;
     use crate::cli::made_up::{at, switched};
-    use crate::core::prospects::Forecast;
-    use crate::core::records::Role;
-    use crate::core::status::{Ages, status};
-    use crate::core::view::{Ensemble, Node};
+    use crate::core::readiness::Ages;
+    use crate::core::readiness::Forecast;
+    use crate::core::report::status::status;
     use crate::host::clock;
+    use crate::model::records::Role;
+    use crate::model::snapshot::{Ensemble, Node};
 
     fn said_at(ensemble: &Ensemble, second: u32, lives_within: u64) -> Status {
         let lives_within = Duration::from_secs(lives_within);

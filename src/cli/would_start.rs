@@ -5,9 +5,9 @@
 use super::session;
 use crate::agent::run::OBSERVED_PRIMARY;
 use crate::config::Config;
-use crate::core::records::Mode;
 use crate::host::exit::{Exit, refused};
 use crate::local::directories::trusted_directories;
+use crate::model::records::Mode;
 use crate::store;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.

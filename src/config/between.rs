@@ -8,7 +8,7 @@ use super::reader::{Reader, Reads};
 use super::rule;
 use super::secret::{Secret, SecretOrigin};
 use super::value::Value;
-use crate::core::timing::Timing;
+use crate::model::timing::Timing;
 
 /// Where distributions put mysqld's socket: Debian and Ubuntu, then Red Hat and MySQL's own packages.
 pub(super) const SOCKETS: [&str; 2] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"];

@@ -8,7 +8,7 @@ use super::reader::Values;
 use super::secret::Secret;
 use super::sections::*;
 use super::value::Value;
-use crate::core::records::DurabilityMode;
+use crate::model::records::DurabilityMode;
 
 /// Builds the configuration. `values` must contain every key that is required or has a default.
 pub(super) fn build(values: Values) -> Config {

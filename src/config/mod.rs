@@ -33,8 +33,8 @@ pub use fault::{Fault, Faults};
 pub use secret::{Secret, SecretOrigin};
 pub use sections::{Config, Router};
 
-use crate::core::records::DurabilityMode;
-use crate::core::timing::{self, Timing};
+use crate::model::records::DurabilityMode;
+use crate::model::timing::{self, Timing};
 use document::{Document, Node};
 use keys::{KEYS, OnReload};
 use reader::{Reader, Reads, Values};

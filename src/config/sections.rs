@@ -8,8 +8,8 @@ use std::time::Duration;
 use super::address::HostPort;
 use super::reader::Values;
 use super::secret::Secret;
-use crate::core::records::DurabilityMode;
-pub use crate::core::records::Mode;
+use crate::model::records::DurabilityMode;
+pub use crate::model::records::Mode;
 
 /// A validated configuration. The fields mirror `agent.yaml.example`.
 #[derive(Debug, Clone, PartialEq)]
@@ -226,7 +226,7 @@ pub struct Fencing {
     pub mysqld_pid_file: Option<PathBuf>,
 }
 
-pub use crate::core::rejoin::Policy as RejoinPolicy;
+pub use crate::model::rejoin::Policy as RejoinPolicy;
 
 /// `rejoin.*`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::address::HostPort;
 use super::document::Node;
 use super::secret::{Secret, SecretOrigin};
-use crate::core::duration;
+use crate::model::duration;
 
 /// A string validator. The error is `(problem, hint)`.
 pub(super) type Rule = fn(&str) -> Result<(), (String, String)>;

@@ -13,13 +13,14 @@
 
 use std::collections::BTreeMap;
 
-use super::gtid::GtidSet;
-use super::reason::Reason;
-use super::records::{
+use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::gtid::GtidSet;
+use crate::model::reason::Reason;
+use crate::model::records::{
     AgentRecord, Durability, DurabilityMode, Member, MemberState, Mode, ServerRecord, Terms, Topology,
 };
-use super::time::Wall;
-use super::view::{Ensemble, IoThread, Node, ServerFacts};
+use crate::model::snapshot::{Ensemble, Node};
+use crate::model::time::Wall;
 
 /// The configuration of the intended first primary.
 #[derive(Debug, Clone)]

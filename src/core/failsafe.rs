@@ -4,29 +4,29 @@
 //! Below, S is the sync set, k the ack count, T the lease TTL and P the failsafe window. If k members acknowledge a
 //! heartbeat sent at t, their IO threads were running at t. An election needs |S| − k + 1 members with stopped threads,
 //! so at least one voter stopped after t. The primary may therefore write until t + P − drift(P), and a winner waits
-//! until P after its quorum stopped. P comes from [`super::timing::proof_length`], and all agents use the value in
+//! until P after its quorum stopped. P comes from `timing::proof_length`, and all agents use the value in
 //! `lease` (`proof_ms`). The model check in `tests/model/failsafe.rs` shows that each of its fourteen rules is needed.
 //!
 //! # Race conditions, case by case
 //!
-//! 1. **A heartbeat returns late.** The window starts before it was sent ([`Heartbeat::sent`]).
+//! 1. **A heartbeat returns late.** The window starts before it was sent (`Heartbeat::sent`).
 //! 2. **It returned without an acknowledgement**, because semi-sync timed out, was disabled or had a lower ack count
 //!    (`docs/hazards.md#9-semi-sync-fallback`). It counts only if semi-sync strictly enforced the recorded ack count
-//!    both before it was sent and after it returned ([`Heartbeat::acknowledged_by`]).
+//!    both before it was sent and after it returned (`Heartbeat::acknowledged_by`).
 //! 3. **It was written in an earlier epoch.** A heartbeat counts only in the epoch of its lease.
 //! 4. **`topology` changes while the primary cannot read it.** The winner of a new epoch has waited P. Only the holder
-//!    of `master` changes S or k, in the order of [`super::rows::durability`], so S contains every acknowledging
+//!    of `master` changes S or k, in the order of [`crate::core::durability::sync_set`], so S contains every acknowledging
 //!    replica even after an ambiguous write. If that write recorded `degraded`, no replica is promoted.
 //! 5. **P shrinks after a configuration change, and the reply is lost.** The holder assumes the smaller P from the
-//!    moment it sends it ([`super::view::Held::proof`]). **A winner replaces the lease of a still writable primary and
+//!    moment it sends it (`Held::proof`). **A winner replaces the lease of a still writable primary and
 //!    dies.** The next winner reads the new lease, so that keeps the larger P until its holder enables writes
-//!    ([`super::rows::lead`], [`super::lease::Renew`]).
+//!    ([`crate::core::election::leader`], [`super::lease::Renew`]).
 //! 6. **The primary reconnects after its lease expired.** If its session survived, it just renews. Otherwise rule P12
 //!    rewrites `topology` and recreates `master` in the same epoch, in one transaction that checks the `topology` and
 //!    `lease` versions. If a claim comes first, the primary sees the new epoch and fences (S4). It publishes nothing
 //!    else until its lease is valid (`leased`), or it would fight over `topology` with members that clear the primary.
 //! 7. **Replicas reconnect before the primary**, and see no `master` and an expired lease. Stopping their IO threads
-//!    would block a healthy primary. They wait (R1, [`super::rows::race`]), for up to T while they keep receiving
+//!    would block a healthy primary. They wait (R1, [`crate::core::election::voting`]), for up to T while they keep receiving
 //!    transactions. Writes continue meanwhile.
 //! 8. **Only the primary loses ZooKeeper.** It cannot tell this from an outage, and would notice the election only by
 //!    missing acknowledgements. Its fence would block on those commits and end in SIGKILL, leaving errant transactions.
@@ -57,16 +57,15 @@
 
 use std::time::Duration;
 
-use super::action::{Action, MysqlKind};
-use super::case::Case;
-use super::election::{self, Lock};
-use super::gtid::GtidSet;
-use super::outcome::Outcome;
-use super::records::{DurabilityMode, Topology};
-use super::time::Moment;
-use super::timing::{lease_length, proof_length};
-use super::unmanaged::member_acks;
-use super::view::{Heartbeat, IoThread};
+use super::context::Case;
+use super::decision::Outcome;
+use super::quorum::{self, Lock};
+use crate::model::action::{Action, MysqlKind};
+use crate::model::facts::IoThread;
+use crate::model::gtid::GtidSet;
+use crate::model::records::DurabilityMode;
+use crate::model::time::{Moment, milliseconds};
+use crate::model::timing::proof_length;
 
 /// When this primary relied on the failsafe.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -116,7 +115,7 @@ impl Growth {
 }
 
 /// Tracks how long the IO thread has been stopped. The time counts from the first
-/// [`super::action::MysqlAction::StopIo`] that completed after the last action that may have started the thread.
+/// `MysqlAction::StopIo` that completed after the last action that may have started the thread.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Frozen {
     /// The stop time and the mysqld incarnation.
@@ -141,55 +140,22 @@ pub struct Early {
 }
 
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.
-#[must_use]
-pub fn length(case: &Case<'_>) -> Duration {
+pub(super) fn length(case: &Case<'_>) -> Duration {
     let own = &case.view.own;
     let lossless = case.topology().is_some_and(|topology| topology.record.durability.mode == DurabilityMode::Lossless);
     let (true, true, Some((_, granted))) = (own.failsafe, lossless, case.connected()) else { return Duration::ZERO };
     proof_length(granted, own.heartbeat_interval, own.heartbeat_timeout, own.fencing_budget).unwrap_or_default()
 }
 
-/// Converts a duration to milliseconds for a record, saturating.
-#[must_use]
-pub fn milliseconds(length: Duration) -> u64 {
-    u64::try_from(length.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// Returns `proof_ms` for a claim. It covers the window of the old primary too, which may still be writable.
-#[must_use]
-pub fn claimed(case: &Case<'_>) -> u64 {
+pub(super) fn claimed(case: &Case<'_>) -> u64 {
     let replaced = case.lease_node().filter(|lease| !lease.record.released).map_or(0, |lease| lease.record.proof_ms);
     milliseconds(length(case)).max(replaced)
 }
 
-/// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
-#[must_use]
-pub fn until(case: &Case<'_>) -> Option<Moment> {
-    let held = case.view.held.as_ref().filter(|held| held.opened && !held.inherited && !held.proof.is_zero())?;
-    let topology = &case.topology()?.record;
-    let server = &case.view.server;
-    let beats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
-    let beat = beats.take_while(|beat| beat.acknowledged_by.is_some()).find(|beat| proves(topology, beat))?;
-    // An unlogged heartbeat returns without an acknowledgement.
-    let logged = case.facts().is_none_or(|facts| facts.heartbeat_not_logged.is_none());
-    let counts = logged && case.view.own.failsafe && topology.epoch == held.epoch && case.others_master().is_none();
-    counts.then(|| beat.sent + lease_length(held.proof))
-}
-
-/// Returns whether enough sync set members acknowledged the heartbeat in the current epoch.
-fn proves(topology: &Topology, beat: &Heartbeat) -> bool {
-    let durability = &topology.durability;
-    durability.mode == DurabilityMode::Lossless
-        && !durability.degraded
-        && !durability.sync.is_empty()
-        && beat.epoch == topology.epoch
-        && member_acks(topology, beat) >= durability.k()
-}
-
 /// Returns when the lease holder's failsafe window ends, according to the votes. The caller must also wait for the
 /// lease to expire.
-#[must_use]
-pub fn over_at(case: &Case<'_>, counted: &[Lock<'_>]) -> Moment {
+pub(super) fn over_at(case: &Case<'_>, counted: &[Lock<'_>]) -> Moment {
     let Some(lease) = case.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0) else {
         return Moment(0);
     };
@@ -201,7 +167,7 @@ pub fn over_at(case: &Case<'_>, counted: &[Lock<'_>]) -> Moment {
     let Some(durability) = &case.counted_by() else { return case.now + proof };
     // In a forced promotion, members that did not vote keep acknowledging until they see the claim and change their
     // source (found by simulation).
-    if election::quorum_missing(counted, durability, None).is_some() {
+    if quorum::quorum_missing(counted, durability, None).is_some() {
         return case.now + proof + case.view.own.op_timeout * 2;
     }
     let frozen = counted
@@ -212,13 +178,12 @@ pub fn over_at(case: &Case<'_>, counted: &[Lock<'_>]) -> Moment {
 }
 
 /// Returns how long the local IO thread is known to have been stopped.
-#[must_use]
-pub fn frozen_for(case: &Case<'_>, receiver: &Receiver) -> Duration {
+pub(super) fn frozen_for(case: &Case<'_>, receiver: &Receiver) -> Duration {
     receiver.frozen.since.as_ref().map_or(Duration::ZERO, |(since, _)| case.now.since(*since))
 }
 
 /// Before a decision, records  whether the primary has entered the failsafe.
-pub fn note(case: &Case<'_>, state: &mut FailsafeState) {
+pub(super) fn note(case: &Case<'_>, state: &mut FailsafeState) {
     if case.lease().is_none() && case.may_write() && case.writable() {
         state.on_acknowledgements.get_or_insert(case.now);
     } else if case.lease().is_none() {
@@ -228,7 +193,7 @@ pub fn note(case: &Case<'_>, state: &mut FailsafeState) {
 }
 
 /// Before a decision, records whether the IO thread has received anything, and whether it is stopped.
-pub fn observe_receiver(case: &Case<'_>, receiver: &mut Receiver) {
+pub(super) fn observe_receiver(case: &Case<'_>, receiver: &mut Receiver) {
     if let Some((facts, at)) = &case.view.server.facts {
         receiver.growth.note(|| facts.received(), *at);
     }
@@ -256,7 +221,7 @@ fn note_frozen(case: &Case<'_>, frozen: &mut Frozen) {
 }
 
 /// After a decision, resets the stop time if any action may start the IO thread.
-pub fn note_decided(case: &Case<'_>, receiver: &mut Receiver, outcome: &Outcome) {
+pub(super) fn note_decided(case: &Case<'_>, receiver: &mut Receiver, outcome: &Outcome) {
     let starts = |action: &Action| {
         let Action::Mysql(action) = action else { return false };
         matches!(

@@ -1,54 +1,35 @@
-//! All decisions of the agent, as pure functions of the observed state.
-//!
-//! [`table`] maps observations ([`view`]) and ZooKeeper [`records`] to an [`action`] and a [`reason`]. [`guard`] holds
-//! the guard's much smaller rule set.
+//! All decisions of the agent and the guard, as pure functions of the observed state. Start at [`controller`].
 //!
 //! This module must not use clocks, I/O, async, logging, randomness, or any crate other than `serde` (derives) and
-//! `thiserror`. Time is passed in as a [`time::Moment`]. The `layers` test enforces this.
+//! `thiserror`. Time is passed in. The `layers` test enforces this, and that no modules import each other.
 
-pub mod action;
+pub mod adoption;
+pub mod backoff;
 pub mod bootstrap;
-pub mod bounds;
-pub mod case;
-pub mod changes;
-pub mod consent;
-pub mod degrade;
-pub mod divergence;
-pub mod duration;
+pub mod context;
+pub mod controller;
+pub mod decision;
+pub mod durability;
 pub mod election;
+pub mod eligibility;
 pub mod failsafe;
-pub mod fenced;
 pub mod fencing;
-pub mod filters;
-pub mod fitness;
-pub mod gtid;
-pub mod guard;
 pub mod health;
-pub mod holdings;
 pub mod hooks;
 pub mod lease;
-pub mod left_out;
-pub mod memory;
-pub mod no_ops;
-pub mod observe;
-pub mod outcome;
-pub mod permission;
-pub mod phase;
-pub mod prospects;
-pub mod published;
-pub mod reason;
-pub mod records;
-pub mod rejoin;
-pub mod rewind;
-pub mod rows;
-pub mod rule;
-pub mod serving;
-pub mod status;
-pub mod successor;
-pub mod table;
-pub mod time;
-pub mod timing;
-pub mod unit;
-pub mod unmanaged;
-pub mod view;
-pub mod write_progress;
+pub mod local_state;
+mod message;
+mod observe;
+mod ownership;
+pub mod policy;
+pub mod primary;
+pub mod quorum;
+pub mod readiness;
+mod rebuilding;
+pub mod recovery;
+pub mod replica;
+pub mod report;
+mod resume;
+mod safety;
+pub mod switchover;
+pub mod topology;

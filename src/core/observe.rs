@@ -12,20 +12,20 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::action::{Action, MysqlAction};
-use super::case::Case;
-use super::changes::follows;
-use super::failsafe::milliseconds;
-use super::gtid::GtidSet;
-use super::outcome::Decision;
-use super::reason::Reason;
-use super::records::{AgentRecord, Durability, Lease, Master, Member, MemberState, Topology};
-use super::rows::shut_out::told;
-use super::time::Moment;
-use super::view::{Held, Node, Seen, Session, View};
+use super::context::Case;
+use super::decision::Decision;
+use super::topology;
+use crate::core::durability::eviction;
+use crate::model::action::{Action, MysqlAction};
+use crate::model::gtid::GtidSet;
+use crate::model::reason::Reason;
+use crate::model::records::{AgentRecord, Durability, Lease, Master, Member, MemberState, Topology};
+use crate::model::snapshot::{Node, Seen, Session};
+use crate::model::time::{Moment, milliseconds};
+use crate::model::view::{Held, View};
 
 /// Strips a decision of everything that has an effect.
-pub(super) fn only_said(mut decision: Decision) -> Decision {
+pub(super) fn report_only(mut decision: Decision) -> Decision {
     let would: Vec<String> = decision.outcome.actions.drain(..).map(|action| in_words(&action)).collect();
     let said = if would.is_empty() { "nothing".to_owned() } else { would.join(", ") };
     decision.outcome.detail = format!("observe mode; would do: {said}; decision: {}", decision.outcome.detail);
@@ -57,7 +57,7 @@ fn in_words(action: &Action) -> String {
 }
 
 /// Returns the view as it would be after adoption. `None` if `topology` exists or there is nothing to adopt.
-pub(super) fn assumed(simulated: &mut Option<Topology>, view: &View, now: Moment) -> Option<View> {
+pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now: Moment) -> Option<View> {
     let case = Case { view, now };
     case.connected()?;
     if view.ensemble.topology != Node::Absent {
@@ -77,7 +77,7 @@ pub(super) fn assumed(simulated: &mut Option<Topology>, view: &View, now: Moment
     let mut topology = simulated.clone()?;
     let name = topology.primary.clone()?;
     // Assume that the accounts are recorded. Otherwise recording them would be the only action ever reported.
-    let told = |agent: &&AgentRecord| Some((agent.name.clone(), told(agent)??));
+    let told = |agent: &&AgentRecord| Some((agent.name.clone(), eviction::reported_users(agent)??));
     topology.durability.accounts = agents.iter().filter(|agent| agent.name != name).filter_map(told).collect();
     let mut next = view.clone();
     let mine = name == view.own.name;
@@ -149,7 +149,7 @@ fn adopted(
         let Some(server) = &agent.server else { continue };
         let state = match agent.name == primary.name {
             true => MemberState::ReadWrite,
-            false if follows(agent, uuid) => MemberState::Read,
+            false if topology::follows(agent, uuid) => MemberState::Read,
             false => MemberState::Na,
         };
         let member = Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state };

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::listener::DsChangeEvent;
 use super::state::DsState;
-use crate::core::records::{Member, Topology};
-use crate::core::time::Moment;
+use crate::model::records::{Member, Topology};
+use crate::model::time::Moment;
 
 /// How long an apparently older `topology` must persist across rereads before it is accepted. By then it is taken to be
 /// recreated, not a stale read from a lagging ZooKeeper member.

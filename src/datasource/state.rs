@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::core::records::MemberState;
+use crate::model::records::MemberState;
 
 /// Whether a server accepts reads and writes, according to `topology`.
 ///

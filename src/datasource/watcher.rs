@@ -14,9 +14,9 @@ use tracing::{info, warn};
 
 use super::listener::{DsChangeEvent, locked};
 use super::picture::{Lag, LastTopology, Picture, Stamp, Verdict, judge};
-use crate::core::records::Topology;
-use crate::core::time::Moment;
-use crate::core::view::{Ensemble, Node, Seen};
+use crate::model::records::Topology;
+use crate::model::snapshot::{Ensemble, Node, Seen};
+use crate::model::time::Moment;
 use crate::tls::files::Files;
 use crate::zookeeper::session::{Auth, Link, Options, Readers};
 use crate::zookeeper::tree::Tree;
@@ -419,7 +419,7 @@ fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
 }
 
 /// Returns `None` if the server is unhealthy or its lag is unknown.
-fn published_lag(agent: &Seen<crate::core::records::AgentRecord>) -> Option<Lag> {
+fn published_lag(agent: &Seen<crate::model::records::AgentRecord>) -> Option<Lag> {
     let server = agent.record.server.as_ref().filter(|server| server.healthy)?;
     Some(Lag { published: Duration::from_millis(server.lag_ms?), seen: agent.first_seen })
 }

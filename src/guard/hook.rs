@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::config::sections::{CommandLine, Hooks};
-use crate::core::hooks::{Call, Event};
-use crate::core::reason::Reason;
+use crate::core::hooks::events::{Call, Event};
 use crate::host::hook::Hook;
+use crate::model::reason::Reason;
 
 /// The hook's configuration and its running task.
 #[derive(Debug)]

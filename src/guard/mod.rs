@@ -2,7 +2,7 @@
 //!
 //! | Module | Content |
 //! | --- | --- |
-//! | [`crate::core::guard`] | the pure decisions (rules G0 to G12) |
+//! | [`crate::core::fencing::guard`] | the pure decisions (rules G0 to G12) |
 //! | [`run`] | the control loop, signals and logging |
 //! | [`sight`] | reading the lease file and the membership marker |
 //! | [`hook`] | `hooks.fenced` |
@@ -22,12 +22,12 @@
 //!    and neither kills the other's.
 //! 3. **The host is paused or suspended.** The guard reads the file before the clock (`CLOCK_BOOTTIME`), so a pause in
 //!    between can only make the lease look older. A fence after expiry takes at most 0.9 s
-//!    ([`crate::core::fencing::time_for`]).
+//!    (`escalation::time_for`).
 //! 4. **A stalled agent renews during the fence.** Before it kills sessions or mysqld, the guard rereads the file and
 //!    stops if the lease is valid. The agent may have enabled writes again, and its commits briefly wait for replicas
 //!    that the fence disconnected (observed: mysqld killed 0.3 s after a renewal). An agent that finds a read-only
 //!    server, a valid lease and the guard's fence report enables writes again (P6). Without the report it would assume
-//!    a manual change. The guard reports in its own file before and after the fence, and [`crate::core::fenced`]
+//!    a manual change. The guard reports in its own file before and after the fence, and [`crate::core::fencing::tracking`]
 //!    explains why both are needed. It clears the report when it sees the server writable.
 //! 5. **A stalled agent, an operator or a script enables writes after the deadline**
 //!    (`docs/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every [`sight::LOOK`]
@@ -57,7 +57,7 @@
 //!     cannot log in at lease expiry kills mysqld.
 //! 14. **The server is not managed** (no marker, another `server_uuid`, `failover.mode: observe`, `leave`). It is never
 //!     fenced (G1, G4, G5). The marker is reread before each fence.
-//! 15. **The cluster is paused.** The lease lasts as long as the pause (`crate::core::consent`), and its expiry is in
+//! 15. **The cluster is paused.** The lease lasts as long as the pause (`crate::core::policy`), and its expiry is in
 //!     the file as usual.
 //! 16. **The server is a replica.** It is already read-only (G11). The guard leaves its semi-sync enabled, or a
 //!     ZooKeeper outage would block every commit (`docs/hazards.md#6-incomplete-eviction`).

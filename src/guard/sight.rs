@@ -6,11 +6,11 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::config::Config;
-use crate::core::guard::{Lease, Marker};
-use crate::core::time::Moment;
+use crate::core::fencing::guard::{Lease, Marker};
 use crate::host::beside::Beside;
 use crate::host::clock;
 use crate::host::lease_file::{self, LeaseFile, LeaseReader};
+use crate::model::time::Moment;
 use crate::store::{self, StoreError};
 
 /// The polling interval for the lease file, and for probing a server that has no lease.

@@ -6,7 +6,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use super::clock;
-use crate::core::time::Moment;
+use crate::model::time::Moment;
 
 /// How long a caller waits for disk I/O.
 pub const BRIEFLY: Duration = Duration::from_millis(50);

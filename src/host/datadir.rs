@@ -10,8 +10,9 @@ use std::time::UNIX_EPOCH;
 use rustix::fs::{AtFlags, CWD, FlockOperation, OFlags, fcntl_lock, unlinkat};
 
 use super::untrusted::{self, RegularFile};
-use crate::core::rewind::{FileId, ServerFiles};
-use crate::core::view::Room;
+use crate::core::recovery::rewind::FileId;
+use crate::model::facts::ServerFiles;
+use crate::model::server::Room;
 
 /// Size limit of `auto.cnf`. Unit: bytes.
 const MAX_AUTO_CNF: u64 = 64 << 10;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::datadir::{copy_budget, excerpt};
-use crate::core::gtid::GtidSet;
+use crate::model::gtid::GtidSet;
 
 /// How many of the newest copies are kept.
 const COPIES: usize = 20;

@@ -31,7 +31,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 
 use super::checksum::checksum;
 use super::{presence, private};
-use crate::core::time::Moment;
+use crate::model::time::Moment;
 
 /// Bytes in the file.
 pub const SIZE: usize = 112;

@@ -10,7 +10,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::beside::BRIEFLY;
 use super::queue::Queue;
-use crate::core::time::Moment;
+use crate::model::time::Moment;
 
 /// Capacity of the notification queue.
 const WAITING: usize = 16;

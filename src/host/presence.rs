@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use super::beside::Beside;
 use super::checksum::checksum;
 use super::private;
-use crate::core::time::Moment;
+use crate::model::time::Moment;
 
 /// Size of the record in each file, in bytes.
 const MOST: usize = 512;
@@ -44,7 +44,7 @@ pub const STOPPING: Duration = Duration::from_secs(10);
 /// A mysqld process that an operator is stopping.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeingStopped {
-    /// Its [`crate::core::view::ServerFacts::incarnation`].
+    /// Its `ServerFacts::incarnation`.
     pub life: String,
     /// When `prestop` recorded the stop.
     pub since: Moment,

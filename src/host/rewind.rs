@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::datadir::{copy_budget, excerpt};
 use super::private;
-use crate::core::rewind::Cut;
+use crate::core::recovery::rewind::Cut;
 
 /// How many of the newest copies are kept.
 const COPIES: usize = 20;
@@ -56,7 +56,7 @@ fn remove_oldest(folder: &Path) -> io::Result<()> {
 mod tests {
     use super::super::datadir::FLAGS;
     use super::*;
-    use crate::core::gtid::GtidSet;
+    use crate::model::gtid::GtidSet;
 
     #[test]
     fn a_copy_has_the_head_and_what_is_cut_and_the_newest_are_kept() {

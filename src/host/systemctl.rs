@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::command::ask;
-use crate::core::unit::{Unit, property};
+use crate::model::unit::{Unit, property};
 
 /// Timeout for queries.
 const ASK: Duration = Duration::from_secs(5);
@@ -96,7 +96,7 @@ fn commands<'a>(text: &'a str, key: &str) -> impl Iterator<Item = &'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::unit::Hand;
+    use crate::model::unit::Hand;
 
     /// Creates a `systemctl` stub that logs its calls, prints `state` for `show`, and runs `end` for `start`.
     fn systemctl(folder: &std::path::Path, state: &str, end: &str) -> Systemctl {

@@ -4,13 +4,13 @@ use prometheus::{Histogram, HistogramOpts, IntCounterVec, Opts};
 
 use super::response::Response;
 use super::scrape::{Scrape, VALID};
-use crate::core::consent;
-use crate::core::fencing::Rung;
-use crate::core::phase::phase_code;
-use crate::core::prospects::{self, Prospect};
-use crate::core::reason::Reason;
-use crate::core::records::{HistoryRecord, Role};
-use crate::core::serving::Question;
+use crate::core::fencing::escalation::Rung;
+use crate::core::policy;
+use crate::core::readiness::{self, Prospect};
+use crate::core::report::health_checks::Question;
+use crate::model::phase_code::phase_code;
+use crate::model::reason::Reason;
+use crate::model::records::{HistoryRecord, Role};
 
 /// `fences_total{rung}` of a fence that found the server already read-only or dead.
 pub const NO_RUNG: &str = "none";
@@ -135,13 +135,13 @@ fn cluster_gauges(scrape: &Scrape, question: &Question<'_>) {
     scrape.gauge("epoch", "The epoch, incremented by every promotion.", epoch);
     let degraded = topology.map(|topology| topology.durability.degraded);
     scrape.gauge("degraded", "Whether a lossless cluster is running without semi-sync.", degraded);
-    scrape.gauge("paused", "Whether automatic failover is paused.", Some(consent::paused_lease(&case)));
+    scrape.gauge("paused", "Whether automatic failover is paused.", Some(policy::paused_lease(&case)));
     let help = "Sync set members that currently acknowledge; only on a lossless primary.";
-    scrape.gauge("sync_replicas_connected", help, prospects::acknowledging(&case).map(|count| count as f64));
+    scrape.gauge("sync_replicas_connected", help, readiness::acknowledging(&case).map(|count| count as f64));
     let unmanaged = question.sight.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
     let help = "Semi-sync replicas of this server that are outside the sync set.";
     scrape.gauge("unmanaged_semi_sync_replicas", help, topology.and(case.facts()).map(|_| unmanaged as f64));
-    let readiness = prospects::failover(&case, question.is_cooling());
+    let readiness = readiness::failover(&case, question.is_cooling());
     let ready = scrape.gauge_vec("failover_ready", "Whether a failover would succeed now, and why not.", &["reason"]);
     ready.with_label_values(&[readiness.code()]).set(f64::from(readiness == Prospect::Ready));
 }

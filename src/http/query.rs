@@ -1,7 +1,7 @@
 //! Parses query strings.
 
-use crate::core::duration;
-use crate::core::serving::Wish;
+use crate::core::report::health_checks::Wish;
+use crate::model::duration;
 
 /// Parses a replica filter such as `lag=5s&tag_rack=a`.
 ///

@@ -5,12 +5,12 @@ use hyper::{Method, StatusCode, Uri};
 use super::metrics::Metrics;
 use super::query::replica_filter;
 use super::response::{Response, json, read_only, text};
-use crate::core::prospects;
-use crate::core::records::HistoryRecord;
-use crate::core::serving::{Question, Sight, Verdict, Wish};
-use crate::core::status::{self, Ages};
-use crate::core::time::Moment;
-use crate::core::view::Server;
+use crate::core::readiness::{self, Ages};
+use crate::core::report::health_checks::{Question, Sight, Verdict, Wish};
+use crate::core::report::status;
+use crate::model::records::HistoryRecord;
+use crate::model::server::Server;
+use crate::model::time::Moment;
 
 const STARTING: &str = "the agent is starting";
 
@@ -87,7 +87,7 @@ fn cluster_status(state: &AgentState<'_>) -> Response {
     let view = &question.sight.view;
     let status = status::status(&view.own.cluster, &view.ensemble, state.ages)
         .with_newest(state.history.and_then(<[_]>::last))
-        .with_failover(prospects::forecast(&question.case(), question.is_cooling()));
+        .with_failover(readiness::forecast(&question.case(), question.is_cooling()));
     if view.ensemble.is_usable() {
         return json(StatusCode::OK, &status);
     }

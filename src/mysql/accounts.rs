@@ -57,7 +57,7 @@ async fn session(control: &Control) -> Result<Connection, ControlError> {
     Ok(session)
 }
 
-/// See [`crate::core::action::MysqlAction::ShutOut`].
+/// See `MysqlAction::ShutOut`.
 pub(crate) async fn shut_out(
     control: &mut Control,
     member: &str,
@@ -81,7 +81,7 @@ pub(crate) async fn shut_out(
     Ok(Done::Done)
 }
 
-/// See [`crate::core::action::MysqlAction::LetIn`].
+/// See `MysqlAction::LetIn`.
 pub(crate) async fn let_in(control: &mut Control, member: &str) -> Result<Done, ControlError> {
     const DOING: &str = "unlocking a replication account";
     let mut session = session(control).await?;
@@ -93,7 +93,7 @@ pub(crate) async fn let_in(control: &mut Control, member: &str) -> Result<Done, 
     Ok(Done::Done)
 }
 
-/// See [`crate::core::action::MysqlAction::FindLocked`].
+/// See `MysqlAction::FindLocked`.
 pub(crate) async fn find_locked(line: &mut Line) -> Result<Done, ControlError> {
     let locked = locked_for_members(line, STEP).await.doing("listing locked replication accounts")?;
     Ok(Done::Locked { members: locked.into_iter().map(|(_, member)| member).collect() })

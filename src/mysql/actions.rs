@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::core::action::MysqlAction;
-use crate::core::gtid::GtidSet;
+use crate::model::action::MysqlAction;
+use crate::model::gtid::GtidSet;
 
 use super::blockers::{Session, end_sessions};
 use super::connect::{Line, STEP, identifier};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::blockers::{self, Session};
 use super::connect::Line;
 use super::fault::Fault;
-use crate::core::write_progress::LogBytes;
+use crate::core::health::write_progress::LogBytes;
 
 const LOG_BYTES: &str = "SELECT \
     (SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name \

@@ -16,7 +16,7 @@ use super::channel;
 use super::connect::{Connection, Line, Row, STEP, Target, literal};
 use super::fault::Fault;
 use super::outcome::{ControlError, Doing};
-use crate::core::view::Ensemble;
+use crate::model::snapshot::Ensemble;
 use crate::store::{self, StateFile, StoreError};
 
 /// How long to wait for another member or for the disk. Either may hang.

@@ -29,7 +29,7 @@ const STATE: &str = "SELECT @@global.super_read_only AND @@global.read_only AS c
 /// Reads whether XA was used since startup, and the newest session id. One query, because each gathers all status.
 const COUNTED: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_xa_start', 'Connections')";
 
-/// See [`crate::core::action::MysqlAction::Close`]. If XA transactions do not finish, the server stays read-only and
+/// See `MysqlAction::Close`. If XA transactions do not finish, the server stays read-only and
 /// the caller re-enables writes under its lease.
 pub(crate) async fn close_for_switch(control: &mut Control, limit: Duration) -> Result<Done, ControlError> {
     let begun = Instant::now();
@@ -84,7 +84,7 @@ pub(crate) async fn close(control: &mut Control, limit: Duration) -> Result<Done
     Err(cleared())
 }
 
-/// See [`crate::core::action::MysqlAction::LookBeforeClose`].
+/// See `MysqlAction::LookBeforeClose`.
 pub(crate) async fn look_before_switch(control: &mut Control) -> Result<Done, ControlError> {
     look(control).await?;
     match xa::left_behind(&mut control.line).await.doing("checking for XA transactions")? {
@@ -134,7 +134,7 @@ async fn settle(control: &mut Control, limit: Duration, was_read_only: bool) -> 
     Err(ControlError::NotClosed { limit, blockers })
 }
 
-/// See [`crate::core::action::MysqlAction::FenceRemote`].
+/// See `MysqlAction::FenceRemote`.
 pub(crate) async fn fence_remote(
     control: &mut Control,
     address: &str,

@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::core::gtid::GtidSet;
-use crate::core::view::{Channel, Ensemble, IoThread};
+use crate::model::facts::{Channel, IoThread};
+use crate::model::gtid::GtidSet;
+use crate::model::snapshot::Ensemble;
 
 use super::channel::{self, Channels};
 use super::channel_options::{self, OptionStore};

@@ -1,11 +1,11 @@
-//! Replaces the local data with the CLONE plugin. [`crate::core::rejoin`] describes the plugin's behaviour on 9.7.
+//! Replaces the local data with the CLONE plugin. [`crate::core::recovery::preconditions`] describes the plugin's behaviour on 9.7.
 
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use crate::core::rejoin::{CopyState, CopyStatus};
+use crate::model::rejoin::{CopyState, CopyStatus};
 use crate::tls::files::Files;
 
 use super::connect::{Connection, Line, Place, STEP, Target, literal};
@@ -79,7 +79,7 @@ pub(crate) async fn last_begun(control: &mut Control) -> Result<Option<String>, 
     Ok(said.began)
 }
 
-/// See [`crate::core::action::MysqlAction::Clone`].
+/// See `MysqlAction::Clone`.
 pub(crate) async fn begin(control: &mut Control, address: &str, server_uuid: &str) -> Result<Done, ControlError> {
     // Stop again, in case another client has restarted replication.
     semisync::set_replica(&mut control.line, false).await?;
@@ -237,7 +237,7 @@ async fn has_begun(
     }
 }
 
-/// See [`crate::core::action::MysqlAction::EndCopy`].
+/// See `MysqlAction::EndCopy`.
 pub(crate) async fn end(control: &mut Control) -> Result<Done, ControlError> {
     let sql = "SELECT PID AS id FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
     let rows = control.line.rows(sql, STEP).await.doing("checking for a running clone")?;
@@ -250,7 +250,7 @@ pub(crate) async fn end(control: &mut Control) -> Result<Done, ControlError> {
     Ok(Done::Done)
 }
 
-/// See [`crate::core::action::MysqlAction::ForgetCopied`]. Cloned channels have received nothing, but this is verified:
+/// See `MysqlAction::ForgetCopied`. Cloned channels have received nothing, but this is verified:
 /// if the clone's state file is unreadable, an old clone can be mistaken for a new one.
 pub(crate) async fn forget_channels(control: &mut Control) -> Result<Done, ControlError> {
     if !is_closed(control).await? {

@@ -9,7 +9,7 @@ use super::connect::literal;
 use super::control::Control;
 use super::outcome::{ControlError, Done};
 
-/// See [`crate::core::action::MysqlAction::LiftDelay`].
+/// See `MysqlAction::LiftDelay`.
 pub(crate) async fn lift(control: &mut Control) -> Result<Done, ControlError> {
     let position = control.stop_receiving().await?;
     let Some(delay) = position.channel.map(|channel| channel.delay).filter(|delay| !delay.is_zero()) else {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::connect::{Connection, Line, Row, STEP};
 use super::fault::{Fault, code};
 use super::outcome::{ControlError, Doing, Done};
-use crate::core::unmanaged::DumpThread;
+use crate::model::facts::DumpThread;
 
 /// A replica identifies itself and requests semi-sync through user variables. Servers before 8.0.26 and the old plugin
 /// use the `slave` names. The join is by thread id, so the variables of client sessions are not read.
@@ -47,7 +47,7 @@ fn parse(rows: &[Row]) -> Vec<DumpThread> {
     rows.iter().map(thread).collect()
 }
 
-/// See [`crate::core::action::MysqlAction::DisconnectReplicas`].
+/// See `MysqlAction::DisconnectReplicas`.
 pub(super) async fn disconnect(line: &mut Line, replicas: &BTreeSet<String>) -> Result<Done, ControlError> {
     let threads = parse(&line.rows(QUERY, STEP).await.doing("listing dump threads")?);
     for thread in threads.iter().filter(|thread| replicas.contains(&thread.replica)) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::connect::{Connection, Target, within};
 use super::facts::set;
 use super::fault::Fault;
-use crate::core::gtid::GtidSet;
+use crate::model::gtid::GtidSet;
 
 /// The query's result.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,10 +8,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::core::filters;
-use crate::core::gtid::GtidSet;
-use crate::core::rewind::ServerFiles;
-use crate::core::view::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
+use crate::core::eligibility::filters;
+use crate::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts, ServerFiles};
+use crate::model::gtid::GtidSet;
 
 use super::channel::{self, Channels};
 use super::connect::{Connection, Line, Place, Row, identifier, literal};

@@ -1,4 +1,4 @@
-//! Fences the local server within a time budget. [`crate::core::fencing`] defines the escalation steps.
+//! Fences the local server within a time budget. [`crate::core::fencing::escalation`] defines the escalation steps.
 //!
 //! The fence keeps two dedicated connections open ([`Fence::keep_open`]), because connecting takes 25 ms and logins can
 //! hang behind blocked commits (`docs/hazards.md#16-stuck-commits`). One runs the read-only statement, which may block.
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::core::fencing::{Rung, Step, ladder};
+use crate::core::fencing::escalation::{Rung, Step, ladder};
 use crate::host::command;
 use crate::host::process::{Life, Mysqld};
 use crate::host::shutdown::{self, Shutdown};

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::core::gtid::GtidSet;
-use crate::core::view::{Channel, IoThread};
+use crate::model::facts::{Channel, IoThread};
+use crate::model::gtid::GtidSet;
 
 use super::channel::RETRY_COUNT;
 use super::channel_options::{self, ChannelOptions};
@@ -40,7 +40,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
 const IN_COMMIT: f64 = 1.0;
 
-/// See [`crate::core::action::MysqlAction::Follow`] and `FollowTarget`. Keeps the current source if this server has
+/// See `MysqlAction::Follow` and `FollowTarget`. Keeps the current source if this server has
 /// errant transactions. The new source is assumed to have `promised`.
 pub(crate) async fn follow(
     control: &mut Control,
@@ -88,7 +88,7 @@ pub(crate) async fn follow(
     }
 }
 
-/// See [`crate::core::action::MysqlAction::Compare`].
+/// See `MysqlAction::Compare`.
 pub(crate) async fn compare(control: &mut Control, address: &str, server_uuid: &str) -> Result<Done, ControlError> {
     let own = to_compare(control, server_uuid, &GtidSet::new()).await?;
     let primary = connect_to_compare(control, address, server_uuid).await?;
@@ -400,7 +400,7 @@ fn change_source(
     )
 }
 
-/// See [`crate::core::action::MysqlAction::Fetch`].
+/// See `MysqlAction::Fetch`.
 pub(crate) async fn fetch(
     control: &mut Control,
     from: &str,
@@ -456,7 +456,7 @@ async fn finish_fetch(
     }
 }
 
-/// See [`crate::core::action::MysqlAction::Acknowledge`].
+/// See `MysqlAction::Acknowledge`.
 pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<Done, ControlError> {
     super::semisync::set_replica(&mut control.line, on).await?;
     if control.channel().await?.is_some_and(|channel| channel.io != IoThread::No) {

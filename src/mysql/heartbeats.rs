@@ -1,9 +1,9 @@
-//! Commits our server's errant heartbeats on the primary; see [`crate::core::rows::heartbeats`] for the hazards. Also
+//! Commits our server's errant heartbeats on the primary; see [`crate::core::replica::heartbeats`] for the hazards. Also
 //! sets up heartbeat connections so that their transactions can be recognized.
 
 use std::time::Duration;
 
-use crate::core::gtid::GtidSet;
+use crate::model::gtid::GtidSet;
 
 use super::connect::{Connection, Line, Row, STEP, identifier, literal, within};
 use super::control::Control;
@@ -32,7 +32,7 @@ pub(super) async fn open(line: &mut Line, login: Duration, limit: Duration) -> R
     Ok(connection)
 }
 
-/// See [`crate::core::action::MysqlAction::GiveHeartbeats`]. A read-only primary rejects the write, and a retry skips
+/// See `MysqlAction::GiveHeartbeats`. A read-only primary rejects the write, and a retry skips
 /// committed GTIDs. Only the first transaction writes the rows, because it may hold their locks while it waits for
 /// semi-sync.
 pub(crate) async fn give(

@@ -10,7 +10,7 @@ use super::facts;
 use super::outcome::{ControlError, Doing};
 use super::semisync;
 use super::wording::SemiSync;
-use crate::core::gtid::GtidSet;
+use crate::model::gtid::GtidSet;
 
 /// Interval between reads of the primary's heartbeat.
 const POLL: Duration = Duration::from_millis(100);

@@ -11,8 +11,8 @@ use super::fault::Fault;
 use super::outcome::{ControlError, Doing, Done};
 use super::peer::{connect_to, executed_there};
 use super::wording::Version;
-use crate::core::gtid::GtidSet;
-use crate::core::no_ops::Scan;
+use crate::core::eligibility::no_ops::Scan;
+use crate::model::gtid::GtidSet;
 
 /// Events per query.
 const PAGE: usize = 500;
@@ -164,7 +164,7 @@ fn is_maintenance(mut sql: &str) -> bool {
     }
 }
 
-/// Executes [`crate::core::action::MysqlAction::ReconcileNoOps`]. Repeating it is harmless.
+/// Executes `MysqlAction::ReconcileNoOps`. Repeating it is harmless.
 pub(super) async fn reconcile(
     control: &Control,
     address: &str,

@@ -12,15 +12,15 @@
 
 use std::time::Duration;
 
-use crate::core::time::Moment;
 use crate::host::clock;
+use crate::model::time::Moment;
 
 use super::connect::{Line, STEP, literal};
 use super::control::Control;
 use super::outcome::{ControlError, Doing, Done};
 use super::{binlog, events, partial_transaction};
 
-/// See [`crate::core::action::MysqlAction::Open`].
+/// See `MysqlAction::Open`.
 pub(crate) async fn open(
     control: &mut Control,
     not_after: Moment,
@@ -59,7 +59,7 @@ async fn end_receiving(control: &mut Control) -> Result<(), ControlError> {
     }
 }
 
-/// See [`crate::core::action::MysqlAction::ForgetSource`].
+/// See `MysqlAction::ForgetSource`.
 pub(crate) async fn forget_source(control: &mut Control) -> Result<Done, ControlError> {
     // Check again, because `RESET REPLICA ALL` discards unapplied transactions.
     end_receiving(control).await?;

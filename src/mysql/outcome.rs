@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::core::gtid::GtidSet;
+use crate::model::gtid::GtidSet;
 
 use super::connect::BadAddress;
 use super::fault::Fault;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::core::gtid::GtidSet;
+use crate::model::gtid::GtidSet;
 
 use super::connect::{Connection, Line, STEP, Target};
 use super::control::Control;

@@ -29,7 +29,7 @@ async fn missing(line: &mut Line) -> Result<Vec<Missing>, ControlError> {
     Ok(missing)
 }
 
-/// See [`crate::core::action::MysqlAction::LoadSemiSync`], and [`crate::core::rows::plugins`] for the hazards.
+/// See `MysqlAction::LoadSemiSync`, and [`crate::core::durability::plugins`] for the hazards.
 pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<Done, ControlError> {
     let missing = missing(&mut control.line).await?;
     if missing.is_empty() {

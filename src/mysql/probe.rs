@@ -21,13 +21,13 @@ use super::facts::{self, Reading};
 use super::fault::{Fault, code};
 use super::heartbeats;
 use super::job::Job;
-use crate::core::gtid::GtidSet;
-use crate::core::health::Outcome;
-use crate::core::time::Moment;
-use crate::core::unmanaged::{DumpThread, ack_senders};
-use crate::core::view::{Heartbeat, ServerFacts};
-use crate::core::write_progress::WriteProgress;
+use crate::core::health::detector::Outcome;
+use crate::core::health::write_progress::WriteProgress;
 use crate::host::clock;
+use crate::model::facts::{DumpThread, ServerFacts, ack_senders};
+use crate::model::gtid::GtidSet;
+use crate::model::server::Heartbeat;
+use crate::model::time::Moment;
 
 /// Timeout for probe writes. In practice they wait until they finish or are killed.
 const WITHOUT_END: Duration = Duration::from_secs(365 * 24 * 3600);

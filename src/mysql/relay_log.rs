@@ -4,8 +4,8 @@ use super::connect::STEP;
 use super::control::Control;
 use super::outcome::ControlError;
 use super::peer::{connect_to, executed_there};
-use crate::core::gtid::GtidSet;
-use crate::core::view::Channel;
+use crate::model::facts::Channel;
+use crate::model::gtid::GtidSet;
 
 /// Returns whether the applier stopped because it cannot open or read the relay log.
 fn is_damaged(channel: &Channel) -> bool {

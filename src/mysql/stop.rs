@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use super::blockers;
 use super::fault::Fault;
 use super::fence::{Fence, Fenced, Report, ends};
-use crate::core::fencing::{Rung, ladder};
+use crate::core::fencing::escalation::{Rung, ladder};
 
 /// Timeout for listing the sessions.
 const LOOK: Duration = Duration::from_millis(500);

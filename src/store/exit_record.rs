@@ -9,9 +9,9 @@ use super::file::StateFile;
 use super::files;
 use super::formats::Killed;
 use crate::config::Config;
-use crate::core::rewind::{FileId, LastSeen};
-use crate::core::successor::{Down, Noted};
-use crate::core::time::Moment;
+use crate::core::recovery::rewind::{FileId, LastSeen};
+use crate::core::recovery::successor::{Down, Noted};
+use crate::model::time::Moment;
 
 /// A handle to the exit record.
 #[derive(Debug, Clone)]

@@ -11,12 +11,12 @@ use super::file::Durability::{self, Synced, Unsynced};
 use super::file::{Decode, Encode, RawFile, StateFile, to_json};
 use super::formats::{FenceState, InBoot, Killed, Member, decode_epoch, decode_term, encode_epoch};
 use crate::config::Config;
-use crate::core::consent::OpenedEpoch;
-use crate::core::holdings::Holdings;
-use crate::core::left_out::LeftOut;
-use crate::core::rejoin::{Copy, Wish};
-use crate::core::rewind::{LastSeen, StartedOn};
-use crate::core::unit::OwnEnd;
+use crate::core::policy::OpenedEpoch;
+use crate::core::recovery::rewind::{LastSeen, StartedOn};
+use crate::model::filtered::LeftOut;
+use crate::model::high_water_mark::Holdings;
+use crate::model::rejoin::{Copy, Wish};
+use crate::model::unit::OwnEnd;
 
 /// The file that [`super::StateDir`] locks. It contains the holder's pid.
 pub(super) const LOCK: &str = "lock";
@@ -50,7 +50,7 @@ pub fn epoch(config: &Config) -> StateFile<InBoot<OpenedEpoch>> {
     journaled(config, "epoch", Unsynced, encode_epoch, decode_epoch)
 }
 
-/// The mysqld incarnation that a fence or clone terminated ([`crate::core::unit`]).
+/// The mysqld incarnation that a fence or clone terminated ([`crate::model::unit`]).
 pub fn ended(config: &Config) -> StateFile<OwnEnd> {
     journaled(config, "ended", Unsynced, OwnEnd::text, OwnEnd::of)
 }
@@ -60,17 +60,17 @@ pub fn term(config: &Config) -> StateFile<InBoot<u64>> {
     journaled(config, "term", Unsynced, |term| format!("{} {}", term.boot_id, term.value), decode_term)
 }
 
-/// The replicas for which the ack count is raised, one per line ([`crate::core::unmanaged`]).
+/// The replicas for which the ack count is raised, one per line ([`crate::core::durability::unmanaged`]).
 pub fn unmanaged_replicas(config: &Config) -> StateFile<String> {
     journaled(config, "unmanaged_replicas", Unsynced, String::clone, |text| Some(text.to_owned()))
 }
 
-/// The GTID high-water mark ([`crate::core::holdings`]).
+/// The GTID high-water mark ([`crate::model::high_water_mark`]).
 pub fn holdings(config: &Config) -> StateFile<Holdings> {
     journaled(config, "holdings", Synced, Holdings::text, Holdings::of)
 }
 
-/// Records that replication filters skipped received changes ([`crate::core::left_out`]).
+/// Records that replication filters skipped received changes ([`crate::model::filtered`]).
 pub fn left_out(config: &Config) -> StateFile<LeftOut> {
     journaled(config, "left_out", Synced, LeftOut::text, LeftOut::of)
 }

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::consent::OpenedEpoch;
-use crate::core::reason::Reason;
-use crate::core::rewind::FileId;
-use crate::core::successor::Noted;
-use crate::core::time::Moment;
+use crate::core::policy::OpenedEpoch;
+use crate::core::recovery::rewind::FileId;
+use crate::core::recovery::successor::Noted;
+use crate::model::reason::Reason;
+use crate::model::time::Moment;
 
 /// The cluster that manages a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct Member {
 /// When a mysqld incarnation went down.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Killed {
-    /// [`crate::core::rewind::LastSeen::life`].
+    /// `LastSeen::life`.
     pub(super) life: FileId,
     /// Nanoseconds on `CLOCK_BOOTTIME`.
     pub(super) at: u64,
@@ -33,7 +33,7 @@ pub(super) struct Killed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FenceState {
     /// The fence may not have returned. The next process may find the statement still waiting or already complete, and
-    /// must not mistake either for an operator's change (case 9 in [`crate::core::fenced`]).
+    /// must not mistake either for an operator's change (case 9 in [`crate::core::fencing::tracking`]).
     Begun,
     /// The server is fenced.
     Fenced(Reason),

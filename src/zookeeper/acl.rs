@@ -15,7 +15,7 @@ use zookeeper_client::{Acl, Acls, AuthId, Error, Permission};
 
 use super::session::{CallError, Live, Options, Readers};
 use super::tree::{AGENTS, HISTORY, Tree};
-use crate::core::action::Path;
+use crate::model::action::Path;
 
 /// The ACLs that the configuration asks for.
 #[derive(Debug)]

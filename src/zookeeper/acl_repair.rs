@@ -9,8 +9,8 @@ use super::removal::children;
 use super::session::{CallError, Live};
 use super::tree::AGENTS;
 use super::writer::Writer;
-use crate::core::action::Path;
-use crate::core::view::Ensemble;
+use crate::model::action::Path;
+use crate::model::snapshot::Ensemble;
 
 /// ACL reads in flight at once. Lease renewals queue behind them.
 const BATCH: usize = 50;

@@ -6,7 +6,7 @@ use zookeeper_client::Error;
 use super::session::{CallError, Live};
 use super::tree::{HISTORY, INCIDENTS, Tree, decode};
 use super::writer::Writer;
-use crate::core::records::{HistoryRecord, Incident};
+use crate::model::records::{HistoryRecord, Incident};
 
 /// How many role changes are kept.
 pub const KEPT_HISTORY: usize = 500;

@@ -5,10 +5,10 @@ use tracing::warn;
 use zookeeper_client::Stat;
 
 use super::tree::{Tree, decode};
-use crate::core::action::Path;
-use crate::core::time::Moment;
-use crate::core::timing::sent_by;
-use crate::core::view::{Ensemble, Node, Seen};
+use crate::model::action::Path;
+use crate::model::snapshot::{Ensemble, Node, Seen};
+use crate::model::time::Moment;
+use crate::model::timing::sent_by;
 
 /// The result of reading a node.
 #[derive(Debug)]

@@ -11,13 +11,13 @@ use super::name::Name;
 use super::session::Live;
 use super::tree::decode;
 use super::writer::{Outcome, Writer};
-use crate::core::action::{Path, Write};
-use crate::core::gtid::GtidSet;
 use crate::core::lease::{
     Commit, Connection, Event, Keeper, LeaseNode, Operation, ReadResult, Renew, Renewal, Step, Wanted, writes_lease,
 };
-use crate::core::records::AgentRecord;
-use crate::core::view::Held;
+use crate::model::action::{Path, Write};
+use crate::model::gtid::GtidSet;
+use crate::model::records::AgentRecord;
+use crate::model::view::Held;
 
 /// Holds our lease. One per agent. Its calls may be cancelled at any point.
 #[derive(Debug)]

@@ -24,5 +24,5 @@ pub mod tree;
 pub mod viewer;
 pub mod writer;
 
-/// Reads the clock that all decisions use ([`crate::core::time`]).
-pub type Clock = fn() -> crate::core::time::Moment;
+/// Reads the clock that all decisions use ([`crate::model::time`]).
+pub type Clock = fn() -> crate::model::time::Moment;

@@ -13,10 +13,10 @@ use super::Clock;
 use super::session::{CallError, Live};
 use super::tree::decode;
 use super::writer::{Outcome, Refusal, Writer};
-use crate::core::action::{Op, Path, Record};
-use crate::core::records::AgentRecord;
-use crate::core::time::Moment;
-use crate::core::view::Ensemble;
+use crate::model::action::{Op, Path, Record};
+use crate::model::records::AgentRecord;
+use crate::model::snapshot::Ensemble;
+use crate::model::time::Moment;
 
 /// Matches any version. We are the node's only writer while we own the name.
 const ANY: i32 = -1;

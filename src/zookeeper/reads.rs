@@ -11,7 +11,7 @@ use zookeeper_client::{Client, Error, EventType, MultiReadResult, Stat, WatchedE
 
 use super::contents::Answer;
 use super::tree::{AGENTS, ELECTION, Tree};
-use crate::core::action::Path;
+use crate::model::action::Path;
 
 /// Reads sent over one connection, in response order.
 pub(super) struct Reads<'a> {

@@ -18,8 +18,8 @@ use zookeeper_client::{
 
 use super::Clock;
 use super::engine::{Avoided, Engine, NotStarted, accepting};
-use crate::core::time::Moment;
-use crate::core::view::Session;
+use crate::model::snapshot::Session;
+use crate::model::time::Moment;
 use crate::tls::files::{BadFile, Files, Material};
 use crate::tls::probe;
 

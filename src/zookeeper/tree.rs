@@ -6,9 +6,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::core::action::{Path, Record};
-use crate::core::gtid::GtidSet;
-use crate::core::records::Topology;
+use crate::model::action::{Path, Record};
+use crate::model::gtid::GtidSet;
+use crate::model::records::Topology;
 
 pub(super) const AGENTS: &str = "agents";
 pub(super) const ELECTION: &str = "election";
@@ -115,7 +115,7 @@ impl Tree {
     /// Parses a `topology` record.
     ///
     /// # Errors
-    /// A message for [`crate::core::view::Node::Unreadable`]: invalid JSON, a newer format or another cluster.
+    /// A message for `Node::Unreadable`: invalid JSON, a newer format or another cluster.
     pub fn topology(&self, bytes: &[u8]) -> Result<Topology, String> {
         #[derive(Deserialize)]
         struct Format {

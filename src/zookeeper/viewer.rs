@@ -16,8 +16,8 @@ use super::contents;
 use super::reads::{Answered, Reads};
 use super::session::{Link, Live, State};
 use super::tree::Tree;
-use crate::core::action::Path;
-use crate::core::view::Ensemble;
+use crate::model::action::Path;
+use crate::model::snapshot::Ensemble;
 
 /// A cheaply cloned handle to the snapshot. Updates stop when the last handle is dropped.
 #[derive(Debug, Clone)]

@@ -6,8 +6,8 @@ use zookeeper_client::{CreateMode, Error, MultiWriteError, MultiWriteResult, Mul
 use super::acl::Policy;
 use super::session::{CallError, Link, Live};
 use super::tree::{Tree, encode};
-use crate::core::action::{Op, Path, Write};
 pub use crate::core::lease::{Outcome, Refusal};
+use crate::model::action::{Op, Path, Write};
 
 /// Writes to one cluster's tree; cheap to clone.
 #[derive(Debug, Clone)]

@@ -1,9 +1,10 @@
 //! Recreating a lost `topology` with `bootstrap`.
 
 use mysql_ha_agent::core::bootstrap::{Candidate, first};
-use mysql_ha_agent::core::records::{DurabilityMode, Mode, Terms, Topology};
-use mysql_ha_agent::core::time::Wall;
-use mysql_ha_agent::core::view::{IoThread, Node};
+use mysql_ha_agent::model::facts::IoThread;
+use mysql_ha_agent::model::records::{DurabilityMode, Mode, Terms, Topology};
+use mysql_ha_agent::model::snapshot::Node;
+use mysql_ha_agent::model::time::Wall;
 use support::world::{World, gtids, vacant};
 
 /// db2's view: all servers are read-only and `topology` is missing.

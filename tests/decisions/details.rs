@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
-use mysql_ha_agent::core::outcome::Decision;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{DurabilityMode, MemberState, Progress, Topology};
-use mysql_ha_agent::core::view::{Failure, Heartbeat, Node, SemiSyncReplica};
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
+use mysql_ha_agent::model::facts::SemiSyncReplica;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Progress, Topology};
+use mysql_ha_agent::model::server::{Failure, Heartbeat};
+use mysql_ha_agent::model::snapshot::Node;
 use support::world::{
     NOW, VERSION, World, asked, beat_at, gtids, led_away, names, primary, promoted, replica, request, seen, switch,
     vacant, voted, write,
@@ -83,8 +85,8 @@ fn interleaving_02_a_holder_that_never_opened_does_not_release_the_lease() {
     for opened in [true, false] {
         let mut world = promoted();
         world.held().opened = opened;
-        world.view.server.process = mysql_ha_agent::core::view::Process::Exited { at: NOW };
-        world.view.server.health = mysql_ha_agent::core::view::Health::Failed { since: NOW, why: "exited".into() };
+        world.view.server.process = mysql_ha_agent::model::server::Process::Exited { at: NOW };
+        world.view.server.health = mysql_ha_agent::model::server::Health::Failed { since: NOW, why: "exited".into() };
         let decision = world.step();
         assert_eq!(decision.row, "P2");
         let released = write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, ..)));

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::records::{DurabilityMode, Mode, Progress, SwitchoverRequest};
-use mysql_ha_agent::core::view::{Health, Node};
+use mysql_ha_agent::model::records::{DurabilityMode, Mode, Progress, SwitchoverRequest};
+use mysql_ha_agent::model::server::Health;
+use mysql_ha_agent::model::snapshot::Node;
 use support::world::{NOW, World, asked, gtids, names, primary, request, seen};
 
 fn failed_for(seconds: u64) -> World {

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{MysqlKind, Op, Path, Record};
-use mysql_ha_agent::core::degrade::Counters;
-use mysql_ha_agent::core::outcome::Decision;
-use mysql_ha_agent::core::records::{Durability, DurabilityMode, MemberState, Mode};
-use mysql_ha_agent::core::rows::durability::Setting;
-use mysql_ha_agent::core::table::State;
-use mysql_ha_agent::core::view::{Failure, Heartbeat, Node, SemiSyncReplica};
+use mysql_ha_agent::core::controller::State;
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::durability::counters::Counters;
+use mysql_ha_agent::core::durability::state::AckCountChange;
+use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
+use mysql_ha_agent::model::facts::SemiSyncReplica;
+use mysql_ha_agent::model::records::{Durability, DurabilityMode, MemberState, Mode};
+use mysql_ha_agent::model::server::{Failure, Heartbeat};
+use mysql_ha_agent::model::snapshot::Node;
 use support::world::{
     NOW, T, VERSION, World, beat_at, gtids, names, primary, promoted, replica, unadopted, uuid, vacant, voted, write,
 };
@@ -25,7 +27,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 /// The ack count was set to `count` a second ago, and a probe has confirmed it.
 pub(crate) fn settled(w: &mut World, count: u32) {
     let asked = NOW - Duration::from_secs(1);
-    w.primary_state().sync.setting = Some(Setting { count, asked, since: None });
+    w.primary_state().sync.setting = Some(AckCountChange { count, asked, since: None });
     w.view.server.done = Some((MysqlKind::AwaitAcknowledgements, asked));
     let source = w.facts().semi_sync.source.as_mut().unwrap();
     (source.on, source.count) = (count > 0, count.max(1));

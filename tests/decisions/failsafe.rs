@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{MysqlAction, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::core::failsafe::{Frozen, Growth};
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::records::{DurabilityMode, Lease, Progress, SwitchoverRequest, Topology};
-use mysql_ha_agent::core::time::Moment;
-use mysql_ha_agent::core::view::{Failure, Heartbeat, IoThread, Node, Session};
+use mysql_ha_agent::model::action::{MysqlAction, MysqlKind, Op, Path, Record};
+use mysql_ha_agent::model::facts::IoThread;
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::records::{DurabilityMode, Lease, Progress, SwitchoverRequest, Topology};
+use mysql_ha_agent::model::server::{Failure, Heartbeat};
+use mysql_ha_agent::model::snapshot::{Node, Session};
+use mysql_ha_agent::model::time::Moment;
 use support::world::{
     NOW, T, VERSION, World, beat_at, gtids, master, names, primary, promoted, replica, request, seen, uuid, vacant,
     voted, write,
@@ -478,7 +480,7 @@ fn the_old_primary_is_closed_while_it_is_still_acknowledged() {
     let gentle = decision.outcome.actions.iter().any(|action| {
         matches!(
             action,
-            mysql_ha_agent::core::action::Action::Mysql(MysqlAction::FenceRemote { acknowledged: true, .. })
+            mysql_ha_agent::model::action::Action::Mysql(MysqlAction::FenceRemote { acknowledged: true, .. })
         )
     });
     assert!(gentle, "{decision:?}");
@@ -493,7 +495,7 @@ fn probing_the_primary_is_reported_only_when_its_renewal_is_overdue() {
             w.lease().proof_ms = 3070;
         })
     };
-    let mut reported = mysql_ha_agent::core::outcome::Reported::default();
+    let mut reported = mysql_ha_agent::core::decision::Reported::default();
     // A renewal is overdue after renew_interval + op_timeout = 2.2 s.
     for (age, row, is_reported) in [
         (0, "F7", true),

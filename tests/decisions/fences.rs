@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{MysqlAction, Op, Path};
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{DurabilityMode, MemberState, Progress, SwitchoverRequest};
-use mysql_ha_agent::core::unit::{Hand, OwnEnd};
-use mysql_ha_agent::core::view::{Enabling, Health, IoThread, Node, Process};
+use mysql_ha_agent::model::action::{MysqlAction, Op, Path};
+use mysql_ha_agent::model::facts::IoThread;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Progress, SwitchoverRequest};
+use mysql_ha_agent::model::server::{Enabling, Health, Process};
+use mysql_ha_agent::model::snapshot::Node;
+use mysql_ha_agent::model::unit::{Hand, OwnEnd};
 use support::world::{
     NOW, T, World, asked, gtids, led_away, master, primary, replica, request, seen, switch, vacant, voted, write,
 };

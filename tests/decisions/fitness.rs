@@ -2,19 +2,21 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Action, Op, Path, Record};
-use mysql_ha_agent::core::case::Case;
-use mysql_ha_agent::core::divergence::{Examined, Verdict};
-use mysql_ha_agent::core::fitness::{Fault, Unfit};
-use mysql_ha_agent::core::left_out::{self, LeftOut};
-use mysql_ha_agent::core::outcome::Decision;
-use mysql_ha_agent::core::prospects::{cooling_by, forecast};
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{DurabilityMode, Incident, Limits, MemberState, Mode, Progress, Topology, Vote};
-use mysql_ha_agent::core::rows::switchover::{unfit, unfit_to_lead};
-use mysql_ha_agent::core::status::Ages;
-use mysql_ha_agent::core::time::{Moment, Wall};
-use mysql_ha_agent::core::view::{Node, Room};
+use mysql_ha_agent::core::context::Case;
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::eligibility::candidates::why_not_promotable;
+use mysql_ha_agent::core::eligibility::filters;
+use mysql_ha_agent::core::readiness::{Ages, cooling_by, forecast};
+use mysql_ha_agent::core::switchover::obstacle;
+use mysql_ha_agent::model::action::{Action, Op, Path, Record};
+use mysql_ha_agent::model::filtered::LeftOut;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{
+    DurabilityMode, Fault, Incident, Limits, MemberState, Mode, Progress, Topology, Unfit, Vote,
+};
+use mysql_ha_agent::model::server::{Examined, Room, Verdict};
+use mysql_ha_agent::model::snapshot::Node;
+use mysql_ha_agent::model::time::{Moment, Wall};
 use support::world::{
     NOW, World, address, asked, gtids, names, primary, replica, request, seen, unadopted, uuid, vacant, voted,
 };
@@ -248,7 +250,7 @@ fn a_filter_that_is_gone_counts_until_the_data_is_replaced() {
         record.instance = "before".into();
         record.server.as_mut().unwrap().left_out = Some(noted.filters.clone());
     });
-    assert_eq!(left_out::taken_over(&Case { view: &lost.view, now: lost.now }), Some(noted));
+    assert_eq!(filters::taken_over(&Case { view: &lost.view, now: lost.now }), Some(noted));
     // A filter does not count if the applier was stopped, or if the data has been replaced.
     let stopped = replica().with(|w| {
         read(w, 1, |w| {
@@ -378,8 +380,8 @@ fn a_newer_version_than_its_replicas_can_follow_leads_only_when_it_is_meant() {
     let against = |world: &World, allow: bool| {
         let case = Case { view: &world.view, now: world.now };
         let record = case.topology().unwrap().record.clone();
-        let switch = unfit(&case, &record, "db2", allow).map(|against| against.why);
-        (switch, unfit_to_lead(&world.view.ensemble, &record, "db2", allow))
+        let switch = obstacle(&case, &record, "db2", allow).map(|against| against.why);
+        (switch, why_not_promotable(&world.view.ensemble, &record, "db2", allow))
     };
     let (switch, race) = against(&world, false);
     for why in [switch.unwrap(), race.unwrap()] {
@@ -410,7 +412,7 @@ fn a_newer_version_than_its_replicas_can_follow_leads_only_when_it_is_meant() {
 fn a_server_with_another_uuid_than_recorded_is_not_the_member() {
     let world = primary().with(|w| w.agent("db2").server_uuid = uuid("db9"));
     let Node::Here(topology) = &world.view.ensemble.topology else { panic!() };
-    let why = unfit_to_lead(&world.view.ensemble, &topology.record, "db2", false).unwrap();
+    let why = why_not_promotable(&world.view.ensemble, &topology.record, "db2", false).unwrap();
     assert!(why.contains("server_uuid of db2 has changed") && why.contains(&uuid("db9")), "{why}");
 }
 

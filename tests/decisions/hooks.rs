@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::case::Case;
-use mysql_ha_agent::core::hooks::{Call, Event, Story};
-use mysql_ha_agent::core::permission::{ASK_AGAIN, Answer, Asked, PermissionRecord};
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{MemberState, Progress};
-use mysql_ha_agent::core::time::Moment;
-use mysql_ha_agent::core::view::{Node, Process, Session};
+use mysql_ha_agent::core::context::Case;
+use mysql_ha_agent::core::hooks::events::{Call, Event, Story};
+use mysql_ha_agent::core::hooks::pre_promote::ASK_AGAIN;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{MemberState, PermissionRecord, Progress};
+use mysql_ha_agent::model::server::{Answer, Asked, Process};
+use mysql_ha_agent::model::snapshot::{Node, Session};
+use mysql_ha_agent::model::time::Moment;
 use support::world::{
     NOW, T, World, address, asked, handed_over, names, primary, replica, request, seen, vacant, voted,
 };
@@ -137,7 +138,8 @@ fn told(story: &mut Story, world: &mut World) -> Option<Call> {
 
 /// Event, epoch, reason, old and new primary.
 fn brief(call: Option<Call>) -> Option<(Event, u64, Reason, String, String)> {
-    let name = |party: Option<mysql_ha_agent::core::hooks::Party>| party.map(|party| party.name).unwrap_or_default();
+    let name =
+        |party: Option<mysql_ha_agent::core::hooks::events::Party>| party.map(|party| party.name).unwrap_or_default();
     call.map(|call| (call.event, call.epoch, call.reason, name(call.old), name(call.new)))
 }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::view::{IoThread, Node, SemiSyncReplica};
+use mysql_ha_agent::model::facts::{IoThread, SemiSyncReplica};
+use mysql_ha_agent::model::snapshot::Node;
 use support::world::{World, address, gtids, master, names, replica, seen, vacant};
 
 /// db2 leads, and db3 has received more.

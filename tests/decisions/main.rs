@@ -24,7 +24,7 @@ mod unmanaged;
 
 use std::collections::BTreeSet;
 
-use mysql_ha_agent::core::rule::Rule;
+use mysql_ha_agent::model::rule::Rule;
 use support::world;
 
 #[test]

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{MysqlKind, Op, Path, Record};
-use mysql_ha_agent::core::case::Case;
-use mysql_ha_agent::core::consent::OPEN_WITHIN;
-use mysql_ha_agent::core::consent::OpenedEpoch;
-use mysql_ha_agent::core::prospects::cooling_by;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{HistoryRecord, Lease, MemberState, Mode, Pause, Phases, Progress};
-use mysql_ha_agent::core::status::{Ages, status};
-use mysql_ha_agent::core::time::Wall;
-use mysql_ha_agent::core::view::{Failure, Health, Node, Process, Session};
+use mysql_ha_agent::core::context::Case;
+use mysql_ha_agent::core::policy::{OPEN_WITHIN, OpenedEpoch};
+use mysql_ha_agent::core::readiness::{Ages, cooling_by};
+use mysql_ha_agent::core::report::status::status;
+use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{HistoryRecord, Lease, MemberState, Mode, Pause, Phases, Progress};
+use mysql_ha_agent::model::server::{Failure, Health, Process};
+use mysql_ha_agent::model::snapshot::{Node, Session};
+use mysql_ha_agent::model::time::Wall;
 use support::world::{
     NOW, T, VERSION, World, gtids, names, primary, promoted, replica, request, seen, unadopted, vacant, voted, write,
 };
@@ -86,7 +86,7 @@ fn manual(case: Add<'_>) {
         "",
         "manual: nobody freezes, nobody votes",
         lost().with(manual).with(|w| {
-            w.channel().io = mysql_ha_agent::core::view::IoThread::Yes;
+            w.channel().io = mysql_ha_agent::model::facts::IoThread::Yes;
         }),
     );
     case("R8", "racing", "Vote", "manual, another leads: its vote is given all the same", {

@@ -1,10 +1,10 @@
 //! Loading the semi-sync plugins on a server that was started without them.
 
-use mysql_ha_agent::core::action::{Action, MysqlAction, MysqlKind};
-use mysql_ha_agent::core::fitness::{Fault, Unfit};
-use mysql_ha_agent::core::outcome::Decision;
-use mysql_ha_agent::core::records::DurabilityMode;
-use mysql_ha_agent::core::view::{Failure, SemiSync, SemiSyncReplica};
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind};
+use mysql_ha_agent::model::facts::{SemiSync, SemiSyncReplica};
+use mysql_ha_agent::model::records::{DurabilityMode, Fault, Unfit};
+use mysql_ha_agent::model::server::Failure;
 use support::world::{World, names, primary, replica};
 
 use super::fitness::later;

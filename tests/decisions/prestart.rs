@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::prospects::Forecast;
-use mysql_ha_agent::core::records::MemberState;
-use mysql_ha_agent::core::rewind::{
-    Ending, FileId, Kind, LastSeen, Leave, ServerFiles, Site, StartedOn, Tail, Transaction, Wrote, cut, on_this_host,
+use mysql_ha_agent::core::readiness::Forecast;
+use mysql_ha_agent::core::recovery::rewind::{
+    Ending, FileId, Kind, LastSeen, Leave, Site, StartedOn, Tail, Transaction, Wrote, cut, on_this_host,
 };
-use mysql_ha_agent::core::successor::{
+use mysql_ha_agent::core::recovery::successor::{
     Down, HOLD, MayMove, Noted, Ours, Patience, Roles, about_to, held, roles, still_counts,
 };
-use mysql_ha_agent::core::view::{Ensemble, Node};
+use mysql_ha_agent::model::facts::ServerFiles;
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::records::MemberState;
+use mysql_ha_agent::model::snapshot::{Ensemble, Node};
 use support::world::{NOW, World, primary, uuid, vacant, voted};
 
 const LIFE: FileId = FileId { inode: 7, born: 7 };

@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Op, Record};
-use mysql_ha_agent::core::case::Case;
-use mysql_ha_agent::core::failsafe;
-use mysql_ha_agent::core::fitness::{Fault, Unfit};
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::left_out::LeftOut;
-use mysql_ha_agent::core::no_ops::Scan;
-use mysql_ha_agent::core::prospects::{ExpectedVotes, best_candidate, forecast};
-use mysql_ha_agent::core::published::agent_record;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::view::Health;
+use mysql_ha_agent::core::context::{self, Case};
+use mysql_ha_agent::core::eligibility::no_ops::Scan;
+use mysql_ha_agent::core::readiness::{ExpectedVotes, best_candidate, forecast};
+use mysql_ha_agent::core::report::agent_record::agent_record;
+use mysql_ha_agent::model::action::{Op, Record};
+use mysql_ha_agent::model::filtered::LeftOut;
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{Fault, Unfit};
+use mysql_ha_agent::model::server::Health;
 use support::world::{NOW, T, World, beat_at, gtids, handed_over, names, primary, replica, uuid, vacant, voted, write};
 
 const SHARED: &str = "Replicate_Ignore_DB: scratch";
@@ -112,9 +111,9 @@ fn an_unlogged_heartbeat_does_not_extend_the_failsafe() {
     let mut world = primary().with(|w| w.held().proof = T);
     world.view.own.failsafe = true;
     world.view.server.heartbeat = Some(beat_at(NOW));
-    assert!(failsafe::until(&Case { view: &world.view, now: NOW }).is_some());
+    assert!(context::failsafe_deadline(&Case { view: &world.view, now: NOW }).is_some());
     world.facts().heartbeat_not_logged = Some(Default::default());
-    assert!(failsafe::until(&Case { view: &world.view, now: NOW }).is_none());
+    assert!(context::failsafe_deadline(&Case { view: &world.view, now: NOW }).is_none());
 }
 
 #[test]

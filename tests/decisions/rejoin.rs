@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Action, MysqlAction, MysqlKind};
-use mysql_ha_agent::core::divergence::{Examined, Verdict};
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::outcome::Decision;
-use mysql_ha_agent::core::published::agent_record;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{DurabilityMode, Handover};
-use mysql_ha_agent::core::rejoin::{ATTEMPTS, Copy, CopySeen, CopyState, CopyStatus, Policy, RejoinProgress, Wish};
-use mysql_ha_agent::core::time::Wall;
-use mysql_ha_agent::core::view::{Failure, Health, IoThread, Node, Process};
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::report::agent_record::agent_record;
+use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind};
+use mysql_ha_agent::model::facts::IoThread;
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{DurabilityMode, Handover, RejoinProgress};
+use mysql_ha_agent::model::rejoin::{ATTEMPTS, Copy, CopySeen, CopyState, CopyStatus, Policy, Wish};
+use mysql_ha_agent::model::server::{Examined, Failure, Health, Process, Verdict};
+use mysql_ha_agent::model::snapshot::Node;
+use mysql_ha_agent::model::time::Wall;
 use support::world::{NOW, World, address, gtids, names, primary, replica, uuid, vacant};
 
 use super::scenarios::Add;
@@ -48,15 +49,16 @@ fn a_rejoin_that_the_primary_does_not_let_in_says_why_and_ends() {
 /// Checks the problems that `status` reports for db2.
 #[test]
 fn a_member_that_receives_nothing_is_a_problem() {
-    use mysql_ha_agent::core::status::{Ages, status};
-    let problems = |change: &dyn Fn(&mut mysql_ha_agent::core::records::ServerRecord)| {
+    use mysql_ha_agent::core::readiness::Ages;
+    use mysql_ha_agent::core::report::status::status;
+    let problems = |change: &dyn Fn(&mut mysql_ha_agent::model::records::ServerRecord)| {
         let mut world = primary();
         change(world.agent("db2"));
         let ages = Ages { now: Default::default(), between: |_, _| None, lives_within: SECOND };
         status("orders", &world.view.ensemble, &ages).problems
     };
     assert_eq!(problems(&|_| {}), Vec::<String>::new());
-    let stopped = |server: &mut mysql_ha_agent::core::records::ServerRecord, lag: u64, error: Option<&str>| {
+    let stopped = |server: &mut mysql_ha_agent::model::records::ServerRecord, lag: u64, error: Option<&str>| {
         server.lag_ms = Some(lag);
         let source = server.source.as_mut().unwrap();
         (source.io_running, source.error) = (false, error.map(str::to_owned));
@@ -395,7 +397,7 @@ fn the_policy_asks_for_a_copy_of_who_is_apart_and_of_nobody_else() {
             world.view.own.rejoin = policy;
             world.view.server.errant = gtids(2);
             if paused {
-                let pause = mysql_ha_agent::core::records::Pause {
+                let pause = mysql_ha_agent::model::records::Pause {
                     operation: "p".into(),
                     at: Default::default(),
                     for_ms: None,

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Action, MysqlKind, Op, Path, Record};
-use mysql_ha_agent::core::bounds::TRIES;
-use mysql_ha_agent::core::outcome::Decision;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{Lease, Progress};
-use mysql_ha_agent::core::rows::repair::BY_HAND;
-use mysql_ha_agent::core::view::{IoThread, Node};
+use mysql_ha_agent::core::backoff::TRIES;
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::replica::repair::MANUAL_STOP_DELAY;
+use mysql_ha_agent::model::action::{Action, MysqlKind, Op, Path, Record};
+use mysql_ha_agent::model::facts::IoThread;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{Lease, Progress};
+use mysql_ha_agent::model::snapshot::Node;
 use support::world::{NOW, World, primary, replica, request, seen};
 
 use super::scenarios::Add;
@@ -182,8 +183,8 @@ fn a_thread_that_was_stopped_cleanly_is_left_alone_for_a_while() {
         world.step();
         Duration::from_secs(an_hour(&mut world).0[0])
     };
-    assert_eq!(first(by_hand), BY_HAND);
-    assert_eq!(first(|w| w.channel().sql_running = false), BY_HAND);
+    assert_eq!(first(by_hand), MANUAL_STOP_DELAY);
+    assert_eq!(first(|w| w.channel().sql_running = false), MANUAL_STOP_DELAY);
     // The agent died while it turned the old primary into a replica.
     let half_way = |w: &mut World| {
         w.channel().sql_running = false;
@@ -198,9 +199,9 @@ fn a_thread_that_was_stopped_cleanly_is_left_alone_for_a_while() {
         w.channel().sql_running = false;
         w.step();
         w.channel().sql_running = true;
-        later(w, BY_HAND);
+        later(w, MANUAL_STOP_DELAY);
         assert_eq!(w.step().row, "F7");
         w.channel().sql_running = false;
     };
-    assert_eq!(first(once_before), BY_HAND);
+    assert_eq!(first(once_before), MANUAL_STOP_DELAY);
 }

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::Action;
-use mysql_ha_agent::core::bounds::TRIES;
-use mysql_ha_agent::core::outcome::Decision;
-use mysql_ha_agent::core::records::{Lease, Mode, Role};
-use mysql_ha_agent::core::rejoin::Copy;
-use mysql_ha_agent::core::rows::restart::{FIRST, SETTLED};
-use mysql_ha_agent::core::unit::{Hand, OwnEnd, Start, Unit, UnitSeen};
-use mysql_ha_agent::core::view::{Health, Node, Process};
+use mysql_ha_agent::core::backoff::TRIES;
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::recovery::restart::{DELAY_WITHOUT_PRIMARY, INITIAL_DELAY};
+use mysql_ha_agent::model::action::Action;
+use mysql_ha_agent::model::records::{Lease, Mode, Role};
+use mysql_ha_agent::model::rejoin::Copy;
+use mysql_ha_agent::model::server::{Health, Process};
+use mysql_ha_agent::model::snapshot::Node;
+use mysql_ha_agent::model::unit::{Hand, OwnEnd, Start, Unit, UnitSeen};
 use support::world::{NOW, World, primary, replica, vacant};
 
 use super::repair::told;
@@ -64,20 +65,20 @@ fn patient(mut world: World, patience: Duration) -> World {
 pub(crate) fn scenarios(case: Add<'_>) {
     let fenced = || down(replica(), Hand::Fence);
     case("F13", "unhealthy", "", "ended by a fence: the service manager has its turn", fenced());
-    case("F13", "unhealthy", "StartUnit Incident", "nobody has started it", patient(fenced(), FIRST));
+    case("F13", "unhealthy", "StartUnit Incident", "nobody has started it", patient(fenced(), INITIAL_DELAY));
     case(
         "R16",
         "unhealthy",
         "",
         "ended by a fence, a race may be decided",
-        patient(down(vacant(), Hand::Fence), FIRST),
+        patient(down(vacant(), Hand::Fence), INITIAL_DELAY),
     );
     case(
         "R16",
         "unhealthy",
         "StartUnit Incident",
         "ended by a fence, no race is decided",
-        patient(down(vacant(), Hand::Fence), SETTLED),
+        patient(down(vacant(), Hand::Fence), DELAY_WITHOUT_PRIMARY),
     );
     let copied = || down(replica().with(copying), Hand::Copy).with(|w| says(w, Unit::Inactive));
     case("C5", "rebuilding", "", "its copy is complete: the service manager has its turn", copied());
@@ -86,14 +87,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "rebuilding",
         "StartUnit Incident",
         "its copy is complete, nobody has started it",
-        patient(copied(), FIRST),
+        patient(copied(), INITIAL_DELAY),
     );
     case(
         "C1",
         "rebuilding",
         "",
         "mysqld has ended in a copy, not by its end",
-        patient(copied().with(|w| w.view.server.own_end = None), FIRST),
+        patient(copied().with(|w| w.view.server.own_end = None), INITIAL_DELAY),
     );
     // A restarted agent has never seen the process.
     let restarted = |w: &mut World| {
@@ -105,17 +106,29 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "StartUnit Incident",
         "the agent was restarted between the kill and the start",
-        patient(fenced().with(restarted), FIRST),
+        patient(fenced().with(restarted), INITIAL_DELAY),
     );
     let by_itself = |w: &mut World| w.view.server.own_end = None;
-    case("F2", "unhealthy", "", "stopped by hand, or failed by itself", patient(fenced().with(by_itself), FIRST));
-    case("F2", "unhealthy", "", "no unit is named", patient(fenced().with(|w| w.view.own.service_unit = None), FIRST));
+    case(
+        "F2",
+        "unhealthy",
+        "",
+        "stopped by hand, or failed by itself",
+        patient(fenced().with(by_itself), INITIAL_DELAY),
+    );
+    case(
+        "F2",
+        "unhealthy",
+        "",
+        "no unit is named",
+        patient(fenced().with(|w| w.view.own.service_unit = None), INITIAL_DELAY),
+    );
     case(
         "F2",
         "unhealthy",
         "",
         "another mysqld is there",
-        patient(fenced().with(|w| w.view.server.process = Process::Started), FIRST),
+        patient(fenced().with(|w| w.view.server.process = Process::Started), INITIAL_DELAY),
     );
 }
 
@@ -129,7 +142,7 @@ fn a_primary_that_keeps_its_role_is_started() {
         });
         assert_eq!(support::world::names(&world.step()), ["Members"], "first that nobody takes writes");
         world.topology().primary = None;
-        let mut world = patient(world, FIRST);
+        let mut world = patient(world, INITIAL_DELAY);
         world.held().until = world.now + Duration::from_secs(3);
         let decision = world.step();
         assert_eq!((decision.row, decision.outcome.role), ("P2", Role::Primary));
@@ -186,7 +199,7 @@ fn starts(decision: &Decision) -> bool {
 
 /// Asserts that mysqld is not started for an hour, and returns the explanation.
 fn left(world: World) -> String {
-    let mut world = patient(world, FIRST);
+    let mut world = patient(world, INITIAL_DELAY);
     for _ in 0..360 {
         assert!(!starts(&world.step()), "{}", world.step().outcome.detail);
         later(&mut world, Duration::from_secs(10));
@@ -258,7 +271,7 @@ fn a_pause_and_a_fence_by_hand_keep_it_down() {
 /// `core::rows::restart`).
 #[test]
 fn a_start_under_way_is_waited_for_and_looked_at_anew() {
-    let mut world = patient(down(replica(), Hand::Fence), FIRST);
+    let mut world = patient(down(replica(), Hand::Fence), INITIAL_DELAY);
     assert!(starts(&world.step()));
     world.view.server.start = Start::UnderWay;
     for _ in 0..60 {
@@ -275,7 +288,7 @@ fn a_start_under_way_is_waited_for_and_looked_at_anew() {
     later(&mut world, Duration::from_secs(2));
     assert!(starts(&world.step()), "it has failed again");
     // The unit state is stale.
-    let mut world = patient(down(replica(), Hand::Fence), FIRST);
+    let mut world = patient(down(replica(), Hand::Fence), INITIAL_DELAY);
     world.now = world.now + Duration::from_secs(11);
     assert!(!starts(&world.step()));
 }

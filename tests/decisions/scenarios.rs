@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{MysqlAction, MysqlKind};
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{MemberState, Progress};
-use mysql_ha_agent::core::rows::adoption::Unadopted;
-use mysql_ha_agent::core::rows::switchover::FailedClose;
-use mysql_ha_agent::core::table::State;
-use mysql_ha_agent::core::time::Moment;
-use mysql_ha_agent::core::view::{Failure, Health, Held, IoThread, Node, Process, Session};
+use mysql_ha_agent::core::adoption::Unadopted;
+use mysql_ha_agent::core::controller::State;
+use mysql_ha_agent::core::switchover::FailedAttempt;
+use mysql_ha_agent::model::action::{MysqlAction, MysqlKind};
+use mysql_ha_agent::model::facts::IoThread;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{MemberState, Progress};
+use mysql_ha_agent::model::server::{Failure, Health, Process};
+use mysql_ha_agent::model::snapshot::{Node, Session};
+use mysql_ha_agent::model::time::Moment;
+use mysql_ha_agent::model::view::Held;
 use support::world::{
     NOW, T, VERSION, World, asked, gtids, handed_over, led_away, master, primary, promoted, replica, request, seen,
     switch, unadopted, uuid, vacant, voted,
@@ -662,7 +665,7 @@ fn planned_switch(case: Add<'_>) {
             w.topology().closing = true;
         })
     });
-    let failed_before = |tries, again| FailedClose { why: "a long statement".into(), tries, again };
+    let failed_before = |tries, again| FailedAttempt { why: "a long statement".into(), tries, again };
     case("W2", "switchover", "", "not yet again", {
         asked().with(read_since).with(|w| {
             w.local().switchover.switch.as_mut().unwrap().failed =
@@ -996,7 +999,7 @@ fn race(case: Add<'_>) {
         "",
         "async and of unknown age",
         voted().with(|w| {
-            w.topology().durability.mode = mysql_ha_agent::core::records::DurabilityMode::Async;
+            w.topology().durability.mode = mysql_ha_agent::model::records::DurabilityMode::Async;
             w.lease().watermark = gtids(12);
             w.facts().heartbeat_age = None;
         }),
@@ -1007,7 +1010,7 @@ fn race(case: Add<'_>) {
         "Fetch",
         "async and of unknown age, and the last writer is back with everything behind it in the queue",
         vacant().lock(1, "db2", 9).lock(2, "db3", 9).lock(3, "db1", 12).only_candidate().with(|w| {
-            w.topology().durability.mode = mysql_ha_agent::core::records::DurabilityMode::Async;
+            w.topology().durability.mode = mysql_ha_agent::model::records::DurabilityMode::Async;
             w.lease().watermark = gtids(12);
             w.facts().heartbeat_age = None;
         }),

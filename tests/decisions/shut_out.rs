@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{MysqlAction, MysqlKind, Op, Path, Record};
-use mysql_ha_agent::core::outcome::Decision;
-use mysql_ha_agent::core::records::{DurabilityMode, MemberState, Pause, Topology};
-use mysql_ha_agent::core::rows::shut_out::ShuttingOut;
-use mysql_ha_agent::core::time::Wall;
-use mysql_ha_agent::core::view::{AccountChange, Failure, LockedFor, Node};
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::durability::eviction::Eviction;
+use mysql_ha_agent::model::action::{MysqlAction, MysqlKind, Op, Path, Record};
+use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Pause, Topology};
+use mysql_ha_agent::model::server::{AccountChange, Failure, LockedFor};
+use mysql_ha_agent::model::snapshot::Node;
+use mysql_ha_agent::model::time::Wall;
 use support::world::{
     NOW, T, VERSION, World, account, address, beat_at, gtids, primary, replica, seen, uuid, voted, write,
 };
@@ -82,7 +83,7 @@ fn shut_out(users: BTreeSet<String>) -> MysqlAction {
 /// Records an account change that was requested 2 s ago. `begun` and `ended` are in ms before `NOW`.
 fn changed(w: &mut World, action: MysqlAction, begun: u64, ended: u64) {
     w.primary_state().evictions.shutting_out =
-        Some(ShuttingOut { member: "db3".into(), epoch: 7, asked: NOW - ms(2_000) });
+        Some(Eviction { member: "db3".into(), epoch: 7, asked: NOW - ms(2_000) });
     w.view.server.accounts = Some(AccountChange { action, begun: NOW - ms(begun), ended: NOW - ms(ended) });
 }
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Action, MysqlAction};
-use mysql_ha_agent::core::unmanaged::{DumpThread, RETENTION};
-use mysql_ha_agent::core::view::Heartbeat;
+use mysql_ha_agent::core::durability::unmanaged::RETENTION;
+use mysql_ha_agent::model::action::{Action, MysqlAction};
+use mysql_ha_agent::model::facts::DumpThread;
+use mysql_ha_agent::model::server::Heartbeat;
 use support::world::{NOW, World, beat_at, gtids, primary, promoted, uuid};
 
 use super::failsafe::outage;

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use clap::CommandFactory;
 use mysql_ha_agent::cli::args::Cli;
 use mysql_ha_agent::config::keys::{Fallback, KEYS, OnReload};
-use mysql_ha_agent::core::phase::phase_code;
-use mysql_ha_agent::core::prospects::Prospect;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::Phases;
+use mysql_ha_agent::core::readiness::Prospect;
+use mysql_ha_agent::model::phase_code::phase_code;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::Phases;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

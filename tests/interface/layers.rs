@@ -8,25 +8,29 @@ use super::imports::{self, Edges};
 
 /// Each directory of `src`, and the other directories that it may import.
 const MAY_USE: &[(&str, &[&str])] = &[
-    ("core", &[]),
+    ("model", &[]),
+    ("core", &["model"]),
     ("driver", &[]),
     ("tls", &[]),
-    ("config", &["core"]),
-    ("binlog", &["core"]),
-    ("host", &["core"]),
-    ("http", &["core"]),
-    ("store", &["config", "core", "host"]),
-    ("zookeeper", &["core", "tls"]),
+    ("config", &["core", "model"]),
+    ("binlog", &["core", "model"]),
+    ("host", &["core", "model"]),
+    ("http", &["core", "model"]),
+    ("store", &["config", "core", "host", "model"]),
+    ("zookeeper", &["core", "model", "tls"]),
     // Fencing needs `host` for the clock and for SIGKILL.
-    ("mysql", &["core", "driver", "host", "store", "tls"]),
-    ("datasource", &["core", "driver", "tls", "zookeeper"]),
+    ("mysql", &["core", "driver", "host", "model", "store", "tls"]),
+    ("datasource", &["core", "driver", "model", "tls", "zookeeper"]),
     // No ZooKeeper in these two: a failure that blocks the agent must not block the guard.
-    ("local", &["config", "host", "mysql", "store", "tls"]),
-    ("guard", &["config", "core", "host", "local", "mysql", "store"]),
+    ("local", &["config", "host", "model", "mysql", "store", "tls"]),
+    ("guard", &["config", "core", "host", "local", "model", "mysql", "store"]),
     // `binlog` looks up errant transactions in the running server's files.
-    ("agent", &["binlog", "config", "core", "driver", "host", "http", "local", "mysql", "store", "tls", "zookeeper"]),
+    (
+        "agent",
+        &["binlog", "config", "core", "driver", "host", "http", "local", "model", "mysql", "store", "tls", "zookeeper"],
+    ),
     // No MySQL: the router only forwards bytes.
-    ("router", &["config", "datasource", "host", "http", "store"]),
+    ("router", &["config", "datasource", "host", "http", "model", "store"]),
     (
         "cli",
         &[
@@ -38,6 +42,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "host",
             "http",
             "local",
+            "model",
             "mysql",
             "router",
             "store",
@@ -48,7 +53,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
 ];
 
 /// The directories that must be free of side effects.
-const PURE: &[&str] = &["core"];
+const PURE: &[&str] = &["model", "core"];
 
 /// Client crates and the only folders that may name them.
 const ONLY_IN: &[(&str, &[&str])] =
@@ -207,7 +212,6 @@ fn imports_follow_the_layers() {
 #[test]
 fn imports_form_no_cycle() {
     let edges = imports::between_files(&sources());
-    let edges = edges.into_iter().filter(|((from, _), _)| layer_of(from) != Some("core")).collect();
     let found = import_cycles(&edges);
     assert!(found.is_empty(), "{}", found.join("\n"));
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::host::clock::now;
 use mysql_ha_agent::host::lease_file;
+use mysql_ha_agent::model::time::Moment;
 use serde_json::Value;
 use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, steady_state_published, two_leases_pass};
 use support::{Cluster, ClusterOptions, Host, Kind, Stage, assert_nothing_lost, run, wait_for};

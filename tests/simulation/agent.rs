@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Action, MysqlAction, Path, Purpose, Record, Write};
-use mysql_ha_agent::core::degrade::Policy;
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::guard::Lease;
-use mysql_ha_agent::core::health::{Config, Judge, Next, Outcome};
+use mysql_ha_agent::core::controller::Controller;
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::fencing::guard::Lease;
+use mysql_ha_agent::core::health::detector::{Config, Judge, Next, Outcome};
 use mysql_ha_agent::core::lease::{Keeper, Schedule, writable_until};
-use mysql_ha_agent::core::outcome::Decision;
-use mysql_ha_agent::core::published::agent_record;
-use mysql_ha_agent::core::table::Controller;
-use mysql_ha_agent::core::time::{Moment, Wall};
-use mysql_ha_agent::core::view::{Ensemble, Heartbeat, Held, Own, Process, Server, Session, View};
+use mysql_ha_agent::core::report::agent_record::agent_record;
+use mysql_ha_agent::model::action::{Action, MysqlAction, Path, Purpose, Record, Write};
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::node_config::{Own, Policy};
+use mysql_ha_agent::model::server::{Heartbeat, Process, Server};
+use mysql_ha_agent::model::snapshot::{Ensemble, Session};
+use mysql_ha_agent::model::time::{Moment, Wall};
+use mysql_ha_agent::model::view::{Held, View};
 
 use super::client::Call;
 use super::ensemble::GRANTED;

@@ -1,7 +1,7 @@
 //! Simulates the agent's ZooKeeper client: its session, its snapshot, and calls whose replies may be late or lost.
 
-use mysql_ha_agent::core::action::Op;
 use mysql_ha_agent::core::lease::{Outcome, ReadResult};
+use mysql_ha_agent::model::action::Op;
 
 use super::agent::OP_TIMEOUT;
 use super::world::World;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Op, Path, Record};
 use mysql_ha_agent::core::lease::{LeaseNode, Outcome, ReadResult, Refusal};
-use mysql_ha_agent::core::time::Moment;
-use mysql_ha_agent::core::timing::sent_by;
-use mysql_ha_agent::core::view::{Ensemble, Node, Seen, Session};
+use mysql_ha_agent::model::action::{Op, Path, Record};
+use mysql_ha_agent::model::snapshot::{Ensemble, Node, Seen, Session};
+use mysql_ha_agent::model::time::Moment;
+use mysql_ha_agent::model::timing::sent_by;
 
 /// The session timeout and lease TTL, in milliseconds.
 pub(crate) const T: u64 = 3000;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::fenced::Told;
-use mysql_ha_agent::core::table::Controller;
-use mysql_ha_agent::core::view::Held;
+use mysql_ha_agent::core::controller::Controller;
+use mysql_ha_agent::core::fencing::tracking::Told;
+use mysql_ha_agent::model::view::Held;
 
 use super::agent::Agent;
 use super::guard::Guard;

@@ -1,7 +1,7 @@
 //! Simulates the fencing escalation of `src/mysql/fence.rs` and the agent's fencing task.
 
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::time::Moment;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::time::Moment;
 
 use super::agent::BUDGET;
 use super::world::World;

@@ -1,6 +1,6 @@
 //! Simulates uneven rollouts of changes to `failover.durability` and `failover.sync_replicas`.
 
-use mysql_ha_agent::core::records::DurabilityMode;
+use mysql_ha_agent::model::records::DurabilityMode;
 use support::rng::Chance;
 
 use super::plan::{Plan, below};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::fenced::Told;
-use mysql_ha_agent::core::guard::{Action, Answer, Ended, LeaseId, Marker, Memory, Sight, Verdict, step};
-use mysql_ha_agent::core::reason::Reason;
+use mysql_ha_agent::core::fencing::guard::{Action, Answer, Ended, Marker, Memory, Sight, Verdict, step};
+use mysql_ha_agent::core::fencing::tracking::{LeaseId, Told};
+use mysql_ha_agent::model::reason::Reason;
 
 use super::agent::BUDGET;
 use super::fence::{Climb, Climbed};

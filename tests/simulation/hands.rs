@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use mysql_ha_agent::core::action::{MysqlAction, MysqlKind};
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::view::Failure;
+use mysql_ha_agent::model::action::{MysqlAction, MysqlKind};
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::server::Failure;
 
 use super::mysqld::{Replication, address, uuid};
 use super::world::World;

@@ -1,8 +1,8 @@
 //! Host state that outlives the agent, the guard and mysqld.
 
-use mysql_ha_agent::core::fenced::Told;
-use mysql_ha_agent::core::guard;
-use mysql_ha_agent::core::reason::Reason;
+use mysql_ha_agent::core::fencing::guard;
+use mysql_ha_agent::core::fencing::tracking::Told;
+use mysql_ha_agent::model::reason::Reason;
 use support::rng::Chance;
 
 /// The time at which each failed component recovers.

@@ -1,11 +1,11 @@
 //! Drives the agent's real lease state machines, as `src/zookeeper/lease_keeper.rs` and `src/agent/renewal.rs` do.
 
-use mysql_ha_agent::core::action::{Op, Record};
-use mysql_ha_agent::core::gtid::GtidSet;
+use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::core::lease::{
     Commit, Connection, Event, Operation, Outcome, Renew, Renewal, Step, Wanted, writes_lease,
 };
-use mysql_ha_agent::core::outcome::Decision;
+use mysql_ha_agent::model::action::{Op, Record};
+use mysql_ha_agent::model::gtid::GtidSet;
 
 use super::client::{Caller, Reply, Request};
 use super::ensemble::GRANTED;

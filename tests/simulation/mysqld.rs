@@ -4,8 +4,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::view::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
+use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
+use mysql_ha_agent::model::gtid::GtidSet;
 
 /// A transaction: originating server, sequence number and commit time in milliseconds.
 pub(crate) type Tx = (usize, u32, u64);

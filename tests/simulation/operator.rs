@@ -1,8 +1,8 @@
 //! Simulates operator commands: `pause`, `resume`, `fence` and `promote`.
 
-use mysql_ha_agent::core::action::{Op, Path, Record};
-use mysql_ha_agent::core::records::{Pause, Progress, SwitchoverRequest};
-use mysql_ha_agent::core::time::Wall;
+use mysql_ha_agent::model::action::{Op, Path, Record};
+use mysql_ha_agent::model::records::{Pause, Progress, SwitchoverRequest};
+use mysql_ha_agent::model::time::Wall;
 
 use super::plan::below;
 use super::world::World;

@@ -6,7 +6,7 @@
 //! `Story::Calm` also briefly partitions the primary's host in half of the outages. Commits must resume as soon as the
 //! partition ends, even if a replica had considered the primary dead.
 
-use mysql_ha_agent::core::records::DurabilityMode;
+use mysql_ha_agent::model::records::DurabilityMode;
 use support::rng::Chance;
 
 use super::world::World;

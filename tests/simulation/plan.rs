@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::records::{DurabilityMode, Mode};
+use mysql_ha_agent::model::records::{DurabilityMode, Mode};
 use support::rng::Chance;
 
 use super::rooms::ZONES;

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use mysql_ha_agent::core::action::Record;
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{DurabilityMode, Lease};
+use mysql_ha_agent::model::action::Record;
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{DurabilityMode, Lease};
 
 use super::agent::BUDGET;
 use super::mysqld::Tx;
@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Returns the agent's lease deadline, or the lease file's if the agent is down or stalled.
-    fn lease_until(&self, i: usize) -> Option<mysql_ha_agent::core::time::Moment> {
+    fn lease_until(&self, i: usize) -> Option<mysql_ha_agent::model::time::Moment> {
         let agent = &self.agents[i];
         if agent.works() {
             return agent.deadline().or(agent.inherited.as_ref().map(|held| held.until));

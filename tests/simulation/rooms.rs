@@ -3,7 +3,7 @@
 //! Half of these runs have no other fault. In those, another zone must take over automatically if the sync set excluded
 //! the primary's zone when it failed (`docs/protocol.md#zones`).
 
-use mysql_ha_agent::core::records::Topology;
+use mysql_ha_agent::model::records::Topology;
 use support::rng::Chance;
 
 use super::ensemble::T;

@@ -2,10 +2,10 @@
 //!
 //! Scripts wait for states, not for times or rule ids, so they keep their meaning when the implementation changes.
 
-use mysql_ha_agent::core::action::{Action, MysqlAction, Op, Path, Record};
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{DurabilityMode, Progress};
-use mysql_ha_agent::core::view::Health;
+use mysql_ha_agent::model::action::{Action, MysqlAction, Op, Path, Record};
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{DurabilityMode, Progress};
+use mysql_ha_agent::model::server::Health;
 
 use super::plan::Plan;
 use super::script::run;

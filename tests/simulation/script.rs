@@ -2,8 +2,8 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use mysql_ha_agent::core::action::{MysqlAction, Path, Purpose, Record, Write};
-use mysql_ha_agent::core::records::Progress;
+use mysql_ha_agent::model::action::{MysqlAction, Path, Purpose, Record, Write};
+use mysql_ha_agent::model::records::Progress;
 
 use super::agent::Doing;
 use super::plan::Plan;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Path, Record};
-use mysql_ha_agent::core::fenced::Told;
-use mysql_ha_agent::core::records::{Lease, Topology};
-use mysql_ha_agent::core::time::Moment;
+use mysql_ha_agent::core::fencing::tracking::Told;
+use mysql_ha_agent::model::action::{Path, Record};
+use mysql_ha_agent::model::records::{Lease, Topology};
+use mysql_ha_agent::model::time::Moment;
 use support::rng::Chance;
 
 use super::agent::Agent;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use mysql_ha_agent::core::records::Topology;
+use mysql_ha_agent::model::records::Topology;
 use serde_json::Value;
 
 use crate::{

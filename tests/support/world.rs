@@ -3,26 +3,26 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::{Action, Write};
-use mysql_ha_agent::core::consent::OpenedEpoch;
-use mysql_ha_agent::core::degrade::Policy;
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::memory::{DurableState, LocalState};
-use mysql_ha_agent::core::outcome::Decision;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{
+use mysql_ha_agent::core::controller::{Controller, State};
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::election::state::{Claim, Race};
+use mysql_ha_agent::core::local_state::{DurableState, LocalState};
+use mysql_ha_agent::core::policy::OpenedEpoch;
+use mysql_ha_agent::core::primary::Primary;
+use mysql_ha_agent::core::switchover::ActiveSwitchover;
+use mysql_ha_agent::model::action::{Action, Write};
+use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::node_config::{Own, Policy};
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{
     AgentRecord, Durability, DurabilityMode, Handover, Lease, Master, Member, MemberState, Mode, Progress, Role,
     ServerRecord, SourceRecord, SwitchoverRequest, Terms, Topology, Vote,
 };
-use mysql_ha_agent::core::rows::primary::Primary;
-use mysql_ha_agent::core::rows::race::{Claim, Race};
-use mysql_ha_agent::core::rows::switchover::Switch;
-use mysql_ha_agent::core::table::{Controller, State};
-use mysql_ha_agent::core::time::{Moment, Wall};
-use mysql_ha_agent::core::view::{
-    Channel, Ensemble, Health, Heartbeat, Held, IoThread, Node, Own, Process, Seen, SemiSync, SemiSyncReplica,
-    SemiSyncSource, Server, ServerFacts, Session, View,
-};
+use mysql_ha_agent::model::server::{Health, Heartbeat, Process, Server};
+use mysql_ha_agent::model::snapshot::{Ensemble, Node, Seen, Session};
+use mysql_ha_agent::model::time::{Moment, Wall};
+use mysql_ha_agent::model::view::{Held, View};
 
 /// The lease TTL in every scenario.
 pub const T: Duration = Duration::from_secs(10);
@@ -188,8 +188,8 @@ pub fn request(progress: Progress) -> SwitchoverRequest {
     }
 }
 
-pub fn switch(closing: Option<Moment>) -> Switch {
-    Switch {
+pub fn switch(closing: Option<Moment>) -> ActiveSwitchover {
+    ActiveSwitchover {
         operation: "op".into(),
         to: "db2".into(),
         started: NOW - Duration::from_secs(2),
@@ -294,7 +294,7 @@ fn own(name: &str) -> Own {
         replication_user: account(name),
         failsafe: false,
         degrade: Policy { period: Duration::from_secs(2), news: Duration::from_secs(3), times: Some(3) },
-        rejoin: mysql_ha_agent::core::rejoin::Policy::Auto,
+        rejoin: mysql_ha_agent::model::rejoin::Policy::Auto,
         service_unit: None,
         pre_promote: false,
         managed: true,

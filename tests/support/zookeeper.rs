@@ -5,12 +5,12 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use mysql_ha_agent::core::action::{Op, Path, Purpose, Record, Write};
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{AgentRecord, Durability, DurabilityMode, Lease, Master, Role, Topology};
-use mysql_ha_agent::core::time::{Moment, Wall};
-use mysql_ha_agent::core::view::Ensemble;
+use mysql_ha_agent::model::action::{Op, Path, Purpose, Record, Write};
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{AgentRecord, Durability, DurabilityMode, Lease, Master, Role, Topology};
+use mysql_ha_agent::model::snapshot::Ensemble;
+use mysql_ha_agent::model::time::{Moment, Wall};
 use mysql_ha_agent::zookeeper::lease_keeper::LeaseKeeper;
 use mysql_ha_agent::zookeeper::name::Name;
 use mysql_ha_agent::zookeeper::session::{Auth, Link, Options};

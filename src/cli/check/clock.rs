@@ -6,9 +6,10 @@ use tokio::task::JoinSet;
 
 use super::report::{LIMIT, Report};
 use crate::config::Config;
-use crate::core::records::ServerRecord;
-use crate::core::view::{Ensemble, ServerFacts};
 use crate::local::target::own_target;
+use crate::model::facts::ServerFacts;
+use crate::model::records::ServerRecord;
+use crate::model::snapshot::Ensemble;
 use crate::mysql::connect::{Connection, Target};
 
 /// Warning threshold. Synchronized hosts differ by a few milliseconds.

@@ -9,8 +9,8 @@ use tokio::task::JoinSet;
 use super::super::session;
 use super::report::Report;
 use crate::config::Config;
-use crate::core::action::{Op, Path};
-use crate::core::view::{Ensemble, Node};
+use crate::model::action::{Op, Path};
+use crate::model::snapshot::{Ensemble, Node};
 use crate::zookeeper::writer::{Outcome, Refusal};
 
 /// Delay between comparisons. Members do not all see a role change or an agent restart at the same time.

@@ -3,11 +3,13 @@
 use super::report::{LIMIT, Report, Verdict};
 use crate::cli::session::{self, Tree};
 use crate::config::Config;
-use crate::core::prospects::Prospect;
-use crate::core::records::{AgentRecord, DurabilityMode, Mode};
-use crate::core::view::{Ensemble, IoThread, ServerFacts};
-use crate::core::{status, unmanaged};
+use crate::core::durability::unmanaged;
+use crate::core::readiness::{self, Prospect};
+use crate::core::report::status;
 use crate::local::target::own_target;
+use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::records::{AgentRecord, DurabilityMode, Mode};
+use crate::model::snapshot::Ensemble;
 use crate::mysql::connect::Line;
 use crate::mysql::fault::Fault;
 use crate::mysql::{accounts, executed};
@@ -155,7 +157,7 @@ pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &
 /// Warns about semi-sync replicas outside the sync set. Fails while the primary's ack count does not cover them.
 pub(super) fn semi_sync_replicas(report: &mut Report, ensemble: &Ensemble) {
     let lines = status::unmanaged_replicas(ensemble);
-    let exposed = unmanaged::on_primary(ensemble).is_some_and(|found| !found.protected);
+    let exposed = readiness::unmanaged_on_primary(ensemble).is_some_and(|found| !found.protected);
     let verdict = if exposed { Verdict::Fail } else { Verdict::Warn };
     let found = if lines.is_empty() {
         "no semi-sync replicas reported outside the sync set".to_owned()
@@ -333,10 +335,11 @@ mod tests {
 
     use super::*;
     use crate::cli::made_up::seen;
-    use crate::core::gtid::GtidSet;
-    use crate::core::records::ServerRecord;
-    use crate::core::time::Moment;
-    use crate::core::view::{Channel, Node, Seen};
+    use crate::model::facts::Channel;
+    use crate::model::gtid::GtidSet;
+    use crate::model::records::ServerRecord;
+    use crate::model::snapshot::{Node, Seen};
+    use crate::model::time::Moment;
 
     const OURS: &str = "uuid-of-this-server";
 

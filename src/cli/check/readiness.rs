@@ -2,8 +2,8 @@
 
 use super::report::{LIMIT, Report};
 use crate::config::Config;
-use crate::core::filters::{heartbeat_not_applied, heartbeat_not_logged};
-use crate::core::view::ServerFacts;
+use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
+use crate::model::facts::ServerFacts;
 use crate::mysql::connect::{Line, literal};
 use crate::mysql::fault::Fault;
 use crate::mysql::grants;

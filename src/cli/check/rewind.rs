@@ -1,18 +1,19 @@
 //! Reports in advance what would keep `prestart` from rewinding this server after a crash.
 //!
-//! The conditions mirror [`crate::core::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the systemd
+//! The conditions mirror [`crate::core::recovery::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the systemd
 //! drop-in) and `birth-time` are in [`super::unit`].
 
 use std::io::ErrorKind;
 
 use super::report::{LIMIT, Report};
 use crate::config::Config;
-use crate::core::records::{DurabilityMode, Mode};
-use crate::core::rewind::{ServerFiles, XA_SINCE};
-use crate::core::view::{Ensemble, ServerFacts};
+use crate::core::recovery::rewind::XA_SINCE;
 use crate::host::datadir::{self, DatadirError};
 use crate::local::mysqld;
 use crate::local::target::own_target;
+use crate::model::facts::{ServerFacts, ServerFiles};
+use crate::model::records::{DurabilityMode, Mode};
+use crate::model::snapshot::Ensemble;
 use crate::mysql::connect::{Line, Row};
 use crate::mysql::wording::Version;
 

@@ -2,8 +2,8 @@
 
 use super::report::{LIMIT, Report, Verdict};
 use crate::config::Config;
-use crate::core::records::DurabilityMode;
-use crate::core::view::ServerFacts;
+use crate::model::facts::ServerFacts;
+use crate::model::records::DurabilityMode;
 use crate::mysql::connect::{Line, Row};
 use crate::mysql::grants;
 

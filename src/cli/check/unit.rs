@@ -4,10 +4,10 @@ use std::path::Path;
 
 use super::report::Report;
 use crate::config::{Config, DEFAULT_PATH};
-use crate::core::records::DurabilityMode;
-use crate::core::view::ServerFacts;
 use crate::host::datadir::{self, DatadirError};
 use crate::host::systemctl::{Settings, Systemctl};
+use crate::model::facts::ServerFacts;
+use crate::model::records::DurabilityMode;
 
 /// Checks that the agent can start the unit, and reports its restart policy.
 pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {
@@ -99,7 +99,7 @@ pub(super) fn lives(config: &Config, facts: &ServerFacts, report: &mut Report) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::rewind::ServerFiles;
+    use crate::model::facts::ServerFiles;
 
     /// `/proc` never has birth times.
     #[test]

@@ -2,7 +2,7 @@
 
 use super::super::{Config, Faults, parse_client};
 use super::LEAST;
-use crate::core::records::DurabilityMode;
+use crate::model::records::DurabilityMode;
 
 const TWO_KEYS: &str = "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n";
 

@@ -6,7 +6,7 @@ use super::super::keys::{Fallback, KEYS};
 use super::super::sections::{CommandLine, Endpoint, Mode, Readers, RejoinPolicy};
 use super::super::{Differences, HostPort};
 use super::{LEAST, least_with, read};
-use crate::core::records::DurabilityMode;
+use crate::model::records::DurabilityMode;
 
 fn with(lines: &str) -> super::super::Config {
     read(&format!("{LEAST}{lines}")).unwrap_or_else(|faults| panic!("{faults}"))

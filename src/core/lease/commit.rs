@@ -2,9 +2,9 @@
 
 use super::keeper::{Attempt, Connection, Event, Keeper, Operation, ReadResult, Resolved, Step};
 use super::outcome::Outcome;
-use crate::core::action::{Op, Path, Record};
-use crate::core::records::Lease;
-use crate::core::time::Moment;
+use crate::model::action::{Op, Path, Record};
+use crate::model::records::Lease;
+use crate::model::time::Moment;
 
 /// Returns whether a transaction writes the lease, and so must run as a [`Commit`].
 #[must_use]

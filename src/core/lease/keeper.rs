@@ -11,11 +11,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::outcome::Outcome;
-use crate::core::action::Op;
-use crate::core::records::{Lease, Sent};
-use crate::core::time::Moment;
-use crate::core::timing::lease_length;
-use crate::core::view::Held;
+use crate::model::action::Op;
+use crate::model::records::{Lease, Sent};
+use crate::model::time::Moment;
+use crate::model::timing::lease_length;
+use crate::model::view::Held;
 
 /// The ZooKeeper session in which all requests of an operation are sent.
 #[derive(Debug, Clone, Copy)]

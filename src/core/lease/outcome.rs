@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::core::action::{Op, Path, Write};
+use crate::model::action::{Op, Path, Write};
 
 /// The result of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::keeper::{Attempt, Connection, Event, Keeper, Operation, ReadResult, Resolved, Step, describe_loss};
 use super::outcome::{Outcome, Refusal};
-use crate::core::action::{Op, Path, Record};
-use crate::core::gtid::GtidSet;
-use crate::core::records::Lease;
-use crate::core::time::Moment;
+use crate::model::action::{Op, Path, Record};
+use crate::model::gtid::GtidSet;
+use crate::model::records::Lease;
+use crate::model::time::Moment;
 
 /// `master` is created and deleted, never rewritten.
 const MASTER_VERSION: i32 = 0;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::renew::Renewal;
-use crate::core::time::Moment;
+use crate::model::time::Moment;
 
 /// A periodic renewal that starts later than this postpones the following ones.
 const TIMER_SLACK: Duration = Duration::from_millis(5);

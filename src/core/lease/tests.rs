@@ -1,10 +1,10 @@
 use std::time::Duration;
 
 use super::*;
-use crate::core::action::{Op, Path, Record};
-use crate::core::gtid::GtidSet;
-use crate::core::records::Lease;
-use crate::core::time::Moment;
+use crate::model::action::{Op, Path, Record};
+use crate::model::gtid::GtidSet;
+use crate::model::records::Lease;
+use crate::model::time::Moment;
 
 const CONNECTION: Connection = Connection { session: 1, granted: Duration::from_secs(10) };
 

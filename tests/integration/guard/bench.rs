@@ -6,11 +6,11 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mysql_ha_agent::core::fenced::{Told, Word};
-use mysql_ha_agent::core::time::Moment;
+use mysql_ha_agent::core::fencing::tracking::{Told, Word};
 use mysql_ha_agent::host::clock;
 use mysql_ha_agent::host::lease_file::LeaseFile;
 use mysql_ha_agent::host::presence;
+use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::store::{self, Member, StateDir};
 use support::mysqld::{LONG, Server};
 use support::{Unread, binary};

@@ -6,12 +6,12 @@ mod bench;
 use std::time::Duration;
 
 use bench::{BUDGET, Bench, boot_id, is_release};
-use mysql_ha_agent::core::fenced::WordState;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::time::Moment;
+use mysql_ha_agent::core::fencing::tracking::WordState;
 use mysql_ha_agent::host::clock::now;
 use mysql_ha_agent::host::lease_file::LeaseFile;
 use mysql_ha_agent::host::process::Mysqld;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::mysql::connect::Connection;
 use support::mysqld::LONG;
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use mysql_ha_agent::core::action::MysqlAction;
+use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::control::{Control, Done, Settings};
 use mysql_ha_agent::mysql::setup;
 use support::mysqld::{LONG, Server};

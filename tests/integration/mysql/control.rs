@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::MysqlAction;
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::time::Moment;
 use mysql_ha_agent::host::clock;
+use mysql_ha_agent::model::action::MysqlAction;
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::mysql::connect::{Connection, Line, Target};
 use mysql_ha_agent::mysql::control::{Control, ControlError, Done, Settings};
 use mysql_ha_agent::mysql::events::note_disabled;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::MysqlAction;
-use mysql_ha_agent::core::rejoin::Begin;
+use mysql_ha_agent::model::action::MysqlAction;
+use mysql_ha_agent::model::rejoin::Begin;
 use mysql_ha_agent::mysql::connect::{Line, Target};
 use mysql_ha_agent::mysql::control::{Control, ControlError, Done};
 use mysql_ha_agent::mysql::copy::said;

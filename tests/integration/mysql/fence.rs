@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mysql_ha_agent::core::fencing::Rung;
+use mysql_ha_agent::core::fencing::escalation::Rung;
 use mysql_ha_agent::host::process::Mysqld;
 use mysql_ha_agent::mysql::connect::{Connection, Place, Target};
 use mysql_ha_agent::mysql::fault::Fault;

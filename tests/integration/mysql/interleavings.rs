@@ -1,10 +1,10 @@
 //! Reproduces the MySQL behaviour behind `docs/hazards.md` on real servers, and verifies the countermeasures.
 
-use mysql_ha_agent::core::action::MysqlAction;
-use mysql_ha_agent::core::fencing::Rung;
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::health::Outcome;
-use mysql_ha_agent::core::view::ServerFacts;
+use mysql_ha_agent::core::fencing::escalation::Rung;
+use mysql_ha_agent::core::health::detector::Outcome;
+use mysql_ha_agent::model::action::MysqlAction;
+use mysql_ha_agent::model::facts::ServerFacts;
+use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::mysql::connect::Connection;
 use mysql_ha_agent::mysql::facts::Reading;
 use mysql_ha_agent::mysql::fence::Fenced;

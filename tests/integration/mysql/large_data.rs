@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use mysql_ha_agent::core::action::MysqlAction;
 use mysql_ha_agent::host::clock;
+use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::blockers;
 use mysql_ha_agent::mysql::connect::{Connection, Line};
 use mysql_ha_agent::mysql::facts::Reading;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mysql_ha_agent::core::action::MysqlAction;
+use mysql_ha_agent::model::action::MysqlAction;
 use support::mysqld::Server;
 
 use super::control::{act, status};

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::MysqlAction;
-use mysql_ha_agent::core::fitness;
-use mysql_ha_agent::core::health::Outcome;
-use mysql_ha_agent::core::records::DurabilityMode;
-use mysql_ha_agent::core::view::ServerFacts;
+use mysql_ha_agent::core::eligibility::problems;
+use mysql_ha_agent::core::health::detector::Outcome;
 use mysql_ha_agent::host::process::Mysqld;
+use mysql_ha_agent::model::action::MysqlAction;
+use mysql_ha_agent::model::facts::ServerFacts;
+use mysql_ha_agent::model::records::DurabilityMode;
 use mysql_ha_agent::mysql::blockers;
 use mysql_ha_agent::mysql::connect::{Connection, Line, Place, Target};
 use mysql_ha_agent::mysql::control::{Control, Settings};
@@ -348,7 +348,7 @@ async fn semi_sync_is_read_as_it_is_now() {
 async fn settings_that_keep_a_server_out_of_a_cluster_are_read() {
     let mut server = Server::start().await;
     let found = async |server: &Server| {
-        fitness::settings(&facts_of(server).await, DurabilityMode::Lossless)
+        problems::settings(&facts_of(server).await, DurabilityMode::Lossless)
             .into_iter()
             .map(|unfit| unfit.why)
             .collect::<Vec<_>>()

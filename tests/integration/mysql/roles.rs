@@ -1,8 +1,8 @@
 //! Tests scheduled events, tagged GTIDs and heartbeats across role changes.
 
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::view::Heartbeat;
 use mysql_ha_agent::host::clock;
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::mysql::connect::Connection;
 use mysql_ha_agent::mysql::control::Done;
 use support::mysqld::{LONG, Server};

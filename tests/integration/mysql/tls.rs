@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use mysql_ha_agent::core::action::MysqlAction;
+use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::connect::{Connection, Place, Target};
 use mysql_ha_agent::mysql::control::{Control, ControlError, Done};
 use mysql_ha_agent::mysql::fault::Fault;

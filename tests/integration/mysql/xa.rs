@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::action::MysqlAction;
+use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::connect::Connection;
 use mysql_ha_agent::mysql::control::{ControlError, Done};
 use support::mysqld::{LONG, Server};

@@ -3,8 +3,8 @@
 use std::path::Path as FilePath;
 use std::time::Duration;
 
-use mysql_ha_agent::core::gtid::GtidSet;
 use mysql_ha_agent::core::lease::Renewal;
+use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::tls::files::Files;
 use mysql_ha_agent::zookeeper::session::{Link, Options, State};
 use support::certificates::{Authority, Signed, write};

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{Lease, Mode, Role};
-use mysql_ha_agent::core::view::{Health, IoThread, Node, Process};
+use mysql_ha_agent::model::facts::IoThread;
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{Lease, Mode, Role};
+use mysql_ha_agent::model::server::{Health, Process};
+use mysql_ha_agent::model::snapshot::Node;
 use support::world::{NOW, World, asked, beat_at, gtids, primary, promoted, replica, switch, unadopted, vacant, voted};
 
 use super::Asked;

@@ -6,12 +6,12 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use mysql_ha_agent::agent::count::RoleChanges;
-use mysql_ha_agent::core::gtid::GtidSet;
-use mysql_ha_agent::core::prospects::Prospect;
-use mysql_ha_agent::core::reason::Reason;
-use mysql_ha_agent::core::records::{DurabilityMode, HistoryRecord, Mode, Phases, Progress};
-use mysql_ha_agent::core::time::Wall;
-use mysql_ha_agent::core::view::{Node, Session};
+use mysql_ha_agent::core::readiness::Prospect;
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{DurabilityMode, HistoryRecord, Mode, Phases, Progress};
+use mysql_ha_agent::model::snapshot::{Node, Session};
+use mysql_ha_agent::model::time::Wall;
 use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopted, vacant};
 
 use super::{Asked, tool};

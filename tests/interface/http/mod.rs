@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use mysql_ha_agent::core::records::HistoryRecord;
-use mysql_ha_agent::core::serving::Sight;
-use mysql_ha_agent::core::status::Ages;
-use mysql_ha_agent::core::time::{Moment, Wall};
-use mysql_ha_agent::core::view::Server;
+use mysql_ha_agent::core::readiness::Ages;
+use mysql_ha_agent::core::report::health_checks::Sight;
 use mysql_ha_agent::http::metrics::Metrics;
 use mysql_ha_agent::http::response::Response;
 use mysql_ha_agent::http::routes::{AgentState, route};
+use mysql_ha_agent::model::records::HistoryRecord;
+use mysql_ha_agent::model::server::Server;
+use mysql_ha_agent::model::time::{Moment, Wall};
 use support::world;
 
 /// The state behind an agent's HTTP responses: the last control loop snapshot and later observations.

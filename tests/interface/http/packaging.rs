@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use mysql_ha_agent::core::phase::phase_code;
-use mysql_ha_agent::core::prospects::Prospect;
-use mysql_ha_agent::core::reason::Reason;
+use mysql_ha_agent::core::readiness::Prospect;
+use mysql_ha_agent::model::phase_code::phase_code;
+use mysql_ha_agent::model::reason::Reason;
 use serde_json::Value;
 use support::doc_blocks::block_in;
 

@@ -1,0 +1,66 @@
+//! Backoff for automatic repairs: [`TRIES`] attempts with doubling delays, then infrequent silent retries in case the
+//! cause is fixed elsewhere.
+
+use std::time::Duration;
+
+use crate::model::time::Moment;
+
+/// The number of attempts with exponential backoff.
+pub const TRIES: u32 = 5;
+
+/// The retry interval after giving up.
+const NOW_AND_THEN: Duration = Duration::from_secs(600);
+
+/// How long a fault must be absent before a recurrence counts as a new fault.
+const MENDED: Duration = Duration::from_secs(60);
+
+/// The backoff state of one repair.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bounds {
+    /// The number of attempts so far.
+    pub tries: u32,
+    /// The earliest time of the next attempt.
+    next: Moment,
+    /// When the fault was last observed.
+    seen: Moment,
+}
+
+impl Bounds {
+    /// Starts a backoff for a fault seen at `now`. The first attempt is due after `patience`.
+    #[must_use]
+    pub fn new(now: Moment, patience: Duration) -> Self {
+        Self { tries: 0, next: now + patience, seen: now }
+    }
+
+    /// Records that the fault persists.
+    pub fn see(&mut self, now: Moment) {
+        self.seen = now;
+    }
+
+    /// Returns the time until the next attempt, or `None` if it is due.
+    #[must_use]
+    pub fn left(&self, now: Moment) -> Option<Duration> {
+        (now < self.next).then(|| self.next.since(now))
+    }
+
+    /// Records an attempt and returns its number. `first` is the base of the exponential delay.
+    pub fn count(&mut self, now: Moment, first: Duration) -> u32 {
+        self.tries = self.tries.saturating_add(1);
+        let pause = if self.given_up() { NOW_AND_THEN } else { first.saturating_mul(1 << self.tries.min(TRIES)) };
+        self.next = now + pause;
+        self.tries
+    }
+
+    /// Returns whether the regular attempts are used up.
+    #[must_use]
+    pub fn given_up(&self) -> bool {
+        self.tries > TRIES
+    }
+
+    /// Returns whether the backoff of a cleared fault can be discarded. If no attempt was made, that is true at once,
+    /// so something an operator stops right afterwards gets the full initial delay.
+    #[must_use]
+    pub fn is_over(&self, now: Moment) -> bool {
+        self.tries == 0 || now.since(self.seen) > MENDED
+    }
+}

@@ -1,0 +1,340 @@
+//! The context of a decision: named queries over a view, shared by all rules.
+
+use std::time::Duration;
+
+use crate::model::facts::ServerFacts;
+use crate::model::gtid::GtidSet;
+use crate::model::records::{AgentRecord, Durability, DurabilityMode, Lease, Master, Member, Topology, Vote};
+use crate::model::server::{Heartbeat, Process};
+use crate::model::snapshot::{Seen, Session};
+use crate::model::time::Moment;
+use crate::model::timing::lease_length;
+use crate::model::view::{Held, View};
+
+/// A view and the time at which the rules evaluate it.
+#[derive(Debug, Clone, Copy)]
+pub struct Case<'a> {
+    /// The observed state.
+    pub view: &'a View,
+    /// The current time.
+    pub now: Moment,
+}
+
+/// Proof that this agent holds both `master` and the lease for the current epoch.
+#[derive(Debug, Clone, Copy)]
+pub struct Term<'a> {
+    /// The `topology` of this epoch.
+    pub topology: &'a Seen<Topology>,
+    /// The local lease, which may have expired.
+    pub held: &'a Held,
+    /// The session timeout that ZooKeeper granted.
+    pub ttl: Duration,
+}
+
+impl<'a> Case<'a> {
+    /// Returns this agent's name.
+    #[must_use]
+    pub fn me(&self) -> &'a str {
+        &self.view.own.name
+    }
+
+    /// Returns when ZooKeeper connected, and the granted session timeout. `None` until all nodes are read and this
+    /// session has registered our name, because another agent may be using the name until then.
+    #[must_use]
+    pub fn connected(&self) -> Option<(Moment, Duration)> {
+        let ensemble = &self.view.ensemble;
+        match ensemble.session {
+            Session::Connected { since, granted, id } if ensemble.complete => {
+                ensemble.agent_in(self.me(), id).map(|_| (since, granted))
+            }
+            _ => None,
+        }
+    }
+
+    fn session_id(&self) -> Option<i64> {
+        match self.view.ensemble.session {
+            Session::Connected { id, .. } => Some(id),
+            Session::Lost { .. } => None,
+        }
+    }
+
+    /// Returns the `topology` node.
+    #[must_use]
+    pub fn topology(&self) -> Option<&'a Seen<Topology>> {
+        self.view.ensemble.topology.here()
+    }
+
+    /// Returns our entry in `topology`, unless its UUID differs from the local server's.
+    #[must_use]
+    pub fn member(&self) -> Option<&'a Member> {
+        let member = self.topology()?.record.members.get(self.me())?;
+        match self.facts() {
+            Some(facts) if facts.server_uuid != member.server_uuid => None,
+            _ => Some(member),
+        }
+    }
+
+    /// Returns the latest reading of the local server.
+    #[must_use]
+    pub fn facts(&self) -> Option<&'a ServerFacts> {
+        self.view.server.facts.as_ref().map(|(facts, _)| facts)
+    }
+
+    /// Returns when the latest reading started.
+    #[must_use]
+    pub fn facts_at(&self) -> Option<Moment> {
+        self.view.server.facts.as_ref().map(|(_, at)| *at)
+    }
+
+    /// Returns whether the latest reading started after the last fence completed. Only such a reading includes the
+    /// commits that the fence waited for, so votes and handovers require one.
+    #[must_use]
+    pub fn read_since_fence(&self) -> bool {
+        self.facts_at() >= self.view.server.fenced_at
+    }
+
+    /// Returns true if our server had writes enabled, is fenced and will stay read-only, so that its lease can be
+    /// released (`docs/hazards.md#2-early-release`). Our statement that enables writes may still be in flight (case 12
+    /// in [`crate::core::fencing::tracking`]).
+    #[must_use]
+    pub fn stays_closed(&self, held: &Held) -> bool {
+        held.opened && self.view.server.opening.is_none_or(|until| self.facts_at() > Some(until))
+    }
+
+    /// Returns the `master` record if another agent holds it for the current epoch.
+    #[must_use]
+    pub fn other_primary(&self) -> Option<&'a Master> {
+        let master = &self.others_master()?.record;
+        (master.epoch == self.topology()?.record.epoch).then_some(master)
+    }
+
+    /// Returns our term if we hold both `master` and the lease for the current epoch.
+    #[must_use]
+    pub fn term(&self) -> Option<Term<'a>> {
+        let (topology, held, (_, ttl)) = (self.topology()?, self.view.held.as_ref()?, self.connected()?);
+        let ours = self.own_master()?.record.epoch == topology.record.epoch && held.epoch == topology.record.epoch;
+        ours.then_some(Term { topology, held, ttl })
+    }
+
+    /// Returns whether mysqld is known to have exited.
+    #[must_use]
+    pub fn exited(&self) -> bool {
+        matches!(self.view.server.process, Process::Exited { .. })
+    }
+
+    /// Returns whether the latest reading is obsolete: mysqld has exited, or has restarted and not answered yet.
+    #[must_use]
+    pub fn unread(&self) -> bool {
+        matches!(self.view.server.process, Process::Exited { .. } | Process::Started)
+    }
+
+    /// Returns whether any client can write to the local server, as of the latest reading.
+    #[must_use]
+    pub fn writable(&self) -> bool {
+        !self.unread() && self.facts().is_some_and(ServerFacts::writable)
+    }
+
+    /// Returns whether unprivileged clients can write. `read_only` is enough to stop them.
+    #[must_use]
+    pub fn takes_writes(&self) -> bool {
+        !self.unread() && self.facts().is_some_and(ServerFacts::takes_writes)
+    }
+
+    /// Returns whether the local server is up and has a valid reading.
+    #[must_use]
+    pub fn healthy(&self) -> bool {
+        self.view.server.health.is_up() && self.facts().is_some() && !self.unread()
+    }
+
+    /// Returns our lease while it is usable. Fencing starts `fencing.budget` before it expires.
+    #[must_use]
+    pub fn lease(&self) -> Option<&'a Held> {
+        self.view.held.as_ref().filter(|held| self.now + self.view.own.fencing_budget < held.until)
+    }
+
+    /// Returns true if our server may be writable now, under its lease or the failsafe (`docs/protocol.md#failsafe`).
+    #[must_use]
+    pub fn may_write(&self) -> bool {
+        self.leased() || failsafe_deadline(self).is_some_and(|until| self.now + self.view.own.fencing_budget < until)
+    }
+
+    /// Returns whether the lease allows writes, without relying on the failsafe.
+    #[must_use]
+    pub fn leased(&self) -> bool {
+        self.lease().is_some_and(|held| {
+            // An inherited lease has no epoch, so check instead that no other agent holds `master`.
+            let epoch_ours = |epoch: u64| {
+                if held.inherited { self.others_master().is_none() } else { epoch == held.epoch }
+            };
+            held.opened && self.topology().is_none_or(|topology| epoch_ours(topology.record.epoch))
+        })
+    }
+
+    /// Returns `master` if our session owns it.
+    #[must_use]
+    pub fn own_master(&self) -> Option<&'a Seen<Master>> {
+        let master = self.view.ensemble.master.here()?;
+        (master.record.name == self.me() && Some(master.owner) == self.session_id()).then_some(master)
+    }
+
+    /// Returns `master` if an earlier session of this agent left it during the current boot.
+    #[must_use]
+    pub fn predecessors_master(&self) -> Option<&'a Seen<Master>> {
+        let own = &self.view.own;
+        let master = self.view.ensemble.master.here()?;
+        let record = &master.record;
+        let ours = record.name == own.name && record.boot_id == own.boot_id && Some(master.owner) != self.session_id();
+        ours.then_some(master)
+    }
+
+    /// Returns `master` if another agent holds it.
+    #[must_use]
+    pub fn others_master(&self) -> Option<&'a Seen<Master>> {
+        self.view.ensemble.master.here().filter(|master| master.record.name != self.me())
+    }
+
+    /// Returns the `lease` node.
+    #[must_use]
+    pub fn lease_node(&self) -> Option<&'a Seen<Lease>> {
+        self.view.ensemble.lease.here()
+    }
+
+    /// See `Ensemble::last_writer`.
+    #[must_use]
+    pub fn last_writer(&self) -> Option<&'a str> {
+        self.view.ensemble.last_writer()
+    }
+
+    /// Returns whether the current epoch was claimed but never enabled writes. If so, every acknowledged write is in
+    /// its floor, or was explicitly abandoned.
+    fn was_never_opened(&self) -> bool {
+        let Some(topology) = self.topology().map(|topology| &topology.record) else { return false };
+        let lease = self.lease_node().map(|lease| &lease.record);
+        lease.is_some_and(|lease| lease.epoch == topology.epoch && !lease.opened) && topology.primary.is_none()
+    }
+
+    /// Returns the `topology.durability` by which votes are counted. If writes were never enabled in this epoch, the
+    /// members' incarnations do not matter (`docs/hazards.md#7-relay-log-loss`). Otherwise the election could wait
+    /// forever for a last writer that has diverged from the claimer's set.
+    ///
+    /// A winner that died between enabling writes and publishing itself is still listed in the sync set. It is excluded
+    /// here so that it cannot block the quorum. That is safe, because the others acknowledged its commits and the floor
+    /// covers all earlier ones.
+    #[must_use]
+    pub fn counted_by(&self) -> Option<Durability> {
+        let topology = &self.topology()?.record;
+        let mut durability = topology.durability.clone();
+        if self.was_never_opened() {
+            durability.accept_any_boot();
+        }
+        if let Some(unnamed) = self.last_writer().filter(|name| topology.last_writer.as_deref() != Some(*name)) {
+            durability.sync.retain(|name| name != unnamed);
+        }
+        Some(durability)
+    }
+
+    /// Returns the errant GTIDs that disqualify this node from the election. Two kinds are exempt:
+    ///
+    /// - The last writer's GTIDs, if this epoch never enabled writes. A claim with `--allow-data-loss` abandoned them,
+    ///   but nothing conflicts with them yet. Excluding their holders would block the election until an operator forces
+    ///   it again (simulation seed 304978).
+    /// - GTIDs in the floor. The last claimer had them, even if an earlier claimer did not (seed 21001246).
+    #[must_use]
+    pub fn counting_against(&self, errant: &GtidSet) -> GtidSet {
+        let floor = self.topology().map(|topology| &topology.record.durability.floor);
+        let errant = &floor.map_or_else(|| errant.clone(), |floor| errant.subtract(floor));
+        let writer = self.last_writer().and_then(|name| self.topology()?.record.members.get(name));
+        match writer.filter(|_| self.was_never_opened()) {
+            Some(writer) => errant.of_others(&writer.server_uuid),
+            None => errant.clone(),
+        }
+    }
+
+    /// Returns when the lease in ZooKeeper is certainly over: one TTL after we first saw this version, or immediately
+    /// if it was released.
+    #[must_use]
+    pub fn lease_over_at(&self) -> Moment {
+        match self.lease_node() {
+            Some(lease) if lease.record.released => lease.first_seen,
+            Some(lease) => lease.first_seen + Duration::from_millis(lease.record.ttl_ms),
+            None => Moment(0),
+        }
+    }
+
+    /// Returns the records of the other registered agents.
+    pub fn others(&self) -> impl Iterator<Item = &'a AgentRecord> {
+        let me = self.me();
+        self.view.ensemble.agents.values().map(|seen| &seen.record).filter(move |agent| agent.name != me)
+    }
+
+    /// Returns the record of one agent.
+    #[must_use]
+    pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
+        self.view.ensemble.agents.get(name).map(|seen| &seen.record)
+    }
+
+    /// Returns whether a member is known to be in our zone.
+    #[must_use]
+    pub fn in_our_room(&self, name: &str) -> bool {
+        let ours = self.view.own.zone.as_ref();
+        ours.is_some() && self.agent(name).is_some_and(|agent| agent.zone.as_ref() == ours)
+    }
+
+    /// Returns whether a member is known to be in another zone.
+    #[must_use]
+    pub fn in_another_room(&self, name: &str) -> bool {
+        let ours = self.view.own.zone.as_ref();
+        let theirs = self.agent(name).and_then(|agent| agent.zone.as_ref());
+        ours.is_some() && theirs.is_some() && theirs != ours
+    }
+
+    /// Returns our election locks with their sequence numbers, lowest first.
+    pub fn own_locks(&self) -> impl Iterator<Item = (i64, &'a Seen<Vote>)> {
+        let me = self.me();
+        self.view
+            .ensemble
+            .locks
+            .iter()
+            .filter(move |(_, lock)| lock.record.name == me)
+            .map(|(sequence, lock)| (*sequence, lock))
+    }
+}
+
+/// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
+#[must_use]
+pub fn failsafe_deadline(case: &Case<'_>) -> Option<Moment> {
+    let held = case.view.held.as_ref().filter(|held| held.opened && !held.inherited && !held.proof.is_zero())?;
+    let topology = &case.topology()?.record;
+    let server = &case.view.server;
+    let beats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
+    let beat = beats.take_while(|beat| beat.acknowledged_by.is_some()).find(|beat| is_acknowledged(topology, beat))?;
+    // An unlogged heartbeat returns without an acknowledgement.
+    let logged = case.facts().is_none_or(|facts| facts.heartbeat_not_logged.is_none());
+    let counts = logged && case.view.own.failsafe && topology.epoch == held.epoch && case.others_master().is_none();
+    counts.then(|| beat.sent + lease_length(held.proof))
+}
+
+/// Returns whether enough sync set members acknowledged the heartbeat in the current epoch.
+fn is_acknowledged(topology: &Topology, beat: &Heartbeat) -> bool {
+    let durability = &topology.durability;
+    durability.mode == DurabilityMode::Lossless
+        && !durability.degraded
+        && !durability.sync.is_empty()
+        && beat.epoch == topology.epoch
+        && member_acks(topology, beat) >= durability.k()
+}
+
+/// How many members of the sync set have certainly acknowledged the heartbeat.
+pub(super) fn member_acks(topology: &Topology, beat: &Heartbeat) -> u32 {
+    let unmanaged = beat.ack_senders.iter().filter(|id| !in_sync_set(topology, id)).count();
+    beat.acknowledged_by.unwrap_or(0).saturating_sub(saturate(unmanaged))
+}
+
+pub(super) fn in_sync_set(topology: &Topology, uuid: &str) -> bool {
+    let mut members = topology.durability.sync.iter().filter_map(|name| topology.members.get(name));
+    members.any(|member| member.server_uuid.eq_ignore_ascii_case(uuid))
+}
+
+pub(super) fn saturate(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}

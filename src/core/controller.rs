@@ -1,0 +1,310 @@
+//! The agent's state machine. [`Controller::step`] updates the state from observations, checks safety, and lets the
+//! current role decide (`docs/architecture.md`).
+
+use std::time::Duration;
+
+use super::adoption::Unadopted;
+use super::context::{Case, Term, failsafe_deadline};
+use super::decision::{Decision, Outcome, Ruling, try_rule};
+use super::durability::{acks, unmanaged};
+use super::election::state::{self, Race};
+use super::election::{self, vacancy};
+use super::eligibility::problems;
+use super::hooks::pre_promote;
+use super::local_state::{DurableState, LocalState};
+use super::primary::Primary;
+use super::primary::promotion::{self, Promotion};
+use super::rebuilding::Rebuilding;
+use super::recovery::preconditions;
+use super::replica::state::Replica;
+use super::replica::{self, probe, source};
+use super::{failsafe, observe, policy, resume, safety, switchover};
+use crate::model::action::{Action, MysqlAction};
+use crate::model::reason::Reason;
+use crate::model::records::{Mode, Role, Topology};
+use crate::model::rule::Rule;
+use crate::model::time::Moment;
+use crate::model::view::View;
+
+/// The agent's role. Each variant owns state that is valid only in that role, and is dropped with it.
+#[derive(Debug, Clone, PartialEq)]
+pub enum State {
+    /// No `topology` exists.
+    Unadopted(Unadopted),
+    /// Another member is the primary, or no election may start yet. Every agent starts here.
+    Replica(Replica),
+    /// There is no primary.
+    Candidate(Race),
+    /// This agent holds the lease, and its server is not published as the primary yet.
+    Promoting(Promotion),
+    /// This agent's server is the primary.
+    Primary(Primary),
+    /// A clone is replacing the data.
+    Rebuilding(Rebuilding),
+}
+
+impl Default for State {
+    fn default() -> Self {
+        Self::Replica(Replica::default())
+    }
+}
+
+/// Enters a role with the state `$new`, unless it is the current role. Evaluates to the role's state.
+macro_rules! enter {
+    ($state:ident, $role:ident, $new:expr) => {{
+        if !matches!($state, State::$role(_)) {
+            *$state = State::$role($new);
+        }
+        let State::$role(role) = $state else { unreachable!("the role was just entered") };
+        role
+    }};
+}
+
+impl State {
+    fn become_unadopted(&mut self) -> &mut Unadopted {
+        enter!(self, Unadopted, Unadopted::default())
+    }
+
+    fn become_replica(&mut self) -> &mut Replica {
+        enter!(self, Replica, Replica::default())
+    }
+
+    fn become_candidate(&mut self, case: &Case<'_>, cause: Reason) -> &mut Race {
+        enter!(self, Candidate, Race::new(case, cause))
+    }
+
+    fn become_promoting(&mut self, case: &Case<'_>, term: Term<'_>) -> &mut Promotion {
+        // The waits of an earlier epoch's promotion do not apply to this one.
+        if matches!(self, Self::Promoting(promotion) if promotion.epoch() != term.topology.record.epoch) {
+            self.become_replica();
+        }
+        enter!(self, Promoting, Promotion::new(case, term, self.candidate()))
+    }
+
+    fn become_primary(&mut self) -> &mut Primary {
+        let new_term = match self {
+            Self::Unadopted(unadopted) => unadopted.adopting.is_some(),
+            Self::Promoting(promotion) => promotion.enabled_writes(),
+            _ => false,
+        };
+        enter!(self, Primary, if new_term { Primary::new_term() } else { Primary::default() })
+    }
+
+    fn become_rebuilding(&mut self) -> &mut Rebuilding {
+        enter!(self, Rebuilding, Rebuilding::default())
+    }
+
+    fn candidate(&self) -> Option<&Race> {
+        if let Self::Candidate(race) = self { Some(race) } else { None }
+    }
+}
+
+/// Makes all of the agent's decisions. It has no clock and does no I/O.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Controller {
+    state: State,
+    local: LocalState,
+    /// In `observe` mode, the topology that adoption would create.
+    simulated: Option<Topology>,
+}
+
+impl Controller {
+    /// Creates the controller of a restarted agent.
+    #[must_use]
+    pub fn restore(persisted: DurableState) -> Self {
+        Self { local: LocalState::restore(persisted), ..Self::default() }
+    }
+
+    /// Returns the state to persist before the last decision's actions run.
+    #[must_use]
+    pub fn persisted(&self) -> DurableState {
+        self.local.persisted()
+    }
+
+    /// Returns the remaining `failover.cooldown`, if any.
+    #[must_use]
+    pub fn cooldown_left(&self, case: &Case<'_>) -> Option<Duration> {
+        policy::cooldown_left(case, &self.local.epochs)
+    }
+
+    /// Lets tests start from a given state.
+    #[doc(hidden)]
+    pub fn state_for_tests(&mut self) -> (&mut State, &mut LocalState) {
+        (&mut self.state, &mut self.local)
+    }
+
+    /// Decides what to do next, given the current observations.
+    ///
+    /// # Panics
+    /// If the decision violates a safety invariant.
+    pub fn step(&mut self, view: &View, now: Moment) -> Decision {
+        if view.own.mode != Mode::Observe {
+            return self.decide(&Case { view, now });
+        }
+        let assumed = observe::simulated_view(&mut self.simulated, view, now);
+        observe::report_only(self.decide(&Case { view: assumed.as_ref().unwrap_or(view), now }))
+    }
+
+    fn decide(&mut self, case: &Case<'_>) -> Decision {
+        self.observe(case);
+        let ruling = self.check_safety(case).or_else(|| self.dispatch(case)).unwrap_or_else(|| {
+            // `master` and `topology` have different epochs, or a vacancy is not confirmed yet.
+            let text = "waiting to confirm which server is the primary";
+            Outcome::wait(Role::Replica, Reason::WaitingForPrimary, text).urgent().by(Rule::AwaitRoles)
+        });
+        let decision = self.complete(case, ruling);
+        assert_safe(case, &decision);
+        decision
+    }
+
+    fn observe(&mut self, case: &Case<'_>) {
+        self.local.observe(case);
+        if let (State::Replica(replica), None) = (&mut self.state, &case.view.server.rejoin) {
+            replica.rejoining = None;
+        }
+    }
+
+    /// Applies the rules that come before any role's. The role does not change while one of them applies.
+    fn check_safety(&mut self, case: &Case<'_>) -> Option<Ruling> {
+        let Self { state, local, .. } = self;
+        let adopting = if let State::Unadopted(unadopted) = state { unadopted.adopting } else { None };
+        try_rule!(Rule::UnsupportedServer, safety::unsupported(case));
+        try_rule!(Rule::DuplicateUuid, safety::duplicate_uuid(case));
+        try_rule!(Rule::WritableNonMember, safety::writable_non_member(case));
+        try_rule!(Rule::WritableWithoutLease, safety::writable_without_lease(case, local, adopting));
+        if !local.switchover.is_closing() {
+            try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(case, &local.unmanaged));
+        }
+        if let State::Replica(replica) = state {
+            try_rule!(Rule::ProbePrimaryWithoutSession, probe::without_session(case, replica, local));
+        }
+        try_rule!(Rule::AwaitZookeeper, safety::no_zookeeper(case, local));
+        try_rule!(Rule::UnreadableTopology, safety::unreadable_topology(case));
+        try_rule!(Rule::StrayMaster, safety::stray_master(case, local));
+        None
+    }
+
+    /// Enters the role that ZooKeeper's records give this agent, and runs its step. `None` while they give it none.
+    fn dispatch(&mut self, case: &Case<'_>) -> Option<Ruling> {
+        let Self { state, local, .. } = self;
+        if case.topology().is_none() {
+            return Some(state.become_unadopted().step(case, local));
+        }
+        try_rule!(Rule::ResumeAfterFailsafe, resume::after_failsafe(case));
+        try_rule!(Rule::ResumeAfterRestart, resume::after_restart(case));
+        try_rule!(Rule::ResumeDuringPause, resume::during_pause(case));
+        switchover::clear_if_finished(case, &mut local.switchover);
+        if let Some(term) = case.term() {
+            return Some(step_with_lease(case, state, local, term));
+        }
+        if case.own_master().is_some() {
+            // The local lease is dropped before its release is sent.
+            return switchover::hand_over(case, &mut local.switchover);
+        }
+        if let Some(copy) = &case.view.server.copy {
+            return Some(state.become_rebuilding().step(case, local, copy));
+        }
+        if let Some(cause) = vacancy::cause(case, &local.receiver.growth) {
+            return step_without_primary(case, state, local, cause);
+        }
+        let primary = case.other_primary()?;
+        try_rule!(Rule::LeaveElection, state.candidate().and_then(|race| state::stop_fetch(case, race)));
+        replica::step(case, state.become_replica(), local, primary)
+    }
+
+    /// Adds what the agent publishes and records in every role.
+    fn complete(&mut self, case: &Case<'_>, Ruling { rule, mut outcome }: Ruling) -> Decision {
+        // The hook runs alongside the other actions and does not delay them.
+        let hook = pre_promote::to_ask(case, self.state.candidate().and_then(Race::leading));
+        outcome.actions.extend(hook.map(Action::AskHook));
+        failsafe::note_decided(case, &mut self.local.receiver, &outcome);
+        let held = case.view.held.as_ref();
+        Decision {
+            row: rule.id(),
+            epoch: held.map_or(0, |held| held.epoch),
+            heartbeat_write: case.may_write() && case.writable() && !self.local.switchover.is_closing(),
+            // The lease keeper never clears `opened` during a lease, so a decision that predates the lease is harmless.
+            // An inherited lease must not count, or a new claim would be marked opened before the old lease expires.
+            want_opened: outcome.opens_lease || held.is_some_and(|held| held.opened && !held.inherited),
+            may_acknowledge: acks::allowed(case),
+            pause: self.local.pause.clone(),
+            read_in: policy::read_in(case, &self.local.epochs),
+            led_in: self.local.epochs.led_in,
+            proof: case.connected().map(|_| failsafe::length(case)),
+            acknowledged_until: failsafe_deadline(case),
+            unfit: problems::local_problems(case, &self.local.eligibility),
+            unmanaged: unmanaged::report(case),
+            permission: pre_promote::record(case),
+            outcome,
+        }
+    }
+}
+
+/// Runs the step of an agent that holds the lease.
+fn step_with_lease(case: &Case<'_>, state: &mut State, local: &mut LocalState, term: Term<'_>) -> Ruling {
+    if promotion::is_needed(case, &term.topology.record) {
+        return state.become_promoting(case, term).step(case, local, term);
+    }
+    let history = match state {
+        State::Promoting(promotion) => promotion::record_history(case, promotion, term.topology),
+        _ => None,
+    };
+    let primary = state.become_primary();
+    try_rule!(Rule::RecordHistory, history);
+    primary.step(case, local, term)
+}
+
+/// Runs the step of an agent that sees no primary.
+fn step_without_primary(case: &Case<'_>, state: &mut State, local: &mut LocalState, cause: Reason) -> Option<Ruling> {
+    if let Some(outcome) = vacancy::paused(case) {
+        state.become_replica();
+        return Some(outcome.by(Rule::Paused));
+    }
+    try_rule!(Rule::AwaitRenewal, vacancy::await_renewal(case, &local.receiver.growth));
+    if let Some(handover) = source::pending_handover(case, &local.switchover) {
+        return Some(source::await_handover(case, state.become_replica(), local, handover).by(Rule::AwaitHandover));
+    }
+    let race = state.become_candidate(case, cause);
+    if let Some(ruling) = election::step_without_vote(case, race, local, cause) {
+        return Some(ruling);
+    }
+    if let Some(outcome) = vacancy::await_permission(case, local) {
+        // Any earlier progress as leader no longer counts.
+        state.become_replica();
+        return Some(outcome.by(Rule::AwaitPermission));
+    }
+    election::step(case, race, local, cause)
+}
+
+/// Checks a decision's invariants, in release builds too. A violation stops the agent, which fences the server.
+fn assert_safe(case: &Case<'_>, decision: &Decision) {
+    for action in &decision.outcome.actions {
+        if let Action::Mysql(MysqlAction::Open { not_after, .. }) = action {
+            let held = case.lease().expect("invariant: enabling writes requires a valid lease");
+            assert!(
+                held.opened && *not_after < held.until,
+                "invariant: enabling writes requires a lease marked opened and a deadline before its expiry"
+            );
+        }
+        if *action == Action::StartUnit {
+            let server = &case.view.server;
+            assert!(
+                server.own_end.is_some() && server.is_down() && !policy::asked_to_pause(case),
+                "invariant: mysqld is started only after a fence or clone stopped it, and never during a pause"
+            );
+        }
+        if let Action::Mysql(MysqlAction::Clone(_)) = action {
+            let counted = case.topology().is_none_or(|topology| preconditions::counted_on(case, &topology.record));
+            let closed = case.facts().is_some_and(|facts| facts.super_read_only);
+            let stands = case.own_master().is_some() || case.may_write() || case.own_locks().next().is_some();
+            assert!(
+                closed && !stands && (case.view.server.copy.is_some() || !counted),
+                "invariant: a clone requires a read-only server outside the sync set, with no lease or vote"
+            );
+        }
+    }
+    assert!(
+        !decision.heartbeat_write || case.may_write(),
+        "invariant: only a server that is allowed to be writable writes the heartbeat"
+    );
+}

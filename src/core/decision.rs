@@ -1,0 +1,178 @@
+//! The output of a decision step.
+
+use std::time::Duration;
+
+use super::lease::{PauseTerm, Wanted};
+use crate::model::action::{Action, MysqlAction, Op, Purpose, Write};
+use crate::model::reason::Reason;
+use crate::model::records::{PermissionRecord, Report, Role, Unfit};
+use crate::model::rule::Rule;
+use crate::model::time::Moment;
+use crate::model::view::Held;
+
+/// The result of a rule.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Outcome {
+    /// The reason code.
+    pub reason: Reason,
+    /// An explanation for the operator.
+    pub detail: String,
+    /// The local server's role.
+    pub role: Role,
+    /// The actions to execute.
+    pub actions: Vec<Action>,
+    /// An operation is in progress, so the next step should run within milliseconds.
+    pub urgent: bool,
+    /// A periodic check that is not a change of state. It is not logged.
+    pub routine: bool,
+    /// The server is about to become writable, so the lease must record `opened`.
+    pub opens_lease: bool,
+}
+
+impl Outcome {
+    /// Creates an outcome without actions.
+    #[must_use]
+    pub fn wait(role: Role, reason: Reason, detail: impl Into<String>) -> Self {
+        Self {
+            reason,
+            detail: detail.into(),
+            role,
+            actions: Vec::new(),
+            urgent: false,
+            routine: false,
+            opens_lease: false,
+        }
+    }
+
+    /// Attributes this outcome to a rule.
+    #[must_use]
+    pub fn by(self, rule: Rule) -> Ruling {
+        Ruling { rule, outcome: self }
+    }
+
+    /// Adds an action.
+    #[must_use]
+    pub fn act(mut self, action: Action) -> Self {
+        self.actions.push(action);
+        self
+    }
+
+    /// Adds an action on MySQL.
+    #[must_use]
+    pub fn mysql(self, action: MysqlAction) -> Self {
+        self.act(Action::Mysql(action))
+    }
+
+    /// Adds a transaction on ZooKeeper.
+    #[must_use]
+    pub fn write(self, purpose: Purpose, ops: Vec<Op>) -> Self {
+        self.act(Action::Write(Write { purpose, ops }))
+    }
+
+    /// Requests the next step within milliseconds.
+    #[must_use]
+    pub fn urgent(mut self) -> Self {
+        self.urgent = true;
+        self
+    }
+
+    /// Marks a periodic check that is not logged.
+    #[must_use]
+    pub fn routine(mut self) -> Self {
+        self.routine = true;
+        self
+    }
+}
+
+/// An outcome and the rule that produced it.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Ruling {
+    /// The rule.
+    pub rule: Rule,
+    /// Its outcome.
+    pub outcome: Outcome,
+}
+
+/// Returns from a step function if the rule has an outcome. Otherwise the next rule gets its turn.
+macro_rules! try_rule {
+    ($rule:expr, $outcome:expr) => {
+        if let Some(outcome) = $outcome {
+            return outcome.by($rule).into();
+        }
+    };
+}
+
+pub(crate) use try_rule;
+
+/// The decision of one step.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Decision {
+    /// The stable id of the rule that matched, for logs and tests.
+    pub row: &'static str,
+    /// The rule's result.
+    pub outcome: Outcome,
+    /// The epoch of our lease; 0 without one.
+    pub epoch: u64,
+    /// Whether probes write the heartbeat, as on a writable primary, or only read it.
+    pub heartbeat_write: bool,
+    /// Whether to record `opened` in the lease.
+    pub want_opened: bool,
+    /// Our server may acknowledge, or is about to. The agent publishes this and reads `topology` again before it
+    /// enables semi-sync (`docs/hazards.md#18-stale-membership`).
+    pub may_acknowledge: bool,
+    /// The pause to record in the lease.
+    pub pause: Option<PauseTerm>,
+    /// The newest writable epoch, if it was seen before the latest reading of the local server.
+    pub read_in: Option<u64>,
+    /// The last epoch in which the local server was read while it was the primary.
+    pub led_in: Option<u64>,
+    /// The local server's eligibility problems.
+    pub unfit: Vec<Unfit>,
+    /// The `pre_promote` result for a switchover, or `None` if the hook is not configured.
+    pub permission: Option<PermissionRecord>,
+    /// Connected semi-sync replicas outside the sync set, if any.
+    pub unmanaged: Option<Report>,
+    /// The failsafe window to record in the lease. `None` keeps the current value.
+    pub proof: Option<Duration>,
+    /// Until when the failsafe allows writes. The later of this and the lease expiry applies.
+    pub acknowledged_until: Option<Moment>,
+}
+
+impl Decision {
+    /// Returns the values for the next lease renewal.
+    #[must_use]
+    pub fn wanted(&self) -> Wanted<'_> {
+        Wanted { opened: self.want_opened, pause: self.pause.as_ref(), proof: self.proof }
+    }
+
+    /// Returns whether to renew the lease or publish the agent record now, because something waits for it. `last` is
+    /// the previous decision.
+    #[must_use]
+    pub fn needs_renewal(&self, last: Option<&Decision>, held: Option<&Held>) -> bool {
+        // A promotion waits for `opened` to be recorded before it enables writes.
+        let opened = held.is_some_and(|held| !held.inherited && self.want_opened != held.opened);
+        let changed = last.is_none_or(|last| last.row != self.row || last.outcome.reason != self.outcome.reason);
+        let awaited = last.is_some_and(|last| {
+            // The old primary's `prestart` waits for a reading from the new epoch.
+            last.read_in != self.read_in
+                // In a switchover, the primary waits for our `pre_promote` result.
+                || last.permission != self.permission
+                // A replica starts acknowledging only after its record announces it.
+                || last.may_acknowledge != self.may_acknowledge
+                || last.unmanaged != self.unmanaged
+        });
+        opened || awaited || (changed && !self.outcome.urgent)
+    }
+}
+
+/// The last rule and reason that were reported to the log and to systemd.
+#[derive(Debug, Default)]
+pub struct Reported(Option<(&'static str, Reason)>);
+
+impl Reported {
+    /// Records a decision and returns true if it changes the state. Routine checks are ignored.
+    pub fn update(&mut self, decision: &Decision) -> bool {
+        let state = (decision.row, decision.outcome.reason);
+        !decision.outcome.routine && self.0.replace(state) != Some(state)
+    }
+}

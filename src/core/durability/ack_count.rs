@@ -1,0 +1,58 @@
+//! Changes the ack count in MySQL, and proves that the change has taken effect.
+
+use super::members::{record_durability, retry_is_due};
+use super::state::{AckCountChange, SyncState};
+use super::unmanaged::Tracker;
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::records::Topology;
+use crate::model::snapshot::Seen;
+use crate::model::time::Moment;
+
+/// Returns since when commits have certainly waited for `count` acknowledgements (0 means semi-sync is off). Until
+/// then, returns the next action, if any, as the error.
+///
+/// A probe alone is not proof, because an earlier action that sets another count may be pending. The executor is
+/// serial, so a probe taken after a new action completes stays valid until we request another count.
+pub(super) fn enforced_since(
+    case: &Case<'_>,
+    state: &mut SyncState,
+    unmanaged: &Tracker,
+    count: u32,
+) -> Result<Moment, Option<MysqlAction>> {
+    let Some((facts, read)) = &case.view.server.facts else { return Err(None) };
+    let count = unmanaged.ack_count(count);
+    let asked = state.setting.filter(|setting| setting.count == count);
+    let setting = state.setting.insert(asked.unwrap_or(AckCountChange { count, asked: case.now, since: None }));
+    let source = facts.semi_sync.source;
+    let as_asked = match count {
+        0 => source.is_none_or(|source| !source.on),
+        _ => facts.semi_sync.waits_for_exactly(count),
+    };
+    let of = |(kind, at): (MysqlKind, Moment)| {
+        (kind == MysqlKind::AwaitAcknowledgements && at >= setting.asked).then_some(at)
+    };
+    let came_back = case.view.server.done.and_then(of);
+    let read_since = came_back.is_some_and(|at| *read > at);
+    setting.since = setting.since.or(read_since.then_some(*read)).filter(|_| as_asked);
+    match setting.since {
+        Some(since) => Ok(since),
+        None if came_back.is_some() && !read_since => Err(None),
+        None => Err(retry_is_due(case).then_some(MysqlAction::AwaitAcknowledgements { count })),
+    }
+}
+
+/// Rewrites the degraded `topology` before semi-sync is disabled. Returns `None` once that is done.
+///
+/// An earlier write that clears `degraded` may still be in flight, and could apply after commits stop waiting. The new
+/// version makes that write fail.
+pub(super) fn confirm_degraded(state: &mut SyncState, topology: &Seen<Topology>) -> Option<Outcome> {
+    let version = topology.version;
+    if state.degraded_over.is_some_and(|over| over < version) && state.restored_over < Some(version) {
+        return None;
+    }
+    state.degraded_over = Some(version);
+    let text = "degraded: recording the state in ZooKeeper before disabling semi-sync".to_owned();
+    Some(record_durability(topology, topology.record.durability.clone(), Vec::new(), text))
+}

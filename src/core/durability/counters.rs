@@ -1,0 +1,207 @@
+//! Counts successful and missing acknowledgements to decide when `lossless` degrades to asynchronous replication and
+//! when it is restored (`docs/protocol.md#degrading`).
+//!
+//! Each period counts at most once, however many commits wait. A success resets the failures and a failure resets the
+//! successes, so flapping causes no transition. A late acknowledgement is still a success, so slow replicas do not
+//! cause degrading. While degraded there are no acknowledgements. A success then means that enough members have
+//! *received* a GTID set that is old enough to appear in their reports.
+
+use std::collections::VecDeque;
+
+use crate::model::gtid::GtidSet;
+use crate::model::node_config::Policy;
+use crate::model::time::Moment;
+
+/// Consecutive failures and successes. Not persisted, so a restarted agent starts from zero.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Counters {
+    failures: u32,
+    successes: u32,
+    /// Set by [`Counters::unfailed`], and cleared by the first failure.
+    unfailed: bool,
+    /// When the current period began.
+    since: Option<Moment>,
+    /// The send time of the last heartbeat acknowledged before this period. Any later one counts as a success.
+    counted: Option<Moment>,
+    /// The executed set at the end of recent periods, oldest first. Replicas are compared with the first.
+    executed: VecDeque<(Moment, GtidSet)>,
+}
+
+/// The acknowledgement state at one moment.
+#[derive(Debug, Clone, Copy)]
+pub struct Seen<'a> {
+    /// The send time of the last acknowledged heartbeat.
+    pub acknowledged: Option<Moment>,
+    /// The send time of the heartbeat that is still waiting, if any.
+    pub missing: Option<Moment>,
+    /// The primary's executed set.
+    pub executed: &'a GtidSet,
+}
+
+impl Counters {
+    /// Returns counters for a primary that this process has just adopted, promoted or switched to `lossless`. Nothing
+    /// has failed yet, so semi-sync can be enabled without waiting for successes.
+    #[must_use]
+    pub fn unfailed() -> Self {
+        Self { unfailed: true, ..Self::default() }
+    }
+
+    /// Updates the counters. `received` returns whether enough sync set members have received a GTID set.
+    pub fn observe(
+        &mut self,
+        policy: Policy,
+        degraded: bool,
+        seen: Seen<'_>,
+        received: impl Fn(&GtidSet) -> bool,
+        now: Moment,
+    ) {
+        let since = *self.since.get_or_insert(now);
+        // An acknowledgement resets the failures immediately, even if its heartbeat was sent in an earlier period.
+        let came = seen.acknowledged > self.counted;
+        if !degraded && came {
+            self.failures = 0;
+        }
+        if now.since(since) < policy.period {
+            return;
+        }
+        let failed = seen.missing.is_some_and(|sent| now.since(sent) >= policy.period);
+        // Compare with an older set. Reports always trail a busy primary, which would otherwise stay degraded forever.
+        while self.executed.get(1).is_some_and(|(at, _)| now.since(*at) >= policy.news) {
+            self.executed.pop_front();
+        }
+        let succeeded = if degraded { self.executed.front().is_none_or(|(_, set)| received(set)) } else { came };
+        if failed || (degraded && !succeeded) {
+            self.failures = self.failures.saturating_add(1);
+            (self.successes, self.unfailed) = (0, false);
+        } else if succeeded {
+            self.failures = 0;
+            self.successes = self.successes.saturating_add(1);
+        }
+        (self.since, self.counted) = (Some(now), seen.acknowledged);
+        self.executed.push_back((now, seen.executed.clone()));
+    }
+
+    /// Returns whether there were enough consecutive failures to degrade.
+    #[must_use]
+    pub fn too_many_failures(&self, policy: Policy) -> bool {
+        policy.times.is_some_and(|times| self.failures >= times)
+    }
+
+    /// Returns whether there were enough consecutive successes to re-enable semi-sync.
+    #[must_use]
+    pub fn may_restore(&self, policy: Policy) -> bool {
+        self.unfailed || self.successes >= policy.times.unwrap_or(0)
+    }
+
+    /// Returns the consecutive `(failures, successes)`, for messages.
+    #[must_use]
+    pub fn in_a_row(&self) -> (u32, u32) {
+        (self.failures, self.successes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    const POLICY: Policy = Policy { period: Duration::from_secs(2), news: Duration::from_secs(3), times: Some(3) };
+
+    fn at(ms: u64) -> Moment {
+        Moment(0) + Duration::from_millis(ms)
+    }
+
+    /// Simulates consecutive periods. `true` is a period with an acknowledgement.
+    fn run(counters: &mut Counters, degraded: bool, from: u64, periods: &[bool]) -> u64 {
+        let mut now = from;
+        for ok in periods {
+            let start = now;
+            for step in 0..=4 {
+                now = start + step * 500;
+                let seen = Seen {
+                    acknowledged: Some(at(now)).filter(|_| *ok && !degraded),
+                    missing: Some(at(start)).filter(|_| !*ok && !degraded),
+                    executed: &GtidSet::new(),
+                };
+                counters.observe(POLICY, degraded, seen, |_| *ok, at(now));
+            }
+        }
+        now
+    }
+
+    #[test]
+    fn failures_count_in_a_row_and_one_success_clears_them() {
+        let mut counters = Counters::default();
+        let now = run(&mut counters, false, 0, &[false, false, true, false, false]);
+        assert!(!counters.too_many_failures(POLICY), "{counters:?}");
+        run(&mut counters, false, now, &[false]);
+        assert!(counters.too_many_failures(POLICY), "{counters:?}");
+        assert!(!counters.too_many_failures(Policy { times: None, ..POLICY }), "0: block and never degrade");
+    }
+
+    #[test]
+    fn while_degraded_successes_count_in_a_row_and_one_failure_clears_them() {
+        let mut counters = Counters::default();
+        let now = run(&mut counters, true, 0, &[true, true, false, true, true]);
+        assert!(!counters.may_restore(POLICY), "{counters:?}");
+        run(&mut counters, true, now, &[true]);
+        assert!(counters.may_restore(POLICY), "{counters:?}");
+    }
+
+    /// The primary writes continuously, and the replicas' reports are a few seconds old.
+    #[test]
+    fn a_busy_cluster_is_restored_though_word_of_it_comes_late() {
+        let upto = |count: u64| format!("3E11FA47-71CA-11E1-9E33-C80AA9429562:1-{count}").parse::<GtidSet>().unwrap();
+        let after = |late: u64| {
+            let mut counters = Counters::default();
+            for now in (1000..30_000).step_by(500) {
+                let seen = Seen { acknowledged: None, missing: None, executed: &upto(now) };
+                counters.observe(
+                    POLICY,
+                    true,
+                    seen,
+                    |set| upto(now.saturating_sub(late).max(1)).contains(set),
+                    at(now),
+                );
+            }
+            counters.may_restore(POLICY)
+        };
+        assert!(after(2900), "as late as they may be");
+        assert!(!after(8000), "a replica that lags does not acknowledge in time either");
+    }
+
+    #[test]
+    fn many_commits_that_wait_are_one_failure_a_period() {
+        let mut counters = Counters::default();
+        run(&mut counters, false, 0, &[false]);
+        assert_eq!(counters.in_a_row().0, 1);
+    }
+
+    /// Returns whether the cluster degrades if each heartbeat is acknowledged after `takes` milliseconds.
+    fn degrades(takes: u64) -> bool {
+        let (mut counters, round) = (Counters::default(), takes + 500);
+        (0..60_000).step_by(500).any(|now| {
+            let sent = now / round * round;
+            let waits = now < sent + takes;
+            let last = if waits { sent.checked_sub(round) } else { Some(sent) };
+            let missing = waits.then(|| at(sent));
+            let seen = Seen { acknowledged: last.map(at), missing, executed: &GtidSet::new() };
+            counters.observe(POLICY, false, seen, |_| true, at(now));
+            counters.too_many_failures(POLICY)
+        })
+    }
+
+    #[test]
+    fn acknowledgements_that_take_longer_than_a_period_do_not_add_up() {
+        assert!(!degrades(2500) && !degrades(5000), "each comes within three periods");
+        assert!(degrades(10_000), "a commit waits no longer than that");
+    }
+
+    #[test]
+    fn a_new_primary_has_nothing_to_wait_for_until_something_fails() {
+        let mut counters = Counters::unfailed();
+        assert!(counters.may_restore(POLICY));
+        run(&mut counters, true, 0, &[true, false]);
+        assert!(!counters.may_restore(POLICY), "{counters:?}");
+    }
+}

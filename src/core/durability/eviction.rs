@@ -1,0 +1,367 @@
+//! Evicts a sync set member whose agent is gone, by locking its dedicated replication account.
+//!
+//! A dead host never confirms that it has stopped acknowledging, and a partitioned or suspended one may acknowledge the
+//! next commit. While it stays in the sync set, an election needs its vote. The primary therefore locks all of the
+//! member's accounts, kills its connections, and verifies that they are gone. The member then cannot acknowledge, even
+//! if it resumes. Numbers below refer to `docs/hazards.md`.
+//!
+//! - A lock does not end existing connections, and a killed connection reconnects (6). The order is: lock, kill,
+//!   verify, wait for a heartbeat, record the removal.
+//! - The member may use another account. Accounts are recorded before use ([`record_accounts`], `accounts_are_recorded`), conditional on the
+//!   version of `agents/<member>` (18). A member that is still listed as connected is not removed.
+//! - Locking a shared account would cut off other replicas or our agent. A member with one stays in the sync set and is
+//!   reported ([`dedicated_accounts`]).
+//! - A crash could leave an untracked lock, so the intent is recorded first (`Durability::shut_out`). Locks are not
+//!   replicated. The record therefore survives role changes, and each server unlocks when it is next the primary.
+//! - An evicted member could acknowledge to a new primary, so an eviction lasts for one epoch. The next claim puts it
+//!   back in the sync set (`topology::claimed`), unless its agent confirms that it does not acknowledge.
+//!   The new primary then repeats the eviction.
+//! - An operator or a clone may have removed an earlier lock. A lock counts only if this process set it in this epoch
+//!   and has not begun to undo it (`Server::accounts`).
+//! - Only the evicted member may have acknowledged a recent write (5). The others must acknowledge a heartbeat sent
+//!   *after* its connections ended. That heartbeat's watermark becomes the floor.
+//! - If the agent returns meanwhile, the member stays if it replicates, or else confirms its removal. It is then
+//!   readmitted.
+//! - A readmitted member must not acknowledge from outside the sync set. It is readmitted only if it is in the set, or
+//!   confirms that it does not acknowledge. It resumes only after it is recorded.
+//! - Readmission could race with removal. The removal checks a `topology` version in which the member is retiring,
+//!   which rules out readmission. One executor runs both, and a server-side lock orders a dead process's statements.
+//! - An account statement that waited for semi-sync would block all logins (16), so it is not written to the binlog.
+//! - Recreating `topology` loses track of locks, including those on former primaries. A primary that sees a replica
+//!   rejected searches for marked accounts and records them ([`recover_locks`]). Normal readmission follows.
+//! - A clone can bring back a lock on a readmitted member. It is then unlocked again ([`readmit`]).
+//! - Agents may be stopped deliberately during a pause, so no member is evicted then.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::members::{
+    acknowledged_since, acknowledging_members, as_lossless_primary, as_writable_primary, record_durability,
+};
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::message::{incident, join};
+use crate::core::policy;
+use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
+use crate::model::reason::Reason;
+use crate::model::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};
+use crate::model::server::AccountChange;
+use crate::model::snapshot::Seen;
+use crate::model::time::Moment;
+
+/// Retry delay after a failed eviction, usually for a missing privilege. Other actions have separate delays.
+const EVICT_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// Retry delay after a failed readmission. It is shorter because commits may be waiting for the member.
+const READMIT_RETRY_DELAY: Duration = Duration::from_secs(15);
+
+/// The primary's progress in evicting members. It lasts for one term.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Evictions {
+    /// Sync set members without an agent, and since when.
+    pub absent: BTreeMap<String, Moment>,
+    /// The eviction in progress.
+    pub shutting_out: Option<Eviction>,
+    /// The epoch and start time of the search for evictions that `topology` does not record.
+    pub finding_locked: Option<(u64, Moment)>,
+}
+
+/// An eviction in progress. Steps completed in an earlier epoch do not count.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Eviction {
+    /// The member.
+    pub member: String,
+    /// The epoch.
+    pub epoch: u64,
+    /// When locking the accounts was first requested, after the eviction was recorded.
+    pub asked: Moment,
+}
+
+/// Returns a server's configured and current replication users. `None` if they are not known yet. `Some(None)` if the
+/// agent does not report them, as with older versions, which also ignore the recorded accounts.
+pub(crate) fn reported_users(agent: &AgentRecord) -> Option<Option<BTreeSet<String>>> {
+    let Some(of_file) = &agent.replication_user else { return Some(None) };
+    let server = agent.server.as_ref()?;
+    let of_channel = server.source.as_ref().map(|source| source.user.clone());
+    let users: Option<BTreeSet<String>> = [Some(of_file.clone())].into_iter().chain(of_channel).collect();
+    Some(users.filter(|users| !users.contains("")))
+}
+
+/// Returns true if our recorded accounts, if any, include both the configured user and the channel's.
+pub(super) fn accounts_are_recorded(case: &Case<'_>, durability: &Durability) -> bool {
+    let Some(entry) = durability.accounts.get(case.me()) else { return true };
+    let channel = case.facts().and_then(|facts| facts.channel.as_ref());
+    entry.contains(&case.view.own.replication_user) && channel.is_none_or(|channel| entry.contains(&channel.user))
+}
+
+/// Records a sync set member's accounts when its agent reports a change. The member does not acknowledge until then.
+pub(crate) fn record_accounts(case: &Case<'_>) -> Option<Outcome> {
+    let topology = as_lossless_primary(case)?;
+    let durability = &topology.record.durability;
+    let (name, version, users) = durability.sync.iter().find_map(|name| {
+        let agent = case.view.ensemble.agents.get(name)?;
+        let users = reported_users(&agent.record)?;
+        (durability.accounts.get(name) != users.as_ref()).then_some((name, agent.version, users))
+    })?;
+    let mut next = durability.clone();
+    let text = match users {
+        Some(users) => {
+            let text = format!("recording that {name} replicates as {}", quote_users(&users));
+            next.accounts.insert(name.clone(), users);
+            text
+        }
+        None => {
+            next.accounts.remove(name);
+            format!("recording that the replication account of {name} is unknown")
+        }
+    };
+    let checks = vec![Op::Check(Path::Agent(name.clone()), version)];
+    Some(record_durability(topology, next, checks, text))
+}
+
+fn quote_users<'a>(users: impl IntoIterator<Item = &'a String>) -> String {
+    users.into_iter().map(|user| format!("'{user}'")).collect::<Vec<_>>().join(", ")
+}
+
+/// Returns this member's replication users, provided that no other member uses them.
+///
+/// # Errors
+/// An account is shared or unknown, so the member cannot be evicted.
+pub fn dedicated_accounts<'a>(
+    topology: &'a Topology,
+    agents: &BTreeMap<String, Seen<AgentRecord>>,
+    name: &str,
+) -> Result<&'a BTreeSet<String>, String> {
+    let durability = &topology.durability;
+    let users = durability.accounts.get(name).ok_or("the member's replication account was never recorded")?;
+    let told = |of: &str| agents.get(of).and_then(|agent| reported_users(&agent.record)).flatten();
+    let others: BTreeSet<&String> = topology.members.keys().chain(agents.keys()).filter(|of| *of != name).collect();
+    let mut sharing = Vec::new();
+    for other in others {
+        let known: BTreeSet<String> =
+            durability.accounts.get(other).cloned().into_iter().chain(told(other)).flatten().collect();
+        let of_file = agents.get(other).and_then(|agent| agent.record.replication_user.as_ref());
+        if durability.sync.contains(other) && known.is_empty() && of_file.is_none() {
+            return Err(format!("the replication account of {other} is unknown"));
+        }
+        if known.iter().chain(of_file).any(|user| users.contains(user)) {
+            sharing.push(other.as_str());
+        }
+    }
+    if sharing.is_empty() {
+        return Ok(users);
+    }
+    Err(format!("the replication account {} is shared with {}", quote_users(users), sharing.join(", ")))
+}
+
+/// Returns a retiring member to evict, and its dedicated accounts. Its agent must have been gone for a lease TTL, and
+/// enough others must acknowledge.
+fn member_to_evict<'a>(
+    case: &Case<'a>,
+    state: &mut Evictions,
+    topology: &'a Topology,
+) -> Option<(&'a String, &'a BTreeSet<String>)> {
+    let (_, granted) = case.connected()?;
+    let durability = &topology.durability;
+    let agents = &case.view.ensemble.agents;
+    for name in durability.sync.iter().filter(|name| !agents.contains_key(*name)) {
+        state.absent.entry(name.clone()).or_insert(case.now);
+    }
+    state.absent.retain(|name, _| durability.sync.contains(name) && !agents.contains_key(name));
+    if durability.degraded || policy::paused_lease(case) || case.view.ensemble.pause.here().is_some() {
+        return None;
+    }
+    let long = |name: &&String| state.absent.get(*name).is_some_and(|since| case.now.since(*since) > granted);
+    let enough_without = |name: &&String| {
+        durability.is_enough(acknowledging_members(case, durability).filter(|able| able != name).count())
+    };
+    let mut retiring = durability.retiring.iter().filter(long).filter(enough_without);
+    retiring.find_map(|name| Some((name, dedicated_accounts(topology, agents, name).ok()?)))
+}
+
+fn retry_is_due(case: &Case<'_>, rest: Duration) -> bool {
+    let ours = |kind| matches!(kind, MysqlKind::ShutOut | MysqlKind::LetIn | MysqlKind::FindLocked);
+    let failure = case.view.server.failure.as_ref().filter(|failure| ours(failure.kind));
+    failure.is_none_or(|failure| case.now.since(failure.at) > rest)
+}
+
+/// Evicts a member: records the intent, locks its accounts, awaits an acknowledged heartbeat, then shrinks the sync
+/// set.
+pub(crate) fn evict(case: &Case<'_>, state: &mut Evictions) -> Option<Outcome> {
+    let topology = as_lossless_primary(case)?;
+    let durability = &topology.record.durability;
+    let Some((name, users)) = member_to_evict(case, state, &topology.record) else {
+        state.shutting_out = None;
+        return None;
+    };
+    if !durability.is_locked_at(name, case.me()) {
+        let mut next = durability.clone();
+        next.shut_out.entry(name.clone()).or_default().insert(case.me().to_owned());
+        let text = format!("recording the eviction of {name} before locking its account");
+        return Some(record_durability(topology, next, Vec::new(), text));
+    }
+    let epoch = topology.record.epoch;
+    let begun = state.shutting_out.take().filter(|begun| begun.member == *name && begun.epoch == epoch);
+    let asked = begun.map_or(case.now, |begun| begun.asked);
+    state.shutting_out = Some(Eviction { member: name.clone(), epoch, asked });
+    let action = MysqlAction::ShutOut { member: name.clone(), users: users.clone() };
+    let of_this_term = |change: &&AccountChange| change.action == action && change.begun >= asked;
+    if let Some(change) = case.view.server.accounts.as_ref().filter(of_this_term) {
+        return remove_evicted(case, state, topology, name, users, change.ended);
+    }
+    let text = format!(
+        "evicting {name}, whose agent is down: locking account {} and closing its connections",
+        quote_users(users)
+    );
+    retry_is_due(case, EVICT_RETRY_DELAY).then(|| Outcome::wait(Role::Primary, Reason::ShutOut, text).mysql(action))
+}
+
+/// Removes a member locked out at `since` from the sync set, once the others have acknowledged a later heartbeat.
+fn remove_evicted(
+    case: &Case<'_>,
+    state: &mut Evictions,
+    topology: &Seen<Topology>,
+    name: &str,
+    users: &BTreeSet<String>,
+    since: Moment,
+) -> Option<Outcome> {
+    let durability = &topology.record.durability;
+    let (facts, read) = case.view.server.facts.as_ref()?;
+    let uuid = &topology.record.members.get(name)?.server_uuid;
+    // If it is still connected, it uses an unrecorded account.
+    if facts.replicas.iter().any(|connected| connected.eq_ignore_ascii_case(uuid)) {
+        state.shutting_out = state.shutting_out.take().filter(|_| case.now.since(since) < EVICT_RETRY_DELAY);
+        return None;
+    }
+    let watermark = acknowledged_since(case, since, durability.k())?;
+    // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
+    if *read <= since || !facts.semi_sync.waits_for(durability.k()) {
+        return None;
+    }
+    let mut next = durability.clone();
+    next.sync.retain(|member| member != name);
+    next.retiring.retain(|member| member != name);
+    // Keep its accounts, because the next primary must evict it too.
+    next.floor = watermark.clone();
+    let text = format!(
+        "{name} was evicted from the sync set: its replication account {} is locked on {} until its agent returns",
+        quote_users(users),
+        case.me()
+    );
+    // Write the incident atomically with the record, since this rule repeats until the write succeeds.
+    let note = incident(case, Reason::ShutOut, name, text.clone());
+    Some(record_durability(topology, next, vec![note], text))
+}
+
+/// Returns true if an evicted member may be readmitted: it counts in the sync set, or reports not acknowledging.
+fn may_connect(case: &Case<'_>, topology: &Topology, name: &str) -> bool {
+    // A member that left the cluster has already proven that.
+    !topology.members.contains_key(name) || is_safe_to_readmit(case, &topology.durability, name)
+}
+
+/// Like `may_connect`, but does not exempt non-members. Absence from a recreated `topology` proves nothing.
+fn is_safe_to_readmit(case: &Case<'_>, durability: &Durability, name: &str) -> bool {
+    let Some(agent) = case.agent(name) else { return false };
+    let silent = agent.server.as_ref().is_some_and(|server| server.acknowledges == Some(false));
+    match durability.mode {
+        DurabilityMode::Async => true, // commits do not wait
+        DurabilityMode::Lossless if durability.sync.iter().any(|member| member == name) => durability.counts_on(name),
+        DurabilityMode::Lossless => silent,
+    }
+}
+
+/// Unlocks the accounts of a returning member that this server evicted in any epoch. Commits may be waiting for it, so
+/// this runs right after writes are enabled. A read-only server rejects account statements.
+pub(crate) fn readmit(case: &Case<'_>) -> Option<Outcome> {
+    let topology = as_writable_primary(case)?;
+    let durability = &topology.record.durability;
+    let by_us = |(_, by): &(&String, &BTreeSet<String>)| by.contains(case.me());
+    let mut shut_out = durability.shut_out.iter().filter(by_us).map(|(name, _)| name);
+    let name = shut_out.find(|name| may_connect(case, &topology.record, name))?;
+    let action = MysqlAction::LetIn { member: name.clone() };
+    // Readmission clears this entry. If it is back, a clone brought the lock with it.
+    let locked = case.view.server.locked.as_ref().is_some_and(|locked| locked.members.contains(name));
+    if locked || case.view.server.accounts.as_ref().is_none_or(|change| change.action != action) {
+        let text = format!("readmitting {name}: unlocking its replication account");
+        return retry_is_due(case, READMIT_RETRY_DELAY)
+            .then(|| Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action));
+    }
+    let mut next = durability.clone();
+    next.shut_out.entry(name.clone()).or_default().remove(case.me());
+    next.shut_out.retain(|_, by| !by.is_empty());
+    Some(record_durability(topology, next, Vec::new(), format!("{name} was readmitted")))
+}
+
+/// Returns true if this agent's server is failing to replicate from ours.
+fn is_refused(case: &Case<'_>, agent: &AgentRecord) -> bool {
+    let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else { return false };
+    let own_uuid = case.facts().map(|facts| facts.server_uuid.as_str());
+    let ours = source.address == case.view.own.address
+        || (source.server_uuid.is_some() && source.server_uuid.as_deref() == own_uuid);
+    ours && !source.io_running && source.error.is_some()
+}
+
+/// Records eviction locks that a recreated `topology` does not know about, so that normal readmission removes them.
+///
+/// The search runs only if a replica is rejected. Once per epoch is enough, since new locks are recorded first. A lock
+/// is recorded only when readmission is safe, because a non-member would be readmitted immediately.
+pub(crate) fn recover_locks(case: &Case<'_>, state: &mut Evictions) -> Option<Outcome> {
+    let topology = as_writable_primary(case)?;
+    let (durability, epoch) = (&topology.record.durability, topology.record.epoch);
+    let refused = case.others().find(|agent| is_refused(case, agent))?;
+    let of_this_term = state.finding_locked.filter(|(of, _)| *of == epoch);
+    let (_, since) = *state.finding_locked.insert(of_this_term.unwrap_or((epoch, case.now)));
+    let Some(locked) = case.view.server.locked.as_ref().filter(|locked| locked.begun >= since) else {
+        let text = format!("{} cannot replicate; checking for accounts locked by an earlier eviction", refused.name);
+        let outcome = Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::FindLocked);
+        return retry_is_due(case, EVICT_RETRY_DELAY).then_some(outcome);
+    };
+    let unknown =
+        |name: &&String| !durability.is_locked_at(name, case.me()) && is_safe_to_readmit(case, durability, name);
+    let name = locked.members.iter().find(unknown)?;
+    let mut next = durability.clone();
+    next.shut_out.entry(name.clone()).or_default().insert(case.me().to_owned());
+    let text = format!("the account of {name} is locked by an unrecorded eviction; preparing to readmit it");
+    Some(record_durability(topology, next, Vec::new(), text))
+}
+
+/// Describes evictions and eviction problems for the primary's status message.
+pub(crate) fn describe(case: &Case<'_>) -> Option<String> {
+    let topology = as_writable_primary(case)?;
+    let failure = case.view.server.failure.as_ref();
+    let failed = failure.filter(|failure| matches!(failure.kind, MysqlKind::ShutOut | MysqlKind::LetIn));
+    let what = describe_members(&topology.record, &case.view.ensemble.agents);
+    what.into_iter()
+        .map(|(name, text)| format!("{name}: {text}"))
+        .chain(failed.map(|failure| format!("cannot lock or unlock a replication account: {}", failure.why)))
+        .reduce(|all, next| join(&all, &next))
+}
+
+/// Returns a message for each member that is evicted or cannot be evicted, keyed by name.
+pub(crate) fn describe_members(
+    topology: &Topology,
+    agents: &BTreeMap<String, Seen<AgentRecord>>,
+) -> BTreeMap<String, String> {
+    let durability = &topology.durability;
+    // A lock on a former primary does not affect a member that has returned.
+    let at_primary = |by: &BTreeSet<String>| topology.primary.as_ref().is_some_and(|primary| by.contains(primary));
+    let out = |(name, by): &(&String, &BTreeSet<String>)| {
+        !durability.sync.contains(*name) && (at_primary(by) || !agents.contains_key(*name))
+    };
+    let locked = durability.shut_out.iter().filter(out).map(|(name, by)| {
+        let by = by.iter().cloned().collect::<Vec<_>>().join(", ");
+        let text =
+            format!("evicted from the sync set: its replication account is locked on {by} until its agent returns");
+        (name.clone(), text)
+    });
+    let absent = |name: &&String| durability.mode == DurabilityMode::Lossless && !agents.contains_key(*name);
+    let kept = durability.retiring.iter().filter(absent).filter_map(|name| {
+        let why = dedicated_accounts(topology, agents, name).err()?;
+        let text = format!(
+            "cannot be evicted from the sync set, so its missing vote may block a failover: {why}; \
+             hint: give each host its own replication account (mysql.replication.user)"
+        );
+        Some((name.clone(), text))
+    });
+    locked.chain(kept).collect()
+}

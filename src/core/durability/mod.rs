@@ -1,0 +1,14 @@
+//! Keeps every acknowledged write on enough replicas in `lossless` mode.
+
+mod ack_count;
+pub(super) mod acks;
+pub mod counters;
+pub mod eviction;
+mod members;
+pub(super) mod plugins;
+pub(super) mod semi_sync;
+pub(super) mod settings;
+pub mod state;
+pub(super) mod sync_set;
+pub mod unmanaged;
+pub(super) mod zones;

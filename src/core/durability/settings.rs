@@ -1,0 +1,209 @@
+//! Changes `failover.durability` or `failover.sync_replicas` in a running cluster. The primary records its configured
+//! values in `topology`, and those apply to all members regardless of their own configuration
+//! (`docs/hazards.md#5-quorum-change`).
+//!
+//! - Raising the ack count shrinks the quorum, which could miss commits made under the old count. Change MySQL first.
+//!   Record it once a later heartbeat is acknowledged, with that heartbeat's watermark as the floor.
+//! - A statement that sets the old count may be in flight. Set the new count in a separate action, and verify it after
+//!   that completes (`ack_count::enforced_since`).
+//! - Too high a count blocks all commits. Wait until enough members acknowledge, and revert MySQL if one fails before
+//!   the change is recorded.
+//! - Lowering the count needs a larger quorum. Record it first, then change MySQL.
+//! - Changing to `async` invalidates the quorum. Record `degraded`, disable semi-sync in a separate action, then record
+//!   `async` with an empty sync set. After a crash, the next agent finds `degraded` and follows its own configuration.
+//! - On changing to `lossless`, commits do not wait yet. Record `degraded`, then restore as usual. Every member starts
+//!   in the sync set, since any of them may already have semi-sync enabled.
+//! - A new primary may have a stale `async` configuration. `lossless` stays while any running agent is configured for
+//!   it. The primary alone decides other changes, which give up no guarantee.
+//! - While degraded, no quorum applies, so a lower count is recorded at once. A higher one waits, because it would
+//!   delay restoring semi-sync.
+
+use std::collections::BTreeMap;
+
+use super::ack_count;
+use super::counters::Counters;
+use super::members::{
+    acknowledged_since, acknowledging_members, as_lossless_primary, as_writable_primary, record_durability,
+    replica_record,
+};
+use super::state::SyncState;
+use super::unmanaged::Tracker;
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::message::incident;
+use crate::core::topology;
+use crate::model::reason::Reason;
+use crate::model::records::{Durability, DurabilityMode, Mode, Role, Terms, Topology};
+use crate::model::snapshot::Seen;
+
+/// Returns true if the cluster should leave `lossless`: we are configured for `async` and no running agent disagrees.
+pub(super) fn is_leaving_lossless(case: &Case<'_>, durability: &Durability) -> bool {
+    durability.mode == DurabilityMode::Lossless
+        && case.view.own.durability == DurabilityMode::Async
+        && lossless_agents(case).next().is_none()
+}
+
+/// Returns the other agents configured for `lossless`, except those in `observe` mode.
+fn lossless_agents<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a str> {
+    let keeps = |terms: Terms| terms.durability == DurabilityMode::Lossless;
+    case.others()
+        .filter(move |agent| agent.mode != Mode::Observe && agent.proposes.is_some_and(keeps))
+        .map(|agent| agent.name.as_str())
+}
+
+/// Returns our configured ack count if it exceeds the recorded one and enough members acknowledge.
+pub(super) fn higher_ack_count(case: &Case<'_>, durability: &Durability) -> Option<u32> {
+    let wanted = Durability { sync_replicas: case.view.own.sync_replicas, ..durability.clone() };
+    (wanted.k() > durability.k() && wanted.is_enough(acknowledging_members(case, durability).count()))
+        .then(|| wanted.k())
+}
+
+/// Returns why `async` cannot become `lossless` yet.
+fn why_not_lossless(case: &Case<'_>) -> Option<String> {
+    let topology = &case.topology()?.record;
+    if case.facts()?.semi_sync.source.is_none() {
+        return Some(
+            "the semi-sync plugin is not loaded yet; hint: if this persists, check the agent's log".to_owned(),
+        );
+    }
+    let wanted = Durability { sync_replicas: case.view.own.sync_replicas, ..topology.durability.clone() };
+    let follow = topology.members.keys().filter(|name| replica_record(case, name).is_some()).count();
+    (!wanted.is_enough(follow)).then(|| format!("only {follow} of {} required replicas are replicating", wanted.k()))
+}
+
+/// Switches between `lossless` and `async`.
+pub(crate) fn change_mode(case: &Case<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
+    let topology = as_writable_primary(case)?;
+    let durability = &topology.record.durability;
+    match (durability.mode, case.view.own.durability) {
+        (DurabilityMode::Lossless, DurabilityMode::Async) if is_leaving_lossless(case, durability) => {
+            leave_lossless(case, state, unmanaged, topology)
+        }
+        (DurabilityMode::Async, DurabilityMode::Lossless) if why_not_lossless(case).is_none() => {
+            state.degrade = Counters::unfailed();
+            state.setting = None;
+            let mut next = Durability {
+                mode: DurabilityMode::Lossless,
+                degraded: true,
+                sync: topology.record.members.keys().filter(|name| *name != case.me()).cloned().collect(),
+                sync_replicas: case.view.own.sync_replicas,
+                retiring: Vec::new(),
+                incarnations: BTreeMap::new(),
+                ..durability.clone()
+            };
+            topology::note_incarnations(&mut next, case);
+            let text = "failover.durability is now lossless; automatic failover is off until semi-sync is working";
+            Some(record_with_incident(case, topology, next, text.to_owned()))
+        }
+        _ => None,
+    }
+}
+
+fn leave_lossless(
+    case: &Case<'_>,
+    state: &mut SyncState,
+    unmanaged: &Tracker,
+    topology: &Seen<Topology>,
+) -> Option<Outcome> {
+    let durability = &topology.record.durability;
+    if !durability.degraded {
+        state.setting = None;
+        state.degraded_over = Some(topology.version);
+        let next = Durability { degraded: true, ..durability.clone() };
+        let text = "failover.durability is changing to async; semi-sync will be disabled";
+        return Some(record_with_incident(case, topology, next, text.to_owned()));
+    }
+    if let Some(first) = ack_count::confirm_degraded(state, topology) {
+        return Some(first);
+    }
+    let text = "failover.durability is async; disabling semi-sync";
+    match ack_count::enforced_since(case, state, unmanaged, 0) {
+        Err(action) => action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action)),
+        Ok(_) => {
+            state.setting = None;
+            let next = Durability {
+                mode: DurabilityMode::Async,
+                degraded: false,
+                sync: Vec::new(),
+                sync_replicas: case.view.own.sync_replicas,
+                retiring: Vec::new(),
+                incarnations: BTreeMap::new(),
+                accounts: Default::default(),
+                ..durability.clone()
+            };
+            Some(record_durability(
+                topology,
+                next,
+                Vec::new(),
+                "semi-sync is disabled; recording async durability".to_owned(),
+            ))
+        }
+    }
+}
+
+/// Changes the ack count.
+pub(crate) fn change_ack_count(case: &Case<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
+    let topology = as_lossless_primary(case)?;
+    let durability = &topology.record.durability;
+    let next = Durability { sync_replicas: case.view.own.sync_replicas, ..durability.clone() };
+    let (from, to) = (durability.k(), next.k());
+    let text = format!("failover.sync_replicas changed from {from} to {to}");
+    if to < from {
+        return Some(record_with_incident(case, topology, next, text));
+    }
+    if durability.degraded {
+        return None;
+    }
+    if higher_ack_count(case, durability).is_none() {
+        state.setting = None;
+        return None;
+    }
+    let since = match ack_count::enforced_since(case, state, unmanaged, to) {
+        Ok(since) => since,
+        Err(action) => {
+            let text = format!("failover.sync_replicas: raising the ack count to {to}");
+            return action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action));
+        }
+    };
+    let floor = acknowledged_since(case, since, to)?.clone();
+    state.setting = None;
+    Some(record_with_incident(case, topology, Durability { floor, ..next }, text))
+}
+
+/// Writes the new settings and an incident atomically, since the rule repeats until the write succeeds.
+fn record_with_incident(case: &Case<'_>, topology: &Seen<Topology>, next: Durability, text: String) -> Outcome {
+    let note = incident(case, Reason::DurabilityChanged, case.me(), text.clone());
+    record_durability(topology, next, vec![note], text).urgent()
+}
+
+/// Explains why our configured durability settings are not in effect, if they are not.
+pub(crate) fn describe(case: &Case<'_>) -> Option<String> {
+    let durability = &as_writable_primary(case)?.record.durability;
+    let own = case.view.own.terms();
+    if durability.is_as(&own) {
+        return None;
+    }
+    match (durability.mode, own.durability) {
+        (DurabilityMode::Lossless, DurabilityMode::Async) => {
+            let keepers: Vec<&str> = lossless_agents(case).collect();
+            (!keepers.is_empty()).then(|| {
+                format!(
+                    "failover.durability is async on {}, but lossless stays in effect while configured on {}",
+                    case.me(),
+                    keepers.join(", ")
+                )
+            })
+        }
+        (DurabilityMode::Async, DurabilityMode::Lossless) => {
+            let why = why_not_lossless(case)?;
+            Some(format!("failover.durability is lossless on {}, but async is in effect: {why}", case.me()))
+        }
+        _ => Some(format!(
+            "failover.sync_replicas is {} on {}, but {} is in effect (acknowledging replicas: {})",
+            own.sync_replicas,
+            case.me(),
+            durability.k(),
+            acknowledging_members(case, durability).count()
+        )),
+    }
+}

@@ -1,0 +1,65 @@
+//! The primary's state for maintaining the sync set.
+
+use std::collections::BTreeMap;
+
+use super::counters::Counters;
+use crate::model::gtid::GtidSet;
+use crate::model::time::Moment;
+
+/// The primary's progress in maintaining the sync set. It lasts for one term. Losing it only restarts the waits.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct SyncState {
+    /// Counts of successful and missing acknowledgements.
+    pub degrade: Counters,
+    /// The state of the marker commit for each acknowledging sync set member.
+    pub marked: BTreeMap<String, Marker>,
+    /// When each unreliable sync set member was first seen as such.
+    pub missed: BTreeMap<String, Moment>,
+    /// Since when enough sync set members in other zones have been acknowledging.
+    pub elsewhere: Option<Moment>,
+    /// The member that confirmed that it stopped acknowledging, and when we learned of it.
+    pub confirmed: Option<(String, Moment)>,
+    /// Sync set members with a new incarnation, until their votes count again.
+    pub anew: BTreeMap<String, NewIncarnation>,
+    /// A change of the ack count that is not recorded in `topology` yet.
+    pub setting: Option<AckCountChange>,
+    /// The `topology` version that we last replaced to record `degraded`. None of our earlier writes can succeed after
+    /// that.
+    pub degraded_over: Option<i32>,
+    /// The `topology` version targeted by the last write that clears `degraded`. That write may take effect late.
+    pub restored_over: Option<i32>,
+}
+
+/// A commit that makes a sync set member acknowledge what it received before it enabled semi-sync
+/// (`docs/hazards.md#16-stuck-commits`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Marker {
+    /// When the marker was first requested, or when it was sent.
+    pub at: Moment,
+    /// Whether it was sent, or is unnecessary because no commit was waiting.
+    pub sent: bool,
+    /// The number of ineffective markers since commits began to wait.
+    pub before: u32,
+}
+
+/// A sync set member whose incarnation differs from the recorded one (`docs/hazards.md#7-relay-log-loss`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewIncarnation {
+    /// The new incarnation.
+    pub life: String,
+    /// When this agent first saw it.
+    pub since: Moment,
+    /// The GTIDs executed before the first acknowledged heartbeat that was sent after `since`.
+    pub watermark: Option<GtidSet>,
+}
+
+/// A change of the ack count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AckCountChange {
+    /// The new ack count. 0 disables semi-sync.
+    pub count: u32,
+    /// When the change was first requested.
+    pub asked: Moment,
+    /// The start time of the reading that confirmed the change.
+    pub since: Option<Moment>,
+}

@@ -1,0 +1,166 @@
+//! Maintains the sync set in `lossless` mode, and keeps semi-sync consistent with it.
+//!
+//! **The sync set S always contains every server that can acknowledge.** The hazards and their rules:
+//!
+//! - A replica r acknowledges before it is recorded, so an election could miss a write that only r has. → The primary
+//!   records r first ([`crate::core::topology`]). r enables semi-sync only after it sees that in a live session
+//!   (`acks::reconcile`).
+//! - r decides to enable semi-sync while the primary removes it (`docs/hazards.md#18-stale-membership`). → r first
+//!   publishes `acknowledges: true`, and acts only on a `topology` read after that. The removal checks the version of
+//!   `agents/r` that says `false`. Whichever comes later fails.
+//! - r is removed while it can still acknowledge, because its IO thread was not restarted
+//!   (`docs/hazards.md#4-ack-after-vote`). → The primary first marks r as `retiring`, and keeps it in S. It removes r
+//!   once r's agent confirms that both the variable and the status are off, or that mysqld has exited. A restarted
+//!   mysqld does not start replication.
+//! - Only r acknowledged a recent write, so no other vote would contain it (`docs/hazards.md#5-quorum-change`). → The
+//!   removal waits until a heartbeat *sent after* the confirmation is acknowledged. The members that acknowledge it
+//!   have everything before it, and the smaller quorum includes one of them. The heartbeat's watermark becomes the
+//!   floor.
+//! - A member without an agent cannot confirm. → It stays in S, unless it has a dedicated replication account and is
+//!   evicted ([`crate::core::durability::eviction`]).
+//! - A member's host crashes, loses acknowledged transactions, and votes without them
+//!   (`docs/hazards.md#7-relay-log-loss`). → S records each member's incarnation, and a vote from another one does not
+//!   count. The primary records a new incarnation once a later heartbeat is acknowledged and the member has received
+//!   everything before it ([`record_incarnation`]). Each acknowledged write is then on k members whose votes count. Earlier
+//!   writes are on the members that acknowledged the heartbeat, and the old incarnation cannot have acknowledged later
+//!   ones.
+//! - A delayed write clears `degraded` after semi-sync was disabled again, so unreplicated commits look protected. →
+//!   The primary rewrites `topology` before it disables semi-sync, which makes older writes fail (`semi_sync::degrade`).
+//! - Source-side semi-sync is off, has timed out, or has too low an ack count (`docs/hazards.md#9-semi-sync-fallback`).
+//!   → Every probe checks it. If it cannot be enforced, the cluster is recorded as degraded, which prevents automatic
+//!   promotion.
+
+use super::members::{
+    acknowledged_since, acknowledging_members, as_lossless_primary, is_acknowledging, record_durability, replica_record,
+};
+use super::state::{NewIncarnation, SyncState};
+use super::zones;
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::eligibility::problems;
+use crate::core::topology;
+use crate::model::action::{Op, Path};
+
+/// Marks a member as `retiring` if enough others remain, and unmarks it if it recovers. A member retires if it has not
+/// acknowledged for a lease TTL, lacks filtered data, or is in our zone ([`crate::core::durability::zones`]).
+pub(crate) fn retire(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
+    let topology = as_lossless_primary(case)?;
+    let durability = &topology.record.durability;
+    let (_, granted) = case.connected()?;
+    let elsewhere = zones::enough_in_other_zones(case, &state.degrade);
+    let left_out = |name: &str| elsewhere && case.in_our_room(name);
+    // Require actual receiving, or a disconnected member would flap in and out of `retiring`. An evicted member is
+    // exempt, because its account is unlocked only after it counts again.
+    let locked = |name: &str| durability.is_locked_at(name, case.me());
+    let receives =
+        |name: &str| replica_record(case, name).is_some_and(|agent| locked(name) || topology::receives(agent));
+    // A filtered replica cannot supply all that it acknowledged (`fitness`). Others may return even while degraded,
+    // since restoring semi-sync needs them.
+    let lacks_data = |name: &str| case.agent(name).is_some_and(problems::lacks_data);
+    let comes_back = |name: &&String| {
+        receives(name) && !left_out(name) && !lacks_data(name) && topology::holds_only_ours(case, name)
+    };
+    if let Some(back) = durability.retiring.iter().find(comes_back) {
+        let mut next = durability.clone();
+        next.retiring.retain(|name| name != back);
+        state.missed.remove(back);
+        return Some(record_durability(
+            topology,
+            next,
+            Vec::new(),
+            format!("{back} is replicating and stays in the sync set"),
+        ));
+    }
+    if durability.degraded {
+        return None;
+    }
+    for name in &durability.sync {
+        if is_acknowledging(case, name) {
+            state.missed.remove(name);
+        } else {
+            state.missed.entry(name.clone()).or_insert(case.now);
+        }
+    }
+    state.missed.retain(|name, _| durability.sync.contains(name));
+    let able_without =
+        |leaving: &String| acknowledging_members(case, durability).filter(|name| *name != leaving).count();
+    let settled = zones::has_settled(case, &mut state.elsewhere, elsewhere, granted);
+    let missed = |name: &str| state.missed.get(name).is_some_and(|since| case.now.since(*since) > granted);
+    let leaving = durability.sync.iter().find(|name| {
+        !durability.retiring.contains(name)
+            && (missed(name) || lacks_data(name) || (settled && case.in_our_room(name)))
+            && durability.is_enough(able_without(name))
+    });
+    let name = leaving?;
+    let why = if missed(name) {
+        "is not acknowledging"
+    } else if lacks_data(name) {
+        "has incomplete data because of replication filters"
+    } else {
+        "is in the primary's zone, and enough replicas in other zones acknowledge"
+    };
+    let text = format!("{name} {why}; removing it from the sync set");
+    let mut next = durability.clone();
+    next.retiring.push(name.clone());
+    Some(record_durability(topology, next, Vec::new(), text))
+}
+
+/// Removes a retiring member once it has stopped acknowledging and the others have acknowledged a later heartbeat.
+pub(crate) fn remove(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
+    let topology = as_lossless_primary(case)?;
+    let durability = &topology.record.durability;
+    let confirmed = durability.retiring.iter().find_map(|name| {
+        let seen = case.view.ensemble.agents.get(name)?;
+        (seen.record.server.as_ref()?.acknowledges == Some(false)).then_some((name, seen))
+    });
+    let Some((name, seen)) = confirmed else {
+        state.confirmed = None;
+        return None;
+    };
+    // Count from the first confirmation we saw. Any record version that still confirms is valid for the check.
+    let since = match &state.confirmed {
+        Some((who, since)) if who == name => *since,
+        _ => case.now,
+    };
+    state.confirmed = Some((name.clone(), since));
+    let watermark = acknowledged_since(case, since, durability.k())?;
+    // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
+    if durability.degraded || !case.facts()?.semi_sync.waits_for(durability.k()) {
+        return None;
+    }
+    let mut next = durability.clone();
+    next.forget(name);
+    next.floor = watermark.clone();
+    let checks = vec![Op::Check(Path::Agent(name.clone()), seen.version)];
+    Some(record_durability(topology, next, checks, format!("{name} has left the sync set")))
+}
+
+/// Records a sync set member's new incarnation, which may have lost acknowledged writes. The member must first receive
+/// everything before an acknowledged heartbeat sent *after* we saw that incarnation.
+pub(crate) fn record_incarnation(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
+    let topology = as_lossless_primary(case)?;
+    let durability = &topology.record.durability;
+    if durability.degraded || !case.facts()?.semi_sync.waits_for(durability.k()) {
+        state.anew.clear();
+        return None;
+    }
+    let life = |name: &str| case.agent(name)?.server.as_ref()?.incarnation.as_deref();
+    let anew = |name: &String| life(name).filter(|life| !durability.kept_all(name, life));
+    state.anew.retain(|name, known| durability.sync.contains(name) && anew(name) == Some(&known.life));
+    for (name, life) in durability.sync.iter().filter_map(|name| Some((name, anew(name)?))) {
+        let first = NewIncarnation { life: life.to_owned(), since: case.now, watermark: None };
+        let known = state.anew.entry(name.clone()).or_insert(first);
+        known.watermark =
+            known.watermark.take().or_else(|| acknowledged_since(case, known.since, durability.k()).cloned());
+    }
+    let (name, known, seen) = state.anew.iter().find_map(|(name, known)| {
+        let seen = case.view.ensemble.agents.get(name)?;
+        let received = seen.record.server.as_ref()?.received();
+        received.contains(known.watermark.as_ref()?).then_some((name, known, seen))
+    })?;
+    let mut next = durability.clone();
+    next.incarnations.insert(name.clone(), known.life.clone());
+    let checks = vec![Op::Check(Path::Agent(name.clone()), seen.version)];
+    let text = format!("{name} caught up after a restart; its vote counts again");
+    Some(record_durability(topology, next, checks, text))
+}

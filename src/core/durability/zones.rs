@@ -1,0 +1,41 @@
+//! Zones: the sync set excludes the primary's zone while enough members in other zones acknowledge
+//! (`docs/protocol.md#zones`). If that zone is lost, the remaining members have every acknowledged write and form a
+//! quorum.
+//!
+//! - A local member's acknowledgements and vote would be lost with the zone. It leaves the sync set by the normal
+//!   removal procedure ([`crate::core::durability::sync_set`]).
+//! - Losing the remote replicas would block commits. Local members join as soon as too few remote ones acknowledge, or
+//!   an acknowledgement is missing for one `degrade.check_period`. The quorum grows accordingly.
+//! - To avoid flapping, local members stay for one lease TTL after enough remote ones return.
+//! - Zones are relative to the current primary. When it moves, its local members leave and the old zone's members join.
+//! - A higher ack count may need local members. The check uses the configured count, so they join before it is raised.
+//! - A member with an unknown zone (no `zone`, or no agent) counts as neither local nor remote.
+
+use std::time::Duration;
+
+use super::counters::Counters;
+use super::members::{acknowledging_members, as_lossless_primary};
+use crate::core::context::Case;
+use crate::model::time::Moment;
+
+/// Returns true if enough sync set members in other zones acknowledge and the last check missed no acknowledgement.
+pub(crate) fn enough_in_other_zones(case: &Case<'_>, counters: &Counters) -> bool {
+    let Some(topology) = as_lossless_primary(case) else { return false };
+    let durability = &topology.record.durability;
+    let elsewhere = acknowledging_members(case, durability)
+        .filter(|name| case.in_another_room(name) && !durability.retiring.contains(name))
+        .count();
+    // Members needed for a higher ack count must join before it can be raised.
+    let k = durability.k().max(case.view.own.sync_replicas);
+    let (missing, _) = counters.in_a_row();
+    missing == 0 && u32::try_from(elsewhere).is_ok_and(|elsewhere| elsewhere >= k)
+}
+
+/// Returns true if `elsewhere` has held for longer than `granted`.
+pub(super) fn has_settled(case: &Case<'_>, since: &mut Option<Moment>, elsewhere: bool, granted: Duration) -> bool {
+    if !elsewhere {
+        *since = None;
+        return false;
+    }
+    case.now.since(*since.get_or_insert(case.now)) > granted
+}

@@ -1,0 +1,63 @@
+//! Tells whether the applier needs help to finish the relay log during an election.
+
+use std::time::Duration;
+
+use crate::core::context::Case;
+use crate::core::local_state::LocalState;
+use crate::core::quorum::Lock;
+use crate::model::action::MysqlKind;
+use crate::model::facts::{Channel, has_data_conflict};
+use crate::model::time::Moment;
+
+/// An applier that commits nothing for this long may be blocked by a lock.
+const STALL_TIME: Duration = Duration::from_secs(2);
+
+/// Minimum interval between restarts of a failing applier.
+const RESTART_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns true if a failed applier should be restarted: periodically, and at once after taking the lead at `led`. The
+/// error may be transient (lock timeout, full disk), and rule F12 only retries when there is a primary.
+pub(super) fn should_restart(case: &Case<'_>, channel: &Channel, led: Option<Moment>) -> bool {
+    let lately = (case.now - RESTART_INTERVAL).max(led.unwrap_or(Moment(0)));
+    !has_data_conflict(channel) && !started_since(case, lately)
+}
+
+/// Returns true if an applier start was attempted since `since`. `came_of` alone covers only the last action.
+fn started_since(case: &Case<'_>, since: Moment) -> bool {
+    let server = &case.view.server;
+    server.applier_started.is_some_and(|at| at >= since) || server.came_of(MysqlKind::StartApplier, since).is_some()
+}
+
+/// Returns true if the applier has stalled, for example on a report's metadata lock or a backup's read lock.
+/// `StartApplier` kills such blockers, which would otherwise delay the failover indefinitely.
+pub(super) fn is_stalled(case: &Case<'_>, local: &LocalState) -> bool {
+    local.eligibility.progress.stands_still(STALL_TIME) && !started_since(case, case.now - STALL_TIME)
+}
+
+/// Returns true if this is a delayed replica with unapplied transactions that no other voter has. The leader's fetch,
+/// and so the outage, would last for the whole delay.
+pub(super) fn delays_unique_transactions(case: &Case<'_>, counted: &[Lock<'_>]) -> bool {
+    let channel = case.facts().and_then(|facts| facts.channel.as_ref());
+    channel.is_some_and(|channel| !channel.delay.is_zero()) && has_unique_unapplied(case, counted)
+}
+
+/// Returns true if our relay log holds unapplied transactions that no other voter has received.
+pub(super) fn has_unique_unapplied(case: &Case<'_>, counted: &[Lock<'_>]) -> bool {
+    let Some(facts) = case.facts() else { return false };
+    let others = counted.iter().filter(|(_, lock)| lock.record.name != case.me());
+    let elsewhere = others.fold(facts.executed.clone(), |all, (_, lock)| all.union(&lock.record.received));
+    !elsewhere.contains(&facts.received())
+}
+
+/// Returns true if the applier is stopped with work left and should be started. Data conflicts need an operator.
+pub(super) fn should_start(case: &Case<'_>) -> bool {
+    let channel = case.facts().and_then(|facts| facts.channel.as_ref());
+    let idle = channel.is_some_and(|channel| {
+        !channel.sql_running && (channel.sql_error.is_empty() || should_restart(case, channel, None))
+    });
+    idle && has_unapplied(case)
+}
+
+pub(super) fn has_unapplied(case: &Case<'_>) -> bool {
+    case.facts().is_some_and(|facts| !facts.executed.contains(&facts.received()))
+}

@@ -1,0 +1,90 @@
+//! Fences the old primary over the network while its replicas still acknowledge.
+
+use std::time::Duration;
+
+use super::state::Race;
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::message::with_hint;
+use crate::core::policy::{self, OPEN_WITHIN};
+use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::facts::IoThread;
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+
+/// Timeout for one attempt to fence the old primary before a claim.
+const PAUSED_FENCE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Delay between fencing attempts.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Timeout for fencing the old primary before the IO thread stops. It usually takes about 30 ms.
+const FENCE_TIMEOUT: Duration = Duration::from_millis(600);
+
+/// Fences the old primary before a manual promotion overrides its paused lease.
+///
+/// This precedes stopping the IO threads, because commits that wait for semi-sync would block the fence. The fence is
+/// repeated until a pending write-enable from the old primary's agent can no longer take effect.
+pub(super) fn paused_primary(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
+    let request = policy::told(case)?;
+    if !policy::paused_lease(case) {
+        return None;
+    }
+    let old = race.from.clone()?;
+    let member = case.topology()?.record.members.get(&old)?;
+    if race.proven {
+        return None;
+    }
+    let started = *race.proving.get_or_insert(case.now);
+    let came = case.view.server.came_of(MysqlKind::FenceRemote, started);
+    race.proven = match came {
+        Some(Ok(at)) => at >= started + OPEN_WITHIN,
+        Some(Err(_)) => request.record.force,
+        None => false,
+    };
+    if race.proven {
+        return None;
+    }
+    let last = came.map(|came| came.unwrap_or_else(|failure| failure.at));
+    let text = match came.and_then(Result::err) {
+        Some(failure) => with_hint(
+            &format!(
+                "promotion is blocked: {old} may be writable under a paused lease and cannot be fenced remotely: {}",
+                failure.why
+            ),
+            "bring that host back, or use 'promote --allow-data-loss' if it is certainly powered off",
+        ),
+        None => format!("{old} may be writable under a paused lease; fencing it before the election"),
+    };
+    let fence = MysqlAction::FenceRemote {
+        address: member.address.clone(),
+        server_uuid: member.server_uuid.clone(),
+        limit: PAUSED_FENCE_TIMEOUT,
+        acknowledged: true,
+    };
+    let outcome = Outcome::wait(Role::Replica, Reason::Paused, text).urgent();
+    Some(if last.is_none_or(|at| case.now >= at + RETRY_DELAY) { outcome.mysql(fence) } else { outcome })
+}
+
+/// Remotely fences an old primary that the failsafe may keep writable. This runs while we still acknowledge, so that
+/// in-flight commits can finish. It is tried once per election, with a timeout.
+pub(super) fn before_voting(case: &Case<'_>, race: &mut Race, cause: Reason) -> Option<Outcome> {
+    let lease = case.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0)?;
+    let receives = case.facts()?.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
+    let old = case.last_writer().filter(|old| *old != case.me() && *old == lease.record.name)?;
+    let member = case.topology()?.record.members.get(old)?;
+    let asked = *race.closing.get_or_insert(case.now);
+    let answered = case.view.server.came_of(MysqlKind::FenceRemote, asked).is_some();
+    // Repeat the request until it completes or times out.
+    if !receives || answered || case.now >= asked + FENCE_TIMEOUT * 3 / 2 {
+        return None;
+    }
+    let text = format!("no primary, but {old} may still be writable; fencing it remotely");
+    let fence = MysqlAction::FenceRemote {
+        address: member.address.clone(),
+        server_uuid: member.server_uuid.clone(),
+        limit: FENCE_TIMEOUT,
+        acknowledged: true,
+    };
+    Some(Outcome::wait(Role::Replica, cause, text).mysql(fence).urgent())
+}

@@ -1,0 +1,157 @@
+//! Decides which members may be promoted, from the problems that they publish ([`super::problems`]). Elections,
+//! switchovers and the readiness report all use these functions.
+
+use super::problems::{self, Eligibility};
+use crate::core::context::Case;
+use crate::core::message::describe_errant;
+use crate::model::records::{AgentRecord, MemberState, Mode, ServerRecord, Topology};
+use crate::model::snapshot::Ensemble;
+
+/// The number of transactions that can be fetched or applied in a second or two. A candidate yields if it is this far
+/// behind another, and never yields to one with this much backlog.
+pub(crate) const FAR: u64 = 500;
+
+/// Returns whether an agent's priority, mode and manual fence state allow it to be promoted.
+pub(crate) fn allows_promotion(agent: &AgentRecord) -> bool {
+    agent.priority > 0 && agent.mode != Mode::Observe && !agent.fenced_by_hand
+}
+
+/// Returns true if this agent is likely to vote. `topology` marks a lost primary `NA` before its own record changes.
+pub(crate) fn is_likely_voter(case: &Case<'_>, agent: &AgentRecord) -> bool {
+    let member = case.topology().and_then(|topology| topology.record.members.get(&agent.name));
+    member.is_some_and(|member| member.state != MemberState::Na) && can_vote(case, agent)
+}
+
+/// Returns why `to` cannot lead an election. This does not require a primary.
+#[must_use]
+pub fn why_not_promotable(ensemble: &Ensemble, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
+    let Some(member) = topology.members.get(to) else {
+        return Some(format!(
+            "{to} is not a cluster member (members: {})",
+            topology.members.keys().cloned().collect::<Vec<_>>().join(", ")
+        ));
+    };
+    let Some(agent) = ensemble.agents.get(to).map(|seen| &seen.record) else {
+        return Some(format!("the agent on {to} is not running"));
+    };
+    let Some(server) = agent.server.as_ref() else {
+        return Some(format!("the agent on {to} has not reached MySQL yet"));
+    };
+    if agent.mode == Mode::Observe {
+        return Some(format!("{to} is in observe mode (failover.mode: observe)"));
+    }
+    if agent.fenced_by_hand {
+        return Some(format!("{to} was manually fenced; hint: run 'mysql-ha-agent unfence' on {to}"));
+    }
+    if agent.priority == 0 {
+        return Some(format!("{to} has failover.priority 0 and is never promoted"));
+    }
+    if !server.healthy {
+        return Some(format!("MySQL on {to} is not responding"));
+    }
+    if !server.errant.is_empty() {
+        return Some(format!("{to} has {}", describe_errant(&server.errant)));
+    }
+    if server.server_uuid != member.server_uuid {
+        return Some(format!(
+            "the server_uuid of {to} has changed (now {}, recorded {}); \
+             hint: run 'mysql-ha-agent rejoin' on {to} once there is a primary",
+            server.server_uuid, member.server_uuid
+        ));
+    }
+    if let Some(unfit) = server.unfit.iter().find(|unfit| !unfit.only_behind_others()) {
+        return Some(format!("{to} cannot be promoted: {}", unfit.why));
+    }
+    // An election restarts a stopped applier, but one with an error needs an operator.
+    let broken = server.source.as_ref().filter(|source| !source.sql_running).and_then(|source| source.error.as_ref());
+    if let Some(error) = broken.filter(|_| !server.executed.contains(&server.retrieved)) {
+        return Some(format!("replication on {to} has failed: {error}"));
+    }
+    let lost = topology.last_writer.as_deref();
+    let newer = too_new(ensemble, topology, to, lost).filter(|_| !allow_newer);
+    newer.map(|why| format!("{to} cannot be promoted: {why}"))
+}
+
+/// Returns whether an agent's record shows that it can vote. That does not make it promotable, and its vote may not count
+/// towards the quorum (`quorum::quorum_missing`).
+pub(crate) fn can_vote(case: &Case<'_>, agent: &AgentRecord) -> bool {
+    let member = case.topology().and_then(|topology| topology.record.members.get(&agent.name));
+    let usable = agent.server.as_ref().zip(member).is_some_and(|(server, member)| {
+        server.healthy && server.errant.is_empty() && server.server_uuid == member.server_uuid
+    });
+    // The last writer's data is authoritative, whatever its filters are.
+    let complete = !problems::lacks_data(agent) || case.last_writer() == Some(&agent.name);
+    usable && complete && agent.mode != Mode::Observe
+}
+
+/// Returns why this server votes with priority 0, or `None` if it may lead.
+pub(crate) fn steps_back(case: &Case<'_>, state: &Eligibility) -> Option<String> {
+    // The last writer may resume its role, since that changes nothing, unless it just failed to enable writes.
+    if case.last_writer() == Some(case.me()) && problems::could_not_open(case, state).is_none() {
+        return None;
+    }
+    let topology = &case.topology()?.record;
+    let own = problems::local_problems(case, state);
+    if let Some(unfit) = own.iter().find(|unfit| !unfit.only_behind_others()) {
+        return Some(unfit.why.clone());
+    }
+    if let Some(why) = too_new(&case.view.ensemble, topology, case.me(), case.last_writer()) {
+        return Some(why);
+    }
+    let unfit = own.first()?;
+    let better = another_could_lead(case, topology)?;
+    Some(format!("{} is preferred over this server: {}", better.name, unfit.why))
+}
+
+/// Returns another agent that is fully eligible for promotion.
+pub(crate) fn another_could_lead<'a>(case: &Case<'a>, topology: &Topology) -> Option<&'a AgentRecord> {
+    case.others().find(|agent| could_lead(case, topology, agent))
+}
+
+/// Returns whether an agent has no eligibility problems and could be promoted automatically.
+fn could_lead(case: &Case<'_>, topology: &Topology, agent: &AgentRecord) -> bool {
+    allows_promotion(agent)
+        && agent.mode == Mode::Automatic
+        && can_vote(case, agent)
+        && agent.server.as_ref().is_some_and(|server| server.unfit.is_empty() && catches_up(server))
+        && too_new(&case.view.ensemble, topology, &agent.name, case.last_writer()).is_none()
+}
+
+/// Returns whether a server has applied its relay log or soon will. Yielding to one with a stopped applier or a long
+/// backlog would prolong the outage.
+fn catches_up(server: &ServerRecord) -> bool {
+    let left = server.retrieved.subtract(&server.executed).count();
+    left == 0 || (left < FAR && server.source.as_ref().is_some_and(|source| source.sql_running))
+}
+
+/// Describes the members whose MySQL release series is older than that of `to`. MySQL does not support replicating from
+/// a newer series. The failed primary `lost` is ignored, so that it cannot block a failover.
+pub(crate) fn too_new(ensemble: &Ensemble, topology: &Topology, to: &str, lost: Option<&str>) -> Option<String> {
+    let version = |name: &str| {
+        let server = ensemble.agents.get(name)?.record.server.as_ref()?;
+        Some((series(&server.version)?, server.version.as_str()))
+    };
+    let (own, text) = version(to)?;
+    let follows = |name: &&String| *name != to && !(topology.primary.is_none() && lost == Some(name.as_str()));
+    let older: Vec<String> = topology
+        .members
+        .keys()
+        .filter(follows)
+        .filter_map(|name| Some((name, version(name)?)))
+        .filter(|(_, (other, _))| *other < own)
+        .map(|(name, (_, text))| format!("{name} ({text})"))
+        .collect();
+    (!older.is_empty()).then(|| {
+        format!(
+            "{} cannot replicate from the newer MySQL {text}; \
+             hint: upgrade the older members first, or run 'promote NAME --allow-newer'",
+            older.join(", ")
+        )
+    })
+}
+
+/// Returns the release series, such as `(8, 4)` for `8.4.5-log`.
+pub(crate) fn series(version: &str) -> Option<(u16, u16)> {
+    let mut numbers = version.split('.').map(|part| part.parse().ok());
+    Some((numbers.next()??, numbers.next()??))
+}

@@ -1,0 +1,109 @@
+//! Errant transactions that change no data, such as `FLUSH SLOW LOGS` on a replica.
+//!
+//! Once the binary log proves that a transaction is a no-op, it stops counting as errant. The agent then commits an
+//! empty transaction with the same GTID on the primary. Votes still include these GTIDs, so an election leader fetches
+//! them like any other transaction. `docs/readiness.md` lists the hazards and the rule against each.
+
+use std::time::Duration;
+
+use crate::core::context::Case;
+use crate::model::action::MysqlAction;
+use crate::model::facts::ServerFacts;
+use crate::model::gtid::GtidSet;
+use crate::model::records::Master;
+use crate::model::server::Server;
+use crate::model::snapshot::Ensemble;
+use crate::model::time::Moment;
+
+/// Minimum time between two attempts to reconcile.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The transactions without data changes that a scan of the binary log found.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Scan {
+    /// `FLUSH`, `ANALYZE TABLE` and `OPTIMIZE TABLE` statements.
+    pub maintenance: GtidSet,
+    /// Transactions with nothing between `BEGIN` and `COMMIT`.
+    pub empty: GtidSet,
+}
+
+impl Scan {
+    /// Returns the GTIDs that change no data on any member.
+    ///
+    /// An empty transaction can replace a real one that a filter or an operator skipped. It therefore counts only if
+    /// this server is its origin, or if no member is its origin and this server has never filtered.
+    #[must_use]
+    pub fn proven(&self, server: &Server, ensemble: &Ensemble) -> GtidSet {
+        let Some(((facts, _), topology)) = server.facts.as_ref().zip(ensemble.topology.record()) else {
+            return GtidSet::new();
+        };
+        let proven = self.maintenance.union(&originating_at(&self.empty, &facts.server_uuid));
+        if server.left_out.is_some() {
+            return proven;
+        }
+        let members = topology.members.values();
+        proven.union(&members.fold(self.empty.clone(), |rest, member| rest.of_others(&member.server_uuid)))
+    }
+}
+
+fn originating_at(set: &GtidSet, server_uuid: &str) -> GtidSet {
+    set.subtract(&set.of_others(server_uuid))
+}
+
+/// Returns whether a proof made for `before` still holds. A crash, clone or GTID reset lets MySQL reuse GTIDs.
+#[must_use]
+pub fn proofs_survive(before: &ServerFacts, now: &ServerFacts) -> bool {
+    before.server_uuid == now.server_uuid && before.incarnation == now.incarnation && before.losses == now.losses
+}
+
+/// Returns the GTIDs on this server that the primary is not known to have, or `None` if that cannot be told now.
+///
+/// GTIDs with the primary's own UUID are excluded: it may assign those numbers to clients at any time.
+#[must_use]
+pub fn candidates(server: &Server, ensemble: &Ensemble) -> Option<GtidSet> {
+    let (facts, _) = server.facts.as_ref().filter(|_| ensemble.is_usable() && server.copy.is_none())?;
+    let topology = ensemble.topology.record()?;
+    let writer = topology.members.get(ensemble.last_writer()?)?;
+    if writer.server_uuid == facts.server_uuid {
+        return Some(GtidSet::new());
+    }
+    let on_primary = ensemble.lease.record()?.watermark.union(&topology.durability.floor);
+    // Right after adoption the primary has published nothing, and the whole history would be a candidate.
+    let unpublished =
+        if on_primary.is_empty() { server.no_ops.clone() } else { facts.received().subtract(&on_primary) };
+    Some(unpublished.union(&server.errant).of_others(&writer.server_uuid))
+}
+
+/// Returns the no-ops that other members have proven. A member is believed only about GTIDs with its own UUID.
+#[must_use]
+pub fn proven_by_peers(ensemble: &Ensemble, own_uuid: &str) -> GtidSet {
+    let peers = ensemble.agents.values().filter_map(|agent| agent.record.server.as_ref());
+    peers
+        .filter(|peer| peer.server_uuid != own_uuid)
+        .fold(GtidSet::new(), |all, peer| all.union(&originating_at(&peer.no_ops, &peer.server_uuid)))
+}
+
+/// Returns the no-ops proven by this agent or its peers.
+pub(crate) fn known(case: &Case<'_>) -> GtidSet {
+    let Some(facts) = case.facts() else { return GtidSet::new() };
+    case.view.server.no_ops.union(&proven_by_peers(&case.view.ensemble, &facts.server_uuid))
+}
+
+/// Returns the action that commits this replica's no-ops on the primary, if one is due.
+pub(crate) fn reconcile(case: &Case<'_>, last_attempt: &mut Option<Moment>, primary: &Master) -> Option<MysqlAction> {
+    let set = case.view.server.no_ops.of_others(&primary.server_uuid);
+    let topology = &case.topology()?.record;
+    let stable = topology.primary.is_some() && !topology.closing;
+    // Publish first: if the primary dies right after the commit, the other replicas need our proof.
+    let published = case.agent(case.me())?.server.as_ref()?.no_ops.contains(&set);
+    let due = last_attempt.is_none_or(|at| case.now.since(at) >= RECONCILE_INTERVAL);
+    if set.is_empty() || !stable || !published || !due {
+        return None;
+    }
+    *last_attempt = Some(case.now);
+    Some(MysqlAction::ReconcileNoOps {
+        address: primary.address.clone(),
+        server_uuid: primary.server_uuid.clone(),
+        set,
+    })
+}

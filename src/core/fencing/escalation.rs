@@ -1,0 +1,158 @@
+//! The steps of the fencing escalation. Each has a deadline that is a share of `fencing.budget`.
+//!
+//! 1. `super_read_only=ON` (20%) blocks new writes at once, and waits for commits and locks. Commits in flight have
+//!    time to be acknowledged.
+//! 2. `offline_mode=ON` (45%) disconnects waiting clients *without an OK* and refuses new ones, while the read-only
+//!    statement keeps waiting. It normally takes 2 ms, after which their locks are released.
+//! 3. `KILL` (70%) repeatedly ends the sessions that still block. Their rollbacks need some time.
+//! 4. `fencing.command` (85%) runs if configured.
+//! 5. SIGKILL (100%) follows if mysqld still runs. The remaining time is for confirming its exit.
+//!
+//! Read-only comes first because `offline_mode` also disconnects the replicas. A commit in flight would then never be
+//! acknowledged, would block read-only, and would get a healthy mysqld killed. On a busy 9.7 primary nearly every fence
+//! ended that way. Read-only is safe as a first step, because it never releases an unacknowledged commit.
+//!
+//! The later steps must disconnect a waiting client before anything can release its commit
+//! (`docs/hazards.md#10-released-commits`). A step that ends early passes its time to the next. If the mysqld process
+//! is unknown, the last available step (killing sessions, or the command) gets the remaining time.
+
+use std::time::Duration;
+
+use crate::model::time::Moment;
+
+/// The action of a fencing step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Rung {
+    /// `SET GLOBAL super_read_only=ON`.
+    ReadOnly,
+    /// `SET GLOBAL offline_mode=ON`.
+    Offline,
+    /// `KILL` for sessions that block read-only.
+    KillSessions,
+    /// `fencing.command`.
+    Command,
+    /// SIGKILL through the pidfd.
+    KillProcess,
+}
+
+impl Rung {
+    /// The label in `fences_total{rung}` and in logs.
+    #[must_use]
+    pub fn code(self) -> &'static str {
+        match self {
+            Rung::Offline => "offline_mode",
+            Rung::ReadOnly => "super_read_only",
+            Rung::KillSessions => "kill_sessions",
+            Rung::Command => "command",
+            Rung::KillProcess => "kill_process",
+        }
+    }
+}
+
+/// A fencing step and its deadline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Step {
+    /// The action.
+    pub rung: Rung,
+    /// The deadline, measured from the start of the fence.
+    pub ends: Duration,
+}
+
+/// Each step's deadline as a percentage of the budget.
+const TABLE: [(Rung, u32); 5] = [
+    (Rung::ReadOnly, 20),
+    (Rung::Offline, 45),
+    (Rung::KillSessions, 70),
+    (Rung::Command, 85),
+    (Rung::KillProcess, 100),
+];
+
+/// Returns the fencing steps for a budget. Includes SIGKILL if `process_known`, and `fencing.command` if `command`.
+#[must_use]
+pub fn ladder(budget: Duration, process_known: bool, command: bool) -> Vec<Step> {
+    let is_there = |rung: Rung| match rung {
+        Rung::Command => command,
+        Rung::KillProcess => process_known,
+        Rung::ReadOnly | Rung::Offline | Rung::KillSessions => true,
+    };
+    let rungs = TABLE.iter().filter(|(rung, _)| is_there(*rung));
+    let mut steps: Vec<Step> = rungs.map(|&(rung, percent)| Step { rung, ends: budget * percent / 100 }).collect();
+    if let Some(last) = steps.last_mut() {
+        last.ends = budget;
+    }
+    steps
+}
+
+/// The longest escalation after the lease has expired. A suspended host must be fenced within a second of resuming
+/// (`docs/protocol.md#guarantees`).
+const OVERDUE: Duration = Duration::from_millis(900);
+
+/// The shortest escalation before the lease expires, so that the steps of a late fence can still succeed.
+const SHORTEST: Duration = Duration::from_millis(300);
+
+/// Returns the time allowed for a fence that starts `now`: the rest of the lease, capped at `budget`. After `until`,
+/// another server may already be writable, so a shorter cap applies.
+#[must_use]
+pub fn time_for(budget: Duration, until: Option<Moment>, now: Moment) -> Duration {
+    match until.map(|until| until.until(now)) {
+        None => budget.min(OVERDUE),
+        Some(left) if left.is_zero() => budget.min(OVERDUE),
+        Some(left) => left.max(SHORTEST).min(budget),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fence_takes_what_is_left_of_the_lease_and_never_more_than_a_second_after_it() {
+        let ms = Duration::from_millis;
+        let at = |ms: u64| Moment(ms * 1_000_000);
+        for (budget, until, now, expected) in [
+            (1000, Some(at(9000)), 8000, 1000), // on time
+            (1000, Some(at(9000)), 2000, 1000), // requested early
+            (1000, Some(at(9000)), 8300, 700),  // late
+            (1000, Some(at(9000)), 8990, 300),
+            (1000, Some(at(9000)), 9000, 900), // thawed
+            (5000, Some(at(9000)), 99_000, 900),
+            (5000, None, 99_000, 900),
+            (200, Some(at(9000)), 8990, 200),
+        ] {
+            assert_eq!(time_for(ms(budget), until, at(now)), ms(expected), "{budget} {until:?} {now}");
+        }
+    }
+
+    fn rungs(known: bool, command: bool) -> Vec<Rung> {
+        ladder(Duration::from_secs(1), known, command).iter().map(|step| step.rung).collect()
+    }
+
+    #[test]
+    fn rungs_come_in_order_and_within_the_budget() {
+        for (budget, known, command) in [
+            (1000, true, false),
+            (1000, false, false),
+            (1000, true, true),
+            (1000, false, true),
+            (50, true, true),
+            (0, true, false),
+        ] {
+            let budget = Duration::from_millis(budget);
+            let steps = ladder(budget, known, command);
+            assert!(steps.is_sorted_by(|a, b| a.rung < b.rung && a.ends <= b.ends));
+            assert_eq!(steps.last().map(|step| step.ends), Some(budget));
+        }
+    }
+
+    #[test]
+    fn commits_under_way_end_first_and_clients_are_cut_before_any_is_killed() {
+        assert_eq!(rungs(true, false), [Rung::ReadOnly, Rung::Offline, Rung::KillSessions, Rung::KillProcess]);
+    }
+
+    #[test]
+    fn the_process_is_killed_only_where_it_is_known_and_after_the_command() {
+        assert_eq!(rungs(false, false).last(), Some(&Rung::KillSessions));
+        assert_eq!(rungs(true, true)[3..], [Rung::Command, Rung::KillProcess]);
+        assert_eq!(rungs(false, true)[3..], [Rung::Command]);
+    }
+}

@@ -1,0 +1,426 @@
+//! The guard's decisions, based on the lease file, the marker and the server. The module `guard` observes and executes,
+//! and documents the race conditions behind these rules.
+//!
+//! The guard knows nothing about ZooKeeper or roles. It only decides whether the managed server may be writable now,
+//! and it never enables writes. It leaves a server in an unknown state alone, unless an expired lease from this boot
+//! shows that the server *was* writable (rule G7).
+
+use std::time::Duration;
+
+use super::escalation;
+use super::tracking::{Killed, LeaseId, Told, Word, WordState};
+use crate::model::reason::Reason;
+use crate::model::time::Moment;
+
+/// The last content of the lease file. A file from another boot is ignored, because its monotonic times are invalid.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lease {
+    /// When the server must be read-only, or `None` if no lease is held.
+    pub until: Option<Moment>,
+    /// The agent process that wrote it.
+    pub instance: String,
+}
+
+/// The marker in `state_dir` that identifies the managed server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Marker {
+    /// The marker is missing or belongs to another cluster, or the server was never adopted.
+    Absent,
+    /// This process has never been able to read the marker, for example because the disk hangs.
+    Unknown,
+    /// The `server_uuid` of the managed server.
+    Of(String),
+}
+
+/// The result of querying the server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Answer {
+    /// `super_read_only` is on.
+    ReadOnly {
+        /// `@@server_uuid`.
+        uuid: String,
+    },
+    /// `super_read_only` is off. `offline_mode` is no substitute, because administrators can still write.
+    Writable {
+        /// `@@server_uuid`.
+        uuid: String,
+    },
+    /// mysqld has exited or is not listening.
+    Down,
+    /// The server did not answer, or refused. Holds the error message.
+    Silent(String),
+}
+
+impl std::fmt::Display for Answer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::ReadOnly { uuid } => write!(f, "read-only ({uuid})"),
+            Self::Writable { uuid } => write!(f, "writable ({uuid})"),
+            Self::Down => f.write_str("down"),
+            Self::Silent(why) => f.write_str(why),
+        }
+    }
+}
+
+/// The inputs of one step.
+#[derive(Debug, Clone)]
+pub struct Sight {
+    /// The lease, or `None` if no lease file from this boot has been seen.
+    pub lease: Option<Lease>,
+    /// The marker.
+    pub marker: Marker,
+    /// The result of querying the server in this step, or `None` before the query.
+    pub answer: Option<Answer>,
+    /// Whether `failover.mode` is `observe`, which disables fencing.
+    pub observe: bool,
+    /// `fencing.budget`.
+    pub budget: Duration,
+}
+
+/// The guard's state between steps.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Memory {
+    /// The last `server_uuid` that the server returned.
+    pub uuid: Option<String>,
+    /// Whether the last answer was [`Answer::Down`]. `None` before the first answer.
+    pub down: Option<bool>,
+    /// Whether a fence report existed before the current fence started.
+    pub earlier: bool,
+    /// The state that is persisted for the agent and the next guard.
+    pub told: Told,
+}
+
+/// The result of a fence by the guard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ended {
+    /// The server was already read-only or dead.
+    NothingToDo,
+    /// The server is now read-only or dead.
+    Closed,
+    /// Cancelled because a lease is valid again. The agent re-enables writes if necessary.
+    Withdrawn,
+    /// The server may still be writable.
+    Failed,
+}
+
+/// What the guard does next.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Do nothing until this time, if any, but keep checking the lease file.
+    Rest(Option<Moment>),
+    /// Query the server and step again with the answer.
+    Ask,
+    /// Make the server read-only.
+    Fence {
+        /// The time allowed for the fence.
+        within: Duration,
+        /// The expiring lease, or `None` if the server was found writable without one.
+        lease: Option<LeaseId>,
+    },
+}
+
+/// A decision.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Verdict {
+    /// The stable id of the rule that matched.
+    pub row: &'static str,
+    /// The log message.
+    pub says: &'static str,
+    /// The action to take.
+    pub action: Action,
+}
+
+impl Memory {
+    /// Records the start of a fence with the deadline `by`. Publish this before the fence's first statement.
+    pub fn fence_begins(&mut self, reason: Reason, by: Moment) {
+        self.earlier = self.told.word.is_some();
+        self.told.word = Some(Word { reason, state: WordState::UnderWay(by) });
+    }
+
+    /// Records the result of a fence. `lease` is the lease whose expiry caused it.
+    pub fn fence_ended(&mut self, ended: Ended, lease: Option<LeaseId>, now: Moment) {
+        if matches!(ended, Ended::NothingToDo | Ended::Closed) {
+            self.prove(lease);
+        }
+        match ended {
+            // Someone else set read-only, unless an earlier fence of ours failed or was interrupted.
+            Ended::NothingToDo if !self.earlier => self.told.word = None,
+            Ended::NothingToDo | Ended::Closed | Ended::Withdrawn => {
+                if let Some(word) = &mut self.told.word {
+                    word.state = WordState::Returned(now);
+                }
+            }
+            Ended::Failed => {}
+        }
+    }
+
+    fn prove(&mut self, lease: Option<LeaseId>) {
+        if lease.is_some() {
+            self.told.proven = lease;
+        }
+    }
+
+    /// Records that a fence killed this mysqld incarnation.
+    pub fn killed(&mut self, life: String, now: Moment) {
+        self.told.killed = Some(Killed { at: now, life });
+    }
+
+    fn note(&mut self, answer: &Answer, ended: Option<&LeaseId>, now: Moment) {
+        self.down = Some(*answer == Answer::Down);
+        // mysqld has been restarted since we killed it.
+        if matches!(answer, Answer::ReadOnly { .. } | Answer::Writable { .. }) {
+            self.told.killed = None;
+        }
+        match answer {
+            Answer::ReadOnly { uuid } => {
+                self.uuid = Some(uuid.clone());
+                self.prove(ended.cloned());
+                // An interrupted fence left this report. The query detects waiting statements, and found none.
+                if let Some(word) = &mut self.told.word
+                    && matches!(word.state, WordState::UnderWay(_))
+                {
+                    word.state = WordState::Returned(now);
+                }
+            }
+            Answer::Writable { uuid } => {
+                self.uuid = Some(uuid.clone());
+                self.told.word = None;
+            }
+            Answer::Down => self.prove(ended.cloned()),
+            Answer::Silent(_) => {}
+        }
+    }
+}
+
+/// Evaluates the guard's rules in order. The first match decides.
+pub fn step(memory: &mut Memory, sight: &Sight, now: Moment) -> Verdict {
+    let verdict = |row, says, action| Verdict { row, says, action };
+    let until = sight.lease.as_ref().and_then(|lease| lease.until);
+    let ended =
+        sight.lease.as_ref().zip(until).map(|(lease, until)| LeaseId { until, instance: lease.instance.clone() });
+    if let Some(answer) = &sight.answer {
+        // An answer during the lease proves nothing about the time after it.
+        let over = until.is_none_or(|until| now >= until - sight.budget);
+        memory.note(answer, ended.as_ref().filter(|_| over), now);
+    }
+    if sight.observe {
+        return verdict("G1", "failover.mode is observe: fencing is disabled", Action::Rest(None));
+    }
+    if let Some(start) = until.map(|until| until - sight.budget).filter(|start| now < *start) {
+        return verdict("G2", "the lease is valid", Action::Rest(Some(start)));
+    }
+    match (&sight.marker, &memory.uuid) {
+        (Marker::Absent, _) => {
+            return verdict("G4", "the server is unmanaged: fencing is disabled", Action::Rest(None));
+        }
+        // Another server is using the socket. Keep querying, because the managed one may return.
+        (Marker::Of(ours), Some(uuid)) if ours != uuid => {
+            let action = if sight.answer.is_some() { Action::Rest(None) } else { Action::Ask };
+            return verdict(
+                "G5",
+                "server_uuid has changed (normal after a clone): fencing is disabled until the server rejoins",
+                action,
+            );
+        }
+        _ => {}
+    }
+    let unproven = ended.filter(|ended| memory.told.proven.as_ref() != Some(ended));
+    let fence = |lease| Action::Fence { within: escalation::time_for(sight.budget, until, now), lease };
+    match (&sight.answer, unproven) {
+        // The fence queries the server first anyway, so skip the extra round trip.
+        (None, Some(lease)) if memory.down == Some(false) => {
+            verdict("G6", "the lease was not renewed in time", fence(Some(lease)))
+        }
+        (None, _) => verdict("G0", "no lease; checking the server", Action::Ask),
+        // The server was writable under that lease, and may still be.
+        (Some(Answer::Silent(_)), Some(lease)) => {
+            verdict("G7", "the lease has expired and the server is not responding", fence(Some(lease)))
+        }
+        (Some(Answer::Silent(_)), None) => {
+            verdict("G8", "the server is not responding, but was not seen writable without a lease", Action::Rest(None))
+        }
+        // With an unreadable marker, only a lease shows that the server is managed.
+        (Some(Answer::Writable { .. }), None) if sight.marker == Marker::Unknown && until.is_none() => {
+            verdict("G9", "cannot determine whether the server is managed", Action::Rest(None))
+        }
+        (Some(Answer::Writable { .. }), lease) => {
+            verdict("G10", "the server was found writable without a valid lease", fence(lease))
+        }
+        (Some(Answer::ReadOnly { .. }), _) => {
+            verdict("G11", "no lease, and the server is read-only", Action::Rest(None))
+        }
+        (Some(Answer::Down), _) => verdict("G12", "no lease, and the server is down", Action::Rest(None)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OURS: &str = "uuid-1";
+    const BUDGET: Duration = Duration::from_secs(1);
+
+    fn at(seconds: u64) -> Moment {
+        Moment(seconds * 1_000_000_000)
+    }
+
+    fn lease(until: Option<u64>) -> Lease {
+        Lease { until: until.map(at), instance: "agent".into() }
+    }
+
+    fn sight(lease: Option<Lease>, answer: Option<Answer>) -> Sight {
+        Sight { lease, marker: Marker::Of(OURS.into()), answer, observe: false, budget: BUDGET }
+    }
+
+    fn writable() -> Option<Answer> {
+        Some(Answer::Writable { uuid: OURS.into() })
+    }
+
+    fn read_only() -> Option<Answer> {
+        Some(Answer::ReadOnly { uuid: OURS.into() })
+    }
+
+    /// A guard that has seen its server answer.
+    fn acquainted() -> Memory {
+        Memory { uuid: Some(OURS.into()), down: Some(false), ..Memory::default() }
+    }
+
+    fn fenced(memory: &mut Memory, ended: Ended, now: u64) -> Option<WordState> {
+        memory.fence_begins(Reason::LeaseLost, at(now + 1));
+        memory.fence_ended(ended, None, at(now));
+        memory.told.word.as_ref().map(|word| word.state)
+    }
+
+    fn row(memory: &mut Memory, sight: &Sight, now: u64) -> &'static str {
+        step(memory, sight, at(now)).row
+    }
+
+    fn fences(memory: &mut Memory, sight: &Sight, now: u64) -> bool {
+        matches!(step(memory, sight, at(now)).action, Action::Fence { .. })
+    }
+
+    #[test]
+    fn never_before_the_budget_begins_and_always_from_then_on() {
+        let mut memory = acquainted();
+        let sight = sight(Some(lease(Some(10))), None);
+        let before = step(&mut memory, &sight, Moment(at(9).0 - 1));
+        assert_eq!((before.row, before.action), ("G2", Action::Rest(Some(at(9)))));
+        let then = step(&mut memory, &sight, at(9));
+        let id = LeaseId { until: at(10), instance: "agent".into() };
+        assert_eq!((then.row, then.action), ("G6", Action::Fence { within: BUDGET, lease: Some(id) }));
+    }
+
+    #[test]
+    fn a_renewal_is_another_lease() {
+        let mut memory = acquainted();
+        let ended = step(&mut memory, &sight(Some(lease(Some(10))), read_only()), at(9));
+        assert_eq!(ended.row, "G11");
+        assert_eq!(row(&mut memory, &sight(Some(lease(Some(10))), None), 11), "G0", "proven: asked, not fenced");
+        assert_eq!(row(&mut memory, &sight(Some(lease(Some(20))), None), 11), "G2");
+        assert_eq!(row(&mut memory, &sight(Some(lease(Some(20))), None), 19), "G6");
+    }
+
+    #[test]
+    fn read_only_seen_under_the_lease_proves_nothing_of_the_time_after() {
+        let mut memory = Memory::default();
+        assert_eq!(row(&mut memory, &sight(Some(lease(Some(10))), read_only()), 5), "G2");
+        assert_eq!(row(&mut memory, &sight(Some(lease(Some(10))), None), 9), "G6");
+    }
+
+    /// The guard fences every time writes are enabled after the deadline (`docs/hazards.md#14-late-write-enable`).
+    #[test]
+    fn interleaving_14_a_reopened_server_is_fenced_again_and_again() {
+        let mut memory = acquainted();
+        let lease = Some(lease(Some(10)));
+        assert!(fences(&mut memory, &sight(lease.clone(), None), 9));
+        memory.fence_ended(Ended::Closed, Some(LeaseId { until: at(10), instance: "agent".into() }), at(9));
+        for now in [11, 20, 3000] {
+            assert_eq!(row(&mut memory, &sight(lease.clone(), None), now), "G0");
+            assert!(fences(&mut memory, &sight(lease.clone(), writable()), now));
+            assert_eq!(row(&mut memory, &sight(lease.clone(), read_only()), now), "G11");
+        }
+    }
+
+    #[test]
+    fn without_a_lease_only_an_answer_counts() {
+        for lease in [None, Some(lease(None))] {
+            let mut memory = acquainted();
+            assert_eq!(row(&mut memory, &sight(lease.clone(), None), 5), "G0");
+            assert!(fences(&mut memory, &sight(lease.clone(), writable()), 5));
+            assert_eq!(row(&mut memory, &sight(lease.clone(), read_only()), 5), "G11");
+            assert_eq!(row(&mut memory, &sight(lease.clone(), Some(Answer::Down)), 5), "G12");
+            // The guard ignores a replica that hangs or rejects an outdated password.
+            let silent = Some(Answer::Silent("no answer".into()));
+            assert_eq!(row(&mut memory, &sight(lease, silent), 5), "G8");
+        }
+    }
+
+    #[test]
+    fn silence_after_a_lease_is_fenced_unless_it_was_proven_closed() {
+        let silent = Some(Answer::Silent("no answer".into()));
+        let mut memory = Memory::default();
+        let lease = Some(lease(Some(10)));
+        assert_eq!(row(&mut memory, &sight(lease.clone(), None), 20), "G0", "a guard that has just started asks first");
+        assert_eq!(row(&mut memory, &sight(lease.clone(), silent.clone()), 20), "G7");
+        assert_eq!(row(&mut memory, &sight(lease.clone(), Some(Answer::Down)), 20), "G12");
+        assert_eq!(row(&mut memory, &sight(lease, silent), 20), "G8", "a dead one that starts is read-only");
+    }
+
+    #[test]
+    fn a_server_that_is_not_ours_is_never_touched() {
+        for lease in [None, Some(lease(None)), Some(lease(Some(10)))] {
+            for answer in [None, writable(), Some(Answer::Silent(String::new()))] {
+                let absent = Sight { marker: Marker::Absent, ..sight(lease.clone(), answer.clone()) };
+                assert!(!fences(&mut acquainted(), &absent, 20), "no marker");
+                let observe = Sight { observe: true, ..sight(lease.clone(), answer.clone()) };
+                assert!(!fences(&mut acquainted(), &observe, 20), "observe");
+                let mut stranger = Memory { uuid: Some("another".into()), ..acquainted() };
+                let answer = answer.map(|answer| match answer {
+                    Answer::Writable { .. } => Answer::Writable { uuid: "another".into() },
+                    other => other,
+                });
+                assert!(!fences(&mut stranger, &sight(lease.clone(), answer), 20), "another server_uuid");
+            }
+        }
+        let mut memory = Memory { uuid: Some("another".into()), ..acquainted() };
+        assert!(fences(&mut memory, &sight(None, writable()), 20), "ours came back");
+    }
+
+    #[test]
+    fn a_marker_that_cannot_be_read_leaves_the_lease_to_speak() {
+        let unknown = |lease, answer| Sight { marker: Marker::Unknown, ..sight(lease, answer) };
+        assert_eq!(row(&mut acquainted(), &unknown(None, writable()), 20), "G9");
+        assert!(fences(&mut acquainted(), &unknown(Some(lease(Some(10))), writable()), 20));
+    }
+
+    #[test]
+    fn a_fence_is_told_until_the_server_takes_writes_again() {
+        for ended in [Ended::Closed, Ended::Withdrawn] {
+            let mut memory = acquainted();
+            assert_eq!(fenced(&mut memory, ended, 5), Some(WordState::Returned(at(5))));
+            // The agent holds the lease but has not enabled writes yet.
+            step(&mut memory, &sight(Some(lease(Some(30))), read_only()), at(6));
+            assert!(memory.told.word.is_some());
+            step(&mut memory, &sight(Some(lease(Some(30))), writable()), at(7));
+            assert_eq!(memory.told.word, None);
+        }
+    }
+
+    /// The guard does not report an operator's read-only as its own fence (case 6 in `core::fenced`).
+    #[test]
+    fn read_only_of_somebody_else_is_not_told_as_ours() {
+        let mut memory = acquainted();
+        assert_eq!(fenced(&mut memory, Ended::NothingToDo, 5), None);
+        assert_eq!(fenced(&mut memory, Ended::Closed, 6), Some(WordState::Returned(at(6))));
+        assert_eq!(fenced(&mut memory, Ended::NothingToDo, 7), Some(WordState::Returned(at(7))), "ours from before");
+    }
+
+    /// Case 5 in `core::fenced`.
+    #[test]
+    fn a_fence_that_was_cut_short_is_told_as_returned_once_it_is_seen() {
+        let mut memory = acquainted();
+        assert_eq!(fenced(&mut memory, Ended::Failed, 5), Some(WordState::UnderWay(at(6))));
+        step(&mut memory, &sight(Some(lease(Some(4))), read_only()), at(8));
+        assert_eq!(memory.told.word.map(|word| word.state), Some(WordState::Returned(at(8))));
+    }
+}

@@ -1,0 +1,364 @@
+//! Tracks whether the local server is read-only because the agent or the guard fenced it.
+//!
+//! `Server::fenced` has two purposes. First, the agent re-enables writes on a primary that it fenced, but not on one
+//! that an operator made read-only (`docs/hazards.md#13-last-writer-lockout`). Second, it proves that the fence has
+//! *returned*: the variable already reads ON while the statement waits for commits that may still succeed (cases 2 and
+//! 4 below). It must therefore not be set early, or stay set on a writable server.
+//!
+//! The in-memory state is authoritative. It changes only under the view's lock, in `Server::take_reading` and when a
+//! fence or action ends. Files merely inform other processes, and nothing waits for them. The guard is the only writer
+//! of its file ([`Told`]), which holds a timestamped fence report ([`Word`]).
+//!
+//! # Race conditions, case by case
+//!
+//! 1. **`Open` or `Follow` returns between reading the guard's report and using it.** A report counts only if it is
+//!    newer than the start of the last action that lifted a fence (`Server::lifted`). This is checked at the time of
+//!    use.
+//! 2. **An operator sets read-only while an old report remains.** The guard clears it only at its next check, and a
+//!    dead guard never does. A report is therefore ignored if a later reading showed the server writable.
+//! 3. **A fenced server is found writable**, because an operator enabled writes, or the previous agent did and died
+//!    before recording it. The server no longer counts as fenced, and the next read-only needs new proof.
+//! 4. **The guard's fence is in progress**, so the variable reads ON but commits may still succeed. If this counted as
+//!    fenced, a vote or handover could miss them. If it counted as manual, `topology` would briefly lose its primary.
+//!    The guard announces a deadline first, and read-only readings are ignored until the fence ends.
+//! 5. **The guard is killed during a fence.** Its report expires at the deadline. The next guard uses a query that
+//!    detects a waiting statement, and then reports that the fence has returned.
+//! 6. **The server was read-only before the guard's fence.** The guard changed nothing and reports nothing.
+//! 7. **An older reading arrives after a fence or action has updated the view.** It is ignored.
+//! 8. **A reading starts before a fence returns, and is used afterwards.** It lacks the commits that the fence waited
+//!    for, so a vote or handover would lose them (found by simulation). Only readings after `Server::fenced_at` are
+//!    complete (`Case::read_since_fence`). An earlier one cannot mark the server writable.
+//! 9. **A fence is interrupted**, because the lease is valid again or the process is killed. The server may be
+//!    read-only without a report. If that counted as manual, it would stay read-only forever (found by simulation). So
+//!    `Server::fence_begun` stays set until the server is made or seen writable.
+//! 10. **An `Open` returns after a fence that overtook it.** It lifts only fences that returned before it started.
+//! 11. **The agent's state file is written late or out of order.** Updates are queued under the view's lock, and a
+//!     single writer persists the latest. If the agent dies first, either case 3 applies or an operator must enable
+//!     writes.
+//! 12. **A fence finds the server read-only while an `Open` is in flight.** Releasing the lease could then produce two
+//!     writers. `Server::opening` holds that statement's deadline. Without a later reading, the lease is left to
+//!     expire (`Case::stays_closed`).
+
+use crate::core::eligibility::no_ops;
+use crate::model::facts::ServerFacts;
+use crate::model::filtered::LeftOut;
+use crate::model::reason::Reason;
+use crate::model::server::{Enabling, Server};
+use crate::model::time::Moment;
+
+/// The guard's report of its last fence. Cleared when the guard sees the server writable again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Word {
+    /// The reason for the fence.
+    pub reason: Reason,
+    /// The progress of the fence.
+    pub state: WordState,
+}
+
+/// The progress of the guard's fence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WordState {
+    /// In progress, with this deadline.
+    UnderWay(Moment),
+    /// Completed or cancelled at this time. None of its statements is still waiting.
+    Returned(Moment),
+}
+
+/// What a fence report implies for a read-only server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Meaning {
+    Nothing,
+    /// Fenced for this reason, at this time.
+    Fenced(Reason, Moment),
+    /// Unknown until the fence ends.
+    Wait,
+}
+
+impl Word {
+    fn means(&self, lifted: Option<Moment>, now: Moment) -> Meaning {
+        match self.state {
+            WordState::Returned(at) if lifted.is_none_or(|lifted| lifted < at) => Meaning::Fenced(self.reason, at),
+            WordState::UnderWay(until) if now < until => Meaning::Wait,
+            _ => Meaning::Nothing,
+        }
+    }
+}
+
+impl Server {
+    /// Applies a reading that started at `asked`. `word` is the guard's report, which must be read after the server.
+    pub fn take_reading(&mut self, mut facts: ServerFacts, asked: Moment, word: Option<&Word>, now: Moment) {
+        if matches!(self.enabling, Enabling::Returned(at) if asked >= at) {
+            self.enabling = Enabling::No;
+        }
+        self.unsupported = None;
+        if self.facts.as_ref().is_some_and(|(_, at)| *at >= asked) {
+            return; // case 7
+        }
+        self.holdings.take(&mut facts, asked, now);
+        if self.facts.as_ref().is_some_and(|(before, _)| !no_ops::proofs_survive(before, &facts)) {
+            self.no_ops = Default::default();
+        }
+        self.left_out = LeftOut::after(self.left_out.take(), &facts);
+        if facts.super_read_only {
+            if self.fenced.is_none() {
+                match word.map_or(Meaning::Nothing, |word| word.means(self.lifted, now)) {
+                    Meaning::Nothing => {}
+                    Meaning::Fenced(reason, at) => self.fence_returned(reason, at),
+                    Meaning::Wait => {
+                        self.fence_begun = Some(now); // case 9
+                        return; // case 4
+                    }
+                }
+            }
+        } else if self.fenced.is_some() && Some(asked) < self.fenced_at {
+            (facts.read_only, facts.super_read_only) = (true, true); // case 8
+        } else {
+            self.lifted = self.lifted.max(Some(asked)); // case 2
+            self.fenced = None; // case 3
+            self.fence_begun = self.fence_begun.filter(|begun| *begun >= asked); // case 9
+        }
+        self.facts = Some((facts, asked));
+    }
+
+    /// Records that a fence or a switchover starts to disable writes. A resulting read-only counts as ours, even if the
+    /// fence turns out to be unnecessary.
+    pub fn fence_begins(&mut self, now: Moment) {
+        self.fence_for = self.fence_begun.and(self.fence_for);
+        self.fence_begun = Some(now);
+    }
+
+    /// Records the start of a fence and its reason.
+    pub fn fence_begins_for(&mut self, reason: Reason, now: Moment) {
+        self.fence_begins(now);
+        self.fence_for = Some(reason);
+    }
+
+    /// Returns why mysqld exited: the reason of the fence that killed it, or otherwise `MysqlDown`.
+    #[must_use]
+    pub fn exit_cause(&self) -> Reason {
+        match self.fence_begun.and(self.fence_for) {
+            _ if self.fenced_by_hand => Reason::FencedByHand,
+            Some(reason) => reason,
+            None => Reason::MysqlDown,
+        }
+    }
+
+    /// Records that a fence completed at `at`, leaving the server read-only or dead.
+    pub fn fence_returned(&mut self, reason: Reason, at: Moment) {
+        self.fenced = Some(reason);
+        self.fenced_at = self.fenced_at.max(Some(at));
+        // Keep the reading's timestamp, because its GTID set lacks later commits.
+        if let Some((facts, _)) = &mut self.facts {
+            (facts.super_read_only, facts.read_only) = (true, true);
+        }
+    }
+
+    /// Records that a switchover has disabled writes. Leaves `Server::fenced_at` unchanged, because that action
+    /// returns the final GTID set itself.
+    pub fn closed_for_switch(&mut self) {
+        (self.fenced, self.fence_begun) = (Some(Reason::Switchover), None);
+    }
+
+    /// Clears earlier fences after an action that started at `begun` has made the server writable or a replica.
+    pub fn lift_fence(&mut self, begun: Moment) {
+        self.lifted = self.lifted.max(Some(begun)); // case 1
+        if self.fenced_at.is_none_or(|at| at <= begun) {
+            (self.fenced, self.fence_begun) = (None, None); // case 10
+        }
+    }
+}
+
+/// The content of the guard's state file, which the agent and the next guard read.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Told {
+    /// The expired lease after which the server was seen read-only or dead.
+    pub proven: Option<LeaseId>,
+    /// The guard's last fence.
+    pub word: Option<Word>,
+    /// The mysqld that the guard killed during this boot. Cleared once a new one answers.
+    pub killed: Option<Killed>,
+}
+
+/// A mysqld that a fence killed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Killed {
+    /// When it was killed.
+    pub at: Moment,
+    /// The incarnation of the process.
+    pub life: String,
+}
+
+impl Told {
+    /// Serializes the state. The boot id comes first, because monotonic times are valid only within one boot.
+    #[must_use]
+    pub fn text(&self, boot_id: &str) -> String {
+        let mut text = boot_id.to_owned();
+        if let Some(proven) = &self.proven {
+            text.push_str(&format!(" proven {} {}", proven.until.0, proven.instance));
+        }
+        if let Some(word) = &self.word {
+            let (state, at) = match word.state {
+                WordState::UnderWay(until) => ("fencing", until),
+                WordState::Returned(at) => ("fenced", at),
+            };
+            text.push_str(&format!(" {state} {} {}", at.0, word.reason.code()));
+        }
+        if let Some(killed) = &self.killed {
+            text.push_str(&format!(" killed {} {}", killed.at.0, killed.life));
+        }
+        text
+    }
+
+    /// Parses the file, stopping at the first malformed entry. A file from another boot counts as empty.
+    #[must_use]
+    pub fn of(text: &str, boot_id: &str) -> Self {
+        let mut words = text.split(' ');
+        let mut told = Self::default();
+        if words.next() != Some(boot_id) {
+            return told;
+        }
+        while let (Some(what), Some(at), Some(name)) = (words.next(), words.next(), words.next()) {
+            let Ok(at) = at.parse().map(Moment) else { return told };
+            let word = |state| Some(Word { reason: Reason::from_code(name), state });
+            match what {
+                "proven" => told.proven = Some(LeaseId { until: at, instance: name.to_owned() }),
+                "fencing" => told.word = word(WordState::UnderWay(at)),
+                "fenced" => told.word = word(WordState::Returned(at)),
+                "killed" => told.killed = Some(Killed { at, life: name.to_owned() }),
+                _ => return told,
+            }
+        }
+        told
+    }
+}
+
+/// Identifies an expired lease, for [`Told::proven`]. Each renewal has a different id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LeaseId {
+    /// The expiry time.
+    pub until: Moment,
+    /// The agent process that held the lease.
+    pub instance: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn facts(super_read_only: bool) -> ServerFacts {
+        ServerFacts { super_read_only, read_only: super_read_only, ..ServerFacts::default() }
+    }
+
+    fn word(state: WordState) -> Word {
+        Word { reason: Reason::LeaseLost, state }
+    }
+
+    /// A server as read at `read`.
+    fn server(super_read_only: bool, read: u64) -> Server {
+        let mut server = Server::default();
+        server.take_reading(facts(super_read_only), Moment(read), None, Moment(read));
+        server
+    }
+
+    fn fenced_after(mut server: Server, asked: u64, state: WordState) -> Option<Reason> {
+        server.take_reading(facts(true), Moment(asked), Some(&word(state)), Moment(asked + 1));
+        server.fenced
+    }
+
+    #[test]
+    fn a_fence_of_the_guard_is_ours() {
+        assert_eq!(fenced_after(server(false, 5), 10, WordState::Returned(Moment(9))), Some(Reason::LeaseLost));
+        assert_eq!(fenced_after(Server::default(), 10, WordState::Returned(Moment(9))), Some(Reason::LeaseLost));
+    }
+
+    #[test]
+    fn fences_1_a_word_read_before_an_opening_counts_no_more_after_it() {
+        let mut opened = server(true, 5);
+        opened.lift_fence(Moment(10));
+        assert_eq!(fenced_after(opened, 20, WordState::Returned(Moment(9))), None);
+    }
+
+    #[test]
+    fn a_fence_that_returned_after_an_opening_had_begun_counts() {
+        let mut opened = server(true, 5);
+        opened.lift_fence(Moment(10));
+        assert_eq!(fenced_after(opened, 20, WordState::Returned(Moment(11))), Some(Reason::LeaseLost));
+    }
+
+    #[test]
+    fn fences_2_a_word_that_still_stands_says_nothing_of_a_later_hand() {
+        assert_eq!(fenced_after(server(false, 10), 20, WordState::Returned(Moment(9))), None);
+    }
+
+    #[test]
+    fn fences_3_a_server_that_takes_writes_is_not_fenced() {
+        let mut server = Server { fenced: Some(Reason::Switchover), ..Server::default() };
+        server.take_reading(facts(false), Moment(5), None, Moment(5));
+        assert_eq!(server.fenced, None);
+        server.take_reading(facts(true), Moment(6), None, Moment(6));
+        assert_eq!(server.fenced, None, "the next read-only needs its own proof");
+    }
+
+    #[test]
+    fn fences_4_a_fence_under_way_is_neither_proof_nor_somebodys_hand() {
+        let mut server = server(false, 5);
+        let under_way = word(WordState::UnderWay(Moment(100)));
+        server.take_reading(facts(true), Moment(20), Some(&under_way), Moment(21));
+        assert_eq!(server.fenced, None);
+        assert!(server.facts.as_ref().is_some_and(|(facts, _)| !facts.super_read_only), "the reading has to wait");
+    }
+
+    #[test]
+    fn fences_5_a_fence_that_never_ended_counts_as_none_after_its_time() {
+        let mut server = server(false, 5);
+        let under_way = word(WordState::UnderWay(Moment(100)));
+        server.take_reading(facts(true), Moment(120), Some(&under_way), Moment(121));
+        assert_eq!(server.fenced, None);
+        assert!(server.facts.as_ref().is_some_and(|(facts, _)| facts.super_read_only));
+    }
+
+    #[test]
+    fn a_mysqld_that_a_fence_has_ended_was_not_lost_by_itself() {
+        let mut server = server(false, 5);
+        assert_eq!(server.exit_cause(), Reason::MysqlDown);
+        server.fence_begins_for(Reason::MysqlSilent, Moment(6));
+        assert_eq!(server.exit_cause(), Reason::MysqlSilent);
+        // The fence is cancelled and the server is writable. Then mysqld dies during a switchover.
+        server.take_reading(facts(false), Moment(7), None, Moment(7));
+        assert_eq!(server.exit_cause(), Reason::MysqlDown);
+        server.fence_begins(Moment(8));
+        assert_eq!(server.exit_cause(), Reason::MysqlDown);
+        server.fenced_by_hand = true;
+        assert_eq!(server.exit_cause(), Reason::FencedByHand);
+    }
+
+    #[test]
+    fn fences_7_an_older_reading_changes_nothing() {
+        let mut server = server(true, 10);
+        server.fenced = Some(Reason::Switchover);
+        let before = server.clone();
+        server.take_reading(facts(false), Moment(9), None, Moment(11));
+        assert_eq!(server, before);
+    }
+
+    #[test]
+    fn what_the_guard_tells_is_understood() {
+        let proven = Some(LeaseId { until: Moment(7), instance: "agent".into() });
+        let killed = Some(Killed { at: Moment(9), life: "boot/7/9".into() });
+        for state in [WordState::UnderWay(Moment(8)), WordState::Returned(Moment(9))] {
+            for told in [
+                Told::default(),
+                Told { proven: proven.clone(), ..Told::default() },
+                Told { word: Some(word(state)), killed: killed.clone(), ..Told::default() },
+                Told { proven: proven.clone(), word: Some(word(state)), killed: killed.clone() },
+            ] {
+                let text = told.text("boot");
+                assert_eq!(Told::of(&text, "boot"), told, "{text}");
+                assert_eq!(Told::of(&text, "another"), Told::default());
+            }
+        }
+        for text in ["", "boot", "boot proven x agent", "boot fenced 7", "boot what 7 agent"] {
+            assert_eq!(Told::of(text, "boot"), Told::default(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! The failure detector: a pure state machine that turns probe outcomes into a `Health`.
+//!
+//! | Outcome | Effect |
+//! | --- | --- |
+//! | success | healthy; a failed server needs `recover_after` successful, slow or blocked probes in a row |
+//! | no answer, or a full disk | failed after `retries` further failures in a row |
+//! | slow (the probe waits, the server makes progress) | only reported |
+//! | stalled (the probe waits, no progress), or closing connections for a shutdown | failed after `stall_timeout` |
+//! | blocked (the write waits for something external) | only reported |
+//! | refused (wrong password, too many connections) | only reported |
+//! | mysqld has exited | failed, unless it restarts within `exit_grace` |
+//! | a new mysqld process | neither a success nor a failure |
+//!
+//! A server that has never answered also gets its retries, because the agent may start before mysqld.
+
+use std::time::Duration;
+
+use crate::model::server::{Health, Process};
+use crate::model::time::Moment;
+
+/// The detector's part of `heartbeat.*`. The caller applies the probe timeouts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Config {
+    /// `heartbeat.retries`: extra probes before the server counts as failed.
+    pub retries: u32,
+    /// `heartbeat.recover_after`: successes in a row before a failed server is healthy again.
+    pub recover_after: u32,
+    /// `heartbeat.exit_grace`: how long to wait for an exited mysqld to restart.
+    pub exit_grace: Duration,
+    /// `heartbeat.stall_timeout`: how long a server may answer without making progress.
+    pub stall_timeout: Duration,
+}
+
+/// The result of a probe, or an event from the process monitor.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// The probe completed.
+    Success,
+    /// The server did not answer, or its storage is full or broken.
+    Failure {
+        /// The error message.
+        why: String,
+    },
+    /// The probe did not finish, but the server makes progress.
+    Slow {
+        /// What did not finish.
+        why: String,
+    },
+    /// The server answers, but the probe did not finish and there is no sign of progress.
+    Stalled {
+        /// What did not finish.
+        why: String,
+    },
+    /// mysqld has closed its listeners and still has connections.
+    ShuttingDown,
+    /// The server is alive, but the write waits for something external.
+    Blocked {
+        /// What the write waits for.
+        by: String,
+    },
+    /// The server is alive but refuses the connection.
+    Refused {
+        /// The error message.
+        why: String,
+    },
+    /// The process that we watched has exited, or has closed all its sockets in order to exit.
+    Exited,
+    /// A new process is listening on the socket.
+    NewProcess,
+}
+
+/// When to try again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Next {
+    /// At the next regular probe (`heartbeat.interval`).
+    Interval,
+    /// Within the same probe (`heartbeat.retry_interval`).
+    Retry,
+}
+
+/// The failure detector for one server.
+#[derive(Debug, Clone)]
+pub struct Judge {
+    config: Config,
+    health: Health,
+    process: Process,
+    /// The number of consecutive failures.
+    failures: u32,
+    failing_since: Option<Moment>,
+    /// The first stalled probe since the last sign of progress.
+    stalled_since: Option<Moment>,
+    /// The number of consecutive successes.
+    successes: u32,
+}
+
+impl Judge {
+    /// Creates a detector in the state `Health::Unknown`.
+    #[must_use]
+    pub fn new(config: Config) -> Self {
+        Self {
+            config,
+            health: Health::Unknown,
+            process: Process::Unknown,
+            failures: 0,
+            failing_since: None,
+            stalled_since: None,
+            successes: 0,
+        }
+    }
+
+    /// Replaces the limits and keeps the counters.
+    pub fn configure(&mut self, config: Config) {
+        self.config = config;
+    }
+
+    /// Returns the current health.
+    #[must_use]
+    pub fn health(&self) -> &Health {
+        &self.health
+    }
+
+    /// Returns the state of the mysqld process.
+    #[must_use]
+    pub fn process(&self) -> Process {
+        self.process
+    }
+
+    /// Processes an outcome observed at `now`.
+    pub fn observe(&mut self, outcome: Outcome, now: Moment) {
+        match outcome {
+            Outcome::Success => self.responded(Health::Healthy),
+            // These may come without facts, so a restarted server stays `server::Process::Started`.
+            Outcome::Slow { why } => self.progressed(Health::Slow { why }),
+            Outcome::Stalled { why } => self.stalled(Health::Slow { why: why.clone() }, &why, now),
+            Outcome::ShuttingDown => {
+                let why = "mysqld is shutting down";
+                self.stalled(Health::Unreachable { why: why.into() }, why, now);
+            }
+            Outcome::Failure { why } => self.failed(why, now),
+            Outcome::Blocked { by } => self.responded(Health::Blocked { by }),
+            Outcome::Refused { why } => self.refused(why),
+            Outcome::Exited => self.exited(now),
+            // Finding the first process is not a restart.
+            Outcome::NewProcess if self.process == Process::Unknown => self.process = Process::Alive,
+            Outcome::NewProcess => self.process = Process::Started,
+        }
+    }
+
+    /// Marks the server as failed if mysqld has exited and `exit_grace` has elapsed.
+    pub fn tick(&mut self, now: Moment) {
+        if let Process::Exited { at } = self.process
+            && now.since(at) >= self.config.exit_grace
+        {
+            self.fail(at, "mysqld has exited".into());
+        }
+    }
+
+    /// Returns when [`Judge::tick`] must be called next.
+    #[must_use]
+    pub fn wake_at(&self) -> Option<Moment> {
+        match self.process {
+            Process::Exited { at } if !self.is_failed() => Some(at + self.config.exit_grace),
+            _ => None,
+        }
+    }
+
+    /// Returns when to probe next. The retry interval applies after a failure, until the server has failed or exited.
+    #[must_use]
+    pub fn next(&self) -> Next {
+        let counting = self.failures > 0 && !self.is_failed() && !self.is_gone();
+        if counting { Next::Retry } else { Next::Interval }
+    }
+
+    /// Whether the server counts as failed only because it has not yet passed `recover_after` probes.
+    #[must_use]
+    pub fn is_recovering(&self) -> bool {
+        self.is_failed() && self.successes > 0
+    }
+
+    fn is_failed(&self) -> bool {
+        matches!(self.health, Health::Failed { .. })
+    }
+
+    fn is_gone(&self) -> bool {
+        matches!(self.process, Process::Exited { .. })
+    }
+
+    fn responded(&mut self, health: Health) {
+        self.answered();
+        self.progressed(health);
+    }
+
+    fn progressed(&mut self, health: Health) {
+        (self.failures, self.failing_since, self.stalled_since) = (0, None, None);
+        self.successes = self.successes.saturating_add(1);
+        if !self.is_failed() || self.successes >= self.config.recover_after {
+            self.health = health;
+        }
+    }
+
+    fn stalled(&mut self, health: Health, why: &str, now: Moment) {
+        (self.failures, self.failing_since) = (0, None);
+        let since = *self.stalled_since.get_or_insert(now);
+        if now.since(since) >= self.config.stall_timeout {
+            self.successes = 0;
+            self.fail(since, format!("no progress within heartbeat.stall_timeout: {why}"));
+        } else if !self.is_failed() {
+            self.health = health;
+        }
+    }
+
+    /// A refusal does not show that the server works, so a failed server stays failed.
+    fn refused(&mut self, why: String) {
+        self.answered();
+        (self.failures, self.failing_since, self.stalled_since) = (0, None, None);
+        self.successes = 0;
+        if !self.is_failed() {
+            self.health = Health::Unreachable { why };
+        }
+    }
+
+    /// An answer proves that mysqld runs, even if the process monitor has not found it yet.
+    fn answered(&mut self) {
+        if self.is_gone() || self.process == Process::Started {
+            self.process = Process::Alive;
+        }
+    }
+
+    fn failed(&mut self, why: String, now: Moment) {
+        self.successes = 0;
+        if self.is_gone() {
+            // Do not count retries after an exit. They would cut a longer `exit_grace` short.
+            self.tick(now);
+            return;
+        }
+        let since = *self.failing_since.get_or_insert(now);
+        self.failures = self.failures.saturating_add(1);
+        if self.failures > self.config.retries {
+            self.fail(since, why);
+        }
+    }
+
+    fn exited(&mut self, now: Moment) {
+        self.stalled_since = None;
+        self.successes = 0;
+        if !self.is_gone() {
+            self.process = Process::Exited { at: now };
+        }
+        self.tick(now);
+    }
+
+    /// Marks the server as failed, keeping the time of the first failure and the latest reason.
+    fn fail(&mut self, since: Moment, why: String) {
+        let since = match self.health {
+            Health::Failed { since: first, .. } => first,
+            _ => since,
+        };
+        self.health = Health::Failed { since, why };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: Config =
+        Config { retries: 3, recover_after: 3, exit_grace: Duration::ZERO, stall_timeout: Duration::from_secs(30) };
+
+    fn at(seconds: u64) -> Moment {
+        Moment(seconds * 1_000_000_000)
+    }
+
+    fn failure() -> Outcome {
+        Outcome::Failure { why: "no answer".into() }
+    }
+
+    fn healthy(config: Config) -> Judge {
+        let mut judge = Judge::new(config);
+        judge.observe(Outcome::NewProcess, at(0));
+        judge.observe(Outcome::Success, at(0));
+        assert_eq!(judge.health(), &Health::Healthy);
+        judge
+    }
+
+    #[test]
+    fn fails_after_its_retries_and_not_before() {
+        let mut judge = healthy(CONFIG);
+        for second in 1..=3 {
+            judge.observe(failure(), at(second));
+            assert_eq!((judge.health(), judge.next()), (&Health::Healthy, Next::Retry));
+        }
+        judge.observe(failure(), at(4));
+        assert_eq!(judge.health(), &Health::Failed { since: at(1), why: "no answer".into() });
+        assert_eq!(judge.next(), Next::Interval);
+    }
+
+    #[test]
+    fn the_stall_timeout_runs_from_the_last_progress() {
+        let mut judge = healthy(CONFIG);
+        let why = || "waiting".to_owned();
+        for second in 1..=130 {
+            let progress = second <= 100 && second % 20 == 0;
+            judge.observe(
+                if progress { Outcome::Slow { why: why() } } else { Outcome::Stalled { why: why() } },
+                at(second),
+            );
+            assert_eq!(judge.health(), &Health::Slow { why: why() });
+        }
+        judge.observe(failure(), at(130));
+        judge.observe(Outcome::Stalled { why: why() }, at(131));
+        assert!(judge.is_failed() && !judge.is_recovering());
+    }
+
+    #[test]
+    fn a_failed_server_recovers_without_acknowledgements() {
+        let mut judge = healthy(Config { retries: 0, ..CONFIG });
+        judge.observe(failure(), at(1));
+        for recovering in [true, true, false] {
+            judge.observe(Outcome::Blocked { by: "semi-sync".into() }, at(2));
+            assert_eq!(judge.is_recovering(), recovering);
+        }
+        assert!(judge.health().is_up());
+    }
+
+    #[test]
+    fn a_success_between_clears_the_failures() {
+        let mut judge = healthy(CONFIG);
+        for second in 1..20 {
+            judge.observe(if second % 4 == 0 { Outcome::Success } else { failure() }, at(second));
+            assert_eq!(judge.health(), &Health::Healthy);
+        }
+    }
+
+    #[test]
+    fn recovers_after_successes_in_a_row() {
+        let mut judge = healthy(CONFIG);
+        judge.observe(Outcome::Exited, at(1));
+        judge.observe(Outcome::NewProcess, at(2));
+        let not_enough = [Outcome::Success, Outcome::Success, failure(), Outcome::Success, Outcome::Success];
+        for outcome in not_enough {
+            judge.observe(outcome, at(3));
+            assert!(matches!(judge.health(), Health::Failed { .. }));
+        }
+        judge.observe(Outcome::Success, at(4));
+        assert_eq!(judge.health(), &Health::Healthy);
+    }
+
+    #[test]
+    fn an_exited_process_needs_no_second_opinion() {
+        let mut judge = healthy(CONFIG);
+        judge.observe(Outcome::Exited, at(7));
+        assert_eq!(judge.health(), &Health::Failed { since: at(7), why: "mysqld has exited".into() });
+        assert_eq!(judge.process(), Process::Exited { at: at(7) });
+    }
+
+    #[test]
+    fn the_grace_of_an_exited_process_is_not_cut_short_by_failing_tries() {
+        let mut judge = healthy(Config { exit_grace: Duration::from_secs(10), ..CONFIG });
+        judge.observe(Outcome::Exited, at(1));
+        for second in 2..11 {
+            judge.observe(failure(), at(second));
+            assert_eq!((judge.health(), judge.next()), (&Health::Healthy, Next::Interval));
+        }
+        assert_eq!(judge.wake_at(), Some(at(11)));
+        judge.tick(at(11));
+        assert_eq!(judge.health(), &Health::Failed { since: at(1), why: "mysqld has exited".into() });
+        assert_eq!(judge.wake_at(), None);
+    }
+
+    #[test]
+    fn back_within_the_grace_is_no_failure() {
+        let mut judge = healthy(Config { exit_grace: Duration::from_secs(10), ..CONFIG });
+        judge.observe(Outcome::Exited, at(1));
+        judge.observe(Outcome::NewProcess, at(4));
+        judge.tick(at(60));
+        assert_eq!((judge.health(), judge.process()), (&Health::Healthy, Process::Started));
+        judge.observe(Outcome::Success, at(61));
+        assert_eq!(judge.process(), Process::Alive);
+    }
+
+    #[test]
+    fn blocked_and_refused_are_reported_and_never_fail() {
+        let mut judge = healthy(CONFIG);
+        for second in 1..100 {
+            judge.observe(Outcome::Blocked { by: "a backup".into() }, at(second));
+        }
+        assert_eq!(judge.health(), &Health::Blocked { by: "a backup".into() });
+        judge.observe(Outcome::Refused { why: "wrong password".into() }, at(100));
+        assert_eq!(judge.health(), &Health::Unreachable { why: "wrong password".into() });
+        judge.observe(Outcome::Success, at(101));
+        assert_eq!(judge.health(), &Health::Healthy);
+    }
+
+    #[test]
+    fn a_failed_server_that_refuses_is_still_failed() {
+        let mut judge = healthy(CONFIG);
+        judge.observe(Outcome::Exited, at(1));
+        judge.observe(Outcome::Refused { why: "all connections taken".into() }, at(2));
+        assert!(matches!(judge.health(), Health::Failed { .. }));
+        assert_eq!(judge.process(), Process::Alive);
+    }
+
+    #[test]
+    fn a_server_never_seen_fails_after_its_retries_too() {
+        let mut judge = Judge::new(CONFIG);
+        for second in 1..=3 {
+            judge.observe(failure(), at(second));
+            assert_eq!(judge.health(), &Health::Unknown);
+        }
+        judge.observe(failure(), at(4));
+        assert!(matches!(judge.health(), Health::Failed { .. }));
+    }
+}

@@ -1,0 +1,4 @@
+//! The failure detector.
+
+pub mod detector;
+pub mod write_progress;

@@ -1,0 +1,248 @@
+//! Decides when hooks run and what they are passed. The decision table itself runs `pre_promote`, the only hook with a
+//! veto ([`crate::core::hooks::pre_promote`]).
+//!
+//! Hooks are derived from the current state rather than from transitions, so a late check finds the same event and no
+//! hook runs twice. [`Story::term`] is persisted in `state_dir`, so that a restarted agent still releases a virtual IP
+//! that its predecessor acquired.
+
+use crate::core::context::Case;
+use crate::core::decision::Decision;
+use crate::core::policy;
+use crate::model::reason::Reason;
+use crate::model::records::Topology;
+use crate::model::time::Moment;
+
+/// An event that triggers a hook.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Event {
+    /// This server is about to be promoted.
+    PrePromote,
+    /// This server has become the writable primary.
+    PostPromote,
+    /// This former primary is no longer writable, and its lease has expired or been released.
+    PostDemote,
+    /// This server was made read-only by a fence.
+    Fenced,
+    /// There is no primary, and no member is taking over.
+    FailoverFailed,
+}
+
+impl Event {
+    /// Every event.
+    pub const ALL: [Event; 5] =
+        [Self::PrePromote, Self::PostPromote, Self::PostDemote, Self::Fenced, Self::FailoverFailed];
+
+    /// Returns the name used in `hooks.<event>` and `MYSQL_HA_EVENT`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::PrePromote => "pre_promote",
+            Self::PostPromote => "post_promote",
+            Self::PostDemote => "post_demote",
+            Self::Fenced => "fenced",
+            Self::FailoverFailed => "failover_failed",
+        }
+    }
+}
+
+/// A member, as passed to hooks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Party {
+    /// Its agent's name.
+    pub name: String,
+    /// `host:port`.
+    pub address: String,
+}
+
+impl Party {
+    fn of(topology: &Topology, name: &str) -> Self {
+        let address = topology.members.get(name).map(|member| member.address.clone());
+        Self { name: name.to_owned(), address: address.unwrap_or_default() }
+    }
+}
+
+/// A hook invocation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Call {
+    /// The triggering event.
+    pub event: Event,
+    /// The current epoch, or the next one for `pre_promote`.
+    pub epoch: u64,
+    /// Why the roles change.
+    pub reason: Reason,
+    /// The previous primary, if known.
+    pub old: Option<Party>,
+    /// The current or designated primary, if any.
+    pub new: Option<Party>,
+}
+
+impl Call {
+    /// Creates a call without an epoch or roles, for the guard or an agent that has no topology yet.
+    #[must_use]
+    pub fn blind(event: Event, reason: Reason) -> Self {
+        Self { event, epoch: 0, reason, old: None, new: None }
+    }
+
+    /// Returns the hook's environment variables. Unknown values are empty.
+    #[must_use]
+    pub fn environment(&self, cluster: &str, name: &str) -> [(&'static str, String); 9] {
+        let (old, new) = (self.old.clone().unwrap_or_default(), self.new.clone().unwrap_or_default());
+        [
+            ("MYSQL_HA_EVENT", self.event.name().to_owned()),
+            ("MYSQL_HA_CLUSTER", cluster.to_owned()),
+            ("MYSQL_HA_NAME", name.to_owned()),
+            ("MYSQL_HA_EPOCH", if self.epoch == 0 { String::new() } else { self.epoch.to_string() }),
+            ("MYSQL_HA_REASON", self.reason.code().to_owned()),
+            ("MYSQL_HA_OLD_PRIMARY", old.name),
+            ("MYSQL_HA_OLD_PRIMARY_ADDRESS", old.address),
+            ("MYSQL_HA_NEW_PRIMARY", new.name),
+            ("MYSQL_HA_NEW_PRIMARY_ADDRESS", new.address),
+        ]
+    }
+}
+
+/// Tracks which hooks have run.
+#[derive(Debug, Default)]
+pub struct Story {
+    /// The epoch of the last `post_promote`, until `post_demote` runs.
+    term: Option<u64>,
+    /// The last fence before that `post_promote`. A later fence undoes the hook's effects, so it must run again.
+    fenced_at: Option<Moment>,
+    /// The last known primary and its epoch. `before` is its predecessor.
+    named: Option<(u64, Party)>,
+    before: Option<Party>,
+    /// Set while there is no primary.
+    vacant: Option<Vacancy>,
+}
+
+#[derive(Debug)]
+struct Vacancy {
+    since: Moment,
+    told: bool,
+}
+
+impl Story {
+    /// Resumes from the `term` persisted during this boot. The effects of hooks do not survive a reboot.
+    #[must_use]
+    pub fn new(term: Option<u64>) -> Self {
+        Self { term, ..Self::default() }
+    }
+
+    /// Returns the epoch to persist: that of the last `post_promote` without a `post_demote`.
+    #[must_use]
+    pub fn term(&self) -> Option<u64> {
+        self.term
+    }
+
+    /// Updates the state and returns the hook that is due, if any.
+    pub fn note(&mut self, case: &Case<'_>, decision: &Decision) -> Option<Call> {
+        self.note_names(case);
+        self.role(case).or_else(|| self.vacancy(case, decision))
+    }
+
+    fn note_names(&mut self, case: &Case<'_>) {
+        let Some(topology) = case.connected().and_then(|_| case.topology()).map(|seen| &seen.record) else { return };
+        let Some(primary) = &topology.primary else { return };
+        let known = self.named.as_ref().map(|(epoch, _)| *epoch);
+        if known != Some(topology.epoch) {
+            self.before = self.named.replace((topology.epoch, Party::of(topology, primary))).map(|(_, party)| party);
+        }
+    }
+
+    fn role(&mut self, case: &Case<'_>) -> Option<Call> {
+        let topology = &case.topology()?.record;
+        if case.may_write() && case.writable() {
+            let fenced_at = case.view.server.fenced_at;
+            let known = self.term == Some(topology.epoch) && self.fenced_at == fenced_at;
+            return (topology.primary.as_deref() == Some(case.me()) && !known).then(|| {
+                (self.term, self.fenced_at) = (Some(topology.epoch), fenced_at);
+                self.call(case, Event::PostPromote, topology.reason)
+            });
+        }
+        let closed = case.exited() || (!case.unread() && case.facts().is_some_and(|facts| !facts.writable()));
+        if self.term.is_none() || case.may_write() || !closed {
+            return None;
+        }
+        let named = topology.primary.as_deref() == Some(case.me());
+        // Wait for `topology` to show the demotion and its reason.
+        if named && case.connected().is_some() {
+            return None;
+        }
+        self.term = None;
+        let own = case.view.server.fenced.unwrap_or(Reason::LeaseLost);
+        Some(self.call(case, Event::PostDemote, if named { own } else { topology.reason }))
+    }
+
+    /// Returns `failover_failed` when due, only on the first agent by name. Waits longer while an agent makes progress.
+    fn vacancy(&mut self, case: &Case<'_>, decision: &Decision) -> Option<Call> {
+        let (_, granted) = case.connected()?;
+        let topology = &case.topology()?.record;
+        let taken = topology.primary.is_some() || case.view.ensemble.master.here().is_some();
+        if taken || policy::paused(case).is_some() {
+            self.vacant = None;
+            return None;
+        }
+        let vacant = self.vacant.get_or_insert(Vacancy { since: case.now, told: false });
+        let reasons = || case.view.ensemble.agents.values().map(|seen| seen.record.reason);
+        let patience = match reasons().any(makes_progress) {
+            true => granted + case.view.own.catch_up_timeout,
+            false => granted,
+        };
+        let first = case.view.ensemble.agents.keys().next().is_some_and(|name| name == case.me());
+        if vacant.told || !first || case.now < vacant.since + patience {
+            return None;
+        }
+        vacant.told = true;
+        // The election leader's reason says what blocks the failover.
+        let own = Some(decision.outcome.reason).filter(|reason| *reason != Reason::AnotherLeads);
+        let reason = own.or_else(|| reasons().find(|reason| *reason != Reason::AnotherLeads));
+        Some(self.call(case, Event::FailoverFailed, reason.unwrap_or(topology.reason)))
+    }
+
+    /// Returns the reason for promoting this server.
+    #[must_use]
+    pub fn cause(case: &Case<'_>) -> Reason {
+        let vacant = case.topology().map(|seen| &seen.record).filter(|topology| topology.primary.is_none());
+        vacant.map_or(Reason::Switchover, |topology| topology.reason)
+    }
+
+    /// Builds the call for an event that the caller has detected.
+    #[must_use]
+    pub fn call(&self, case: &Case<'_>, event: Event, reason: Reason) -> Call {
+        let topology = case.topology().map(|seen| &seen.record);
+        let epoch = topology.map_or(0, |topology| topology.epoch);
+        let new = match event {
+            Event::PrePromote | Event::PostPromote => Some(case.me()),
+            _ => topology.and_then(|topology| {
+                let heir = topology.handover.as_ref().map(|handover| handover.to.as_str());
+                topology.primary.as_deref().or(heir).filter(|name| *name != case.me())
+            }),
+        };
+        // If the new primary is already published in this epoch, the old one is its predecessor.
+        let named = self.named.as_ref().map(|(epoch, party)| (Some(*epoch), party));
+        let old = match named {
+            Some((at, party)) if at != Some(epoch) || new != Some(party.name.as_str()) => Some(party.clone()),
+            _ => self.before.clone(),
+        };
+        Call {
+            event,
+            epoch: epoch + u64::from(event == Event::PrePromote),
+            reason,
+            old,
+            new: new.map(|name| topology.map_or_else(Party::default, |topology| Party::of(topology, name))),
+        }
+    }
+}
+
+/// Returns whether an agent in this state is moving towards a promotion.
+fn makes_progress(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::CatchingUp
+            | Reason::Fetching
+            | Reason::HeldBack
+            | Reason::Opening
+            | Reason::Settling
+            | Reason::WaitingOldLease
+    )
+}

@@ -1,0 +1,4 @@
+//! When hooks run, and what they are told.
+
+pub mod events;
+pub mod pre_promote;

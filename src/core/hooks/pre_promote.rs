@@ -1,0 +1,123 @@
+//! Decides when `hooks.pre_promote` runs, and interprets its result. A veto lets another candidate proceed.
+//!
+//! - In a switchover, the hook runs as soon as the request appears. The primary stays writable until the result is
+//!   published, so the hook adds no downtime and a veto changes nothing.
+//! - In an election, it runs once this agent leads with a quorum, in parallel with the catch-up.
+//! - It does not run when the last writer resumes its role, which is no role change (see [`crate::core::policy`]).
+//!
+//! A result applies to one promotion attempt only. A restarted agent runs the hook again.
+
+use std::time::Duration;
+
+use crate::core::context::Case;
+use crate::model::records::{PermissionRecord, Progress, Topology};
+use crate::model::snapshot::Seen;
+use crate::model::time::Moment;
+
+/// How long after a veto the hook is retried in an unfinished election, in case the cause has been fixed.
+pub const ASK_AGAIN: Duration = Duration::from_secs(10);
+
+/// Whether this server may be promoted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Permission<'a> {
+    /// The promotion is allowed.
+    Given,
+    /// The hook has not finished yet.
+    Awaited,
+    /// The hook vetoed the promotion for this reason.
+    Refused(&'a str),
+}
+
+/// Returns the id of the promotion attempt for which the hook should run now, if any. `leading` is when the
+/// election began, if this agent leads it with a quorum.
+pub(crate) fn to_ask(case: &Case<'_>, leading: Option<Moment>) -> Option<String> {
+    if !case.view.own.pre_promote {
+        return None;
+    }
+    let asked = case.view.server.asked.as_ref();
+    if let Some(operation) = planned(case) {
+        let known = asked.is_some_and(|asked| asked.occasion == operation);
+        return (!known).then(|| operation.to_owned());
+    }
+    let election_start = leading?;
+    let occasion = epoch_to_begin(case).filter(|_| is_promotion(case))?;
+    let asked = asked.filter(|asked| asked.occasion == occasion && asked.at >= election_start);
+    let due = asked.is_none_or(|asked| {
+        asked.answer.as_ref().is_some_and(|(answer, at)| answer.is_err() && case.now >= *at + ASK_AGAIN)
+    });
+    due.then_some(occasion)
+}
+
+/// Returns until when only the target or the old primary may claim the role after a switchover's handover. After that,
+/// any member can be elected, and the request stays `Released` until one is. `None` before the handover or after a
+/// claim.
+#[must_use]
+pub fn held_until(topology: &Seen<Topology>, operation: &str) -> Option<Moment> {
+    let handover = topology.record.handover.as_ref().filter(|handover| handover.operation == operation)?;
+    Some(topology.first_seen + Duration::from_millis(handover.hold_ms))
+}
+
+/// Returns the operation id of an active switchover to this server.
+fn planned<'a>(case: &Case<'a>) -> Option<&'a str> {
+    let request = &case.view.ensemble.switchover.here()?.record;
+    let seen = case.topology()?;
+    let topology = &seen.record;
+    let open = match request.progress {
+        Progress::Requested => request.epoch == topology.epoch && topology.primary.as_ref() == Some(&request.from),
+        // After the deadline, the target joins a normal election. That would wait forever for the hook if the
+        // switchover still counted as active.
+        Progress::Released => held_until(seen, &request.operation).is_some_and(|until| case.now < until),
+        Progress::Done | Progress::Refused | Progress::Undone => false,
+    };
+    (open && request.to == case.me() && !request.after_loss).then_some(&request.operation)
+}
+
+fn epoch_to_begin(case: &Case<'_>) -> Option<String> {
+    Some(format!("epoch {}", case.topology()?.record.epoch + 1))
+}
+
+/// Returns whether this server neither holds `master` nor is the last writer.
+fn is_promotion(case: &Case<'_>) -> bool {
+    case.own_master().is_none() && case.last_writer() != Some(case.me())
+}
+
+/// Returns the hook's result for this election.
+pub(crate) fn of_race<'a>(case: &Case<'a>, election_start: Moment) -> Permission<'a> {
+    match epoch_to_begin(case).filter(|_| is_promotion(case)) {
+        Some(occasion) => said(case, &occasion, election_start),
+        None => Permission::Given,
+    }
+}
+
+/// Returns the hook's result for this switchover.
+pub(crate) fn of_switch<'a>(case: &Case<'a>, operation: &str) -> Permission<'a> {
+    said(case, operation, Moment(0))
+}
+
+fn said<'a>(case: &Case<'a>, occasion: &str, since: Moment) -> Permission<'a> {
+    if !case.view.own.pre_promote {
+        return Permission::Given;
+    }
+    let asked = case.view.server.asked.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
+    match asked.and_then(|asked| asked.answer.as_ref()) {
+        None => Permission::Awaited,
+        Some((Ok(()), _)) => Permission::Given,
+        Some((Err(why), _)) => Permission::Refused(why),
+    }
+}
+
+/// Returns the record to publish, or `None` if the hook is not configured.
+pub(crate) fn record(case: &Case<'_>) -> Option<PermissionRecord> {
+    if !case.view.own.pre_promote {
+        return None;
+    }
+    let answered = planned(case).and_then(|operation| {
+        let refused = match of_switch(case, operation) {
+            Permission::Awaited => return None,
+            Permission::Given => None,
+            Permission::Refused(why) => Some(why.to_owned()),
+        };
+        Some(PermissionRecord { operation: operation.to_owned(), refused })
+    });
+    Some(answered.unwrap_or_default())
+}

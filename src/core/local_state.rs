@@ -1,0 +1,107 @@
+//! The controller state that outlasts a role. Each part belongs to the feature that defines its type.
+//!
+//! Safety decisions use fresh data from ZooKeeper and the server, so a restarted agent needs only [`DurableState`].
+
+use super::context::Case;
+use super::durability::plugins::Loading;
+use super::durability::unmanaged::Tracker;
+use super::eligibility::problems::Eligibility;
+use super::failsafe::{self, FailsafeState, Receiver};
+use super::lease::PauseTerm;
+use super::policy::{self, Epochs, OpenedEpoch};
+use super::recovery::clone::{self, Attempt};
+use super::recovery::errant::Diverged;
+use super::recovery::restart::{self, Restart};
+use super::switchover::Switchover;
+
+/// What the controller knows about its own node, in any role.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct LocalState {
+    /// The incarnation that this agent made or found writable. None for a replica. If the primary is read-only without
+    /// our fence, the same incarnation means that an operator set it, and a different one means a restart
+    /// (`docs/hazards.md#13-last-writer-lockout`).
+    pub opened_incarnation: Option<String>,
+    /// Whether this process has held a lease that allowed writes. A lost lease has no deadline, so without this a
+    /// second disconnect would leave MySQL unfenced.
+    pub had_lease: bool,
+    /// Recent epochs.
+    pub epochs: Epochs,
+    /// The pause to record in our lease.
+    pub pause: Option<PauseTerm>,
+    /// Use of the failsafe.
+    pub failsafe: FailsafeState,
+    /// The IO thread.
+    pub receiver: Receiver,
+    /// Problems that one reading does not show.
+    pub eligibility: Eligibility,
+    /// Semi-sync replicas outside the sync set.
+    pub unmanaged: Tracker,
+    /// A switchover away from this server.
+    pub switchover: Switchover,
+    /// An old primary that lost its agent and is not proven read-only yet.
+    pub unfenced: Option<String>,
+    /// The pending installation of missing semi-sync plugins.
+    pub loading: Option<Loading>,
+    /// A pending start of `mysql.service_unit`.
+    pub restart: Option<Restart>,
+    /// The last requested clone attempt.
+    pub copying: Option<Attempt>,
+    /// The last known errant transactions.
+    pub diverged: Option<Diverged>,
+}
+
+/// The part of [`LocalState`] that must survive an agent restart.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DurableState {
+    /// See [`LocalState::opened_incarnation`].
+    pub opened_incarnation: Option<String>,
+    /// See `Epochs::opened`.
+    pub opened_epoch: Option<OpenedEpoch>,
+    /// See `Tracker::persisted`.
+    pub unmanaged: Option<String>,
+}
+
+impl LocalState {
+    /// Restores the result of [`Self::persisted`].
+    #[must_use]
+    pub fn restore(persisted: DurableState) -> Self {
+        Self {
+            opened_incarnation: persisted.opened_incarnation,
+            epochs: Epochs { opened: persisted.opened_epoch, led_in: None },
+            unmanaged: Tracker::restore(&persisted.unmanaged.unwrap_or_default()),
+            ..Self::default()
+        }
+    }
+
+    /// Returns what must survive an agent restart.
+    #[must_use]
+    pub fn persisted(&self) -> DurableState {
+        DurableState {
+            opened_incarnation: self.opened_incarnation.clone(),
+            opened_epoch: self.epochs.opened.clone(),
+            unmanaged: self.unmanaged.persisted(),
+        }
+    }
+
+    /// Updates the state from the latest observations. Runs before every decision.
+    pub fn observe(&mut self, case: &Case<'_>) {
+        self.had_lease |= case.view.held.as_ref().is_some_and(|held| held.opened && !held.inherited);
+        policy::note_opened(case, &mut self.epochs);
+        policy::note_led(case, &mut self.epochs);
+        self.pause = policy::acknowledge(case, self.pause.as_ref());
+        failsafe::note(case, &mut self.failsafe);
+        failsafe::observe_receiver(case, &mut self.receiver);
+        self.eligibility.progress.note(case);
+        self.unmanaged.observe(case);
+        clone::clear_if_finished(case, &mut self.copying);
+        restart::reset_backoff(case, &mut self.restart);
+    }
+
+    /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then
+    /// still succeed, even if `super_read_only` reads ON.
+    #[must_use]
+    pub fn may_still_commit(&self, case: &Case<'_>) -> bool {
+        let incarnation = case.facts().map(|facts| facts.incarnation.as_str());
+        incarnation.is_some() && self.opened_incarnation.as_deref() == incarnation && case.view.server.fenced.is_none()
+    }
+}

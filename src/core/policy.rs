@@ -1,0 +1,261 @@
+//! Promotion policy: whether `failover.mode`, `failover.cooldown`, `fence`, `pause` and `promote` allow this agent to
+//! promote its server now.
+//!
+//! **An ineligible member still votes, with priority 0,** because the leader may need the vote of every sync set member
+//! (`docs/hazards.md#4-ack-after-vote`). The failover mode and the cooldown do not stop the last writer from resuming
+//! its role, since that is no role change. A manually set read-only does stop it, even if the promotion of another
+//! server has failed. Only an operator can undo that.
+//!
+//! **IO threads keep running until a member may lead.** If the mode or the cooldown rules out every candidate, no
+//! member stops its IO thread or votes (rule O6). Whatever a replica acknowledges meanwhile is part of its later vote.
+//! Only acknowledgements *after* a vote are unsafe (`docs/hazards.md#3-stale-votes`). A stopped thread stays stopped
+//! (`docs/hazards.md#4-ack-after-vote`). A voter that finds no leader removes its lock, and restarts its IO thread only
+//! to replicate from a primary.
+//!
+//! **The cooldown** starts when this agent first sees the epoch become writable. It uses the monotonic clock, because
+//! wall times such as `topology.since` can jump. The start is persisted in `state_dir` for the current boot. If it is
+//! lost, the agent starts counting again, so it may wait up to one cooldown too long but never too short.
+//!
+//! **A pause** takes effect once the primary's *lease* records it. That lease lasts as long as the pause (`ttl_ms`), so
+//! missed renewals and expired sessions cause neither a fence nor an election. Edge cases:
+//!
+//! - The primary has lost ZooKeeper when the pause is requested. Its lease expires normally, it fences itself, and the
+//!   others hold an election. `pause` reports that it did not take effect.
+//! - The reply to the renewal that records the pause is lost. The holder assumes the old expiry, the others the new
+//!   one.
+//! - The pause ends while the primary has lost ZooKeeper. The others wait for a release, the end of `ttl_ms`, or one
+//!   TTL after a renewal without the pause. A manual promotion can instead fence the primary remotely before its claim.
+//! - The reply to the first renewal after `resume` is lost. The holder assumes the shorter lease from the moment it
+//!   sends the renewal ([`super::lease::Keeper::held`]).
+//! - The agent restarts or its session expires. The holder of the unexpired paused lease recreates `master` in the same
+//!   epoch (rule O1). The `topology` version proves that no other epoch has started.
+//! - The host reboots. Rule O1 applies again, and the agent re-enables writes on the restarted server.
+//! - A second pause is requested. It has a new operation id and needs a new renewal. A shorter one shortens the lease
+//!   as `resume` does.
+//! - The primary's mysqld restarts. It keeps its role (rules P2, P3) and becomes writable again.
+//! - `fence` runs on the primary. The lease is released, but elections wait for `resume`, `promote` or the pause's end.
+//! - A manual promotion overrides the pause while commits wait for acknowledgements. No member stops its IO thread
+//!   until the target has proven the old primary read-only (rules O6, O8).
+//! - The old primary's agent reconnects between that proof and the claim. It renews or recreates `master`, so the claim
+//!   fails its version check on `lease`.
+//! - A statement that enables writes is in flight during that proof. It expires after [`OPEN_WITHIN`], and rule O8
+//!   checks again after that.
+
+use std::time::Duration;
+
+use super::context::Case;
+use super::lease::PauseTerm;
+use crate::model::reason::Reason;
+use crate::model::records::{Lease, Mode, Pause, Progress, SwitchoverRequest};
+use crate::model::snapshot::Seen;
+use crate::model::time::Moment;
+
+/// The maximum validity of a statement that enables writes, however long the lease is.
+pub const OPEN_WITHIN: Duration = Duration::from_secs(5);
+
+/// Why this agent must not promote its server now.
+pub type Bar = (Reason, String);
+
+/// What this agent has seen of recent epochs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Epochs {
+    /// The newest epoch seen to be writable. `failover.cooldown` counts from it.
+    pub opened: Option<OpenedEpoch>,
+    /// The last epoch in which the local server was read while it was the primary.
+    pub led_in: Option<u64>,
+}
+
+/// An epoch in which a primary enabled writes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenedEpoch {
+    /// The epoch.
+    pub epoch: u64,
+    /// The primary's name.
+    pub primary: String,
+    /// When this agent first saw it, on its own clock.
+    pub at: Moment,
+    /// Whether the epoch began with an automatic failover to a different server.
+    pub failover: bool,
+}
+
+/// Returns the pending manual promotion that needs an election, because no primary can hand over.
+pub(super) fn by_hand<'a>(case: &Case<'a>) -> Option<&'a Seen<SwitchoverRequest>> {
+    let request = case.view.ensemble.switchover.here()?;
+    let pending = request.record.after_loss
+        && request.record.progress == Progress::Requested
+        && request.record.epoch == case.topology()?.record.epoch
+        && case.now < request.first_seen + Duration::from_millis(request.record.timeout_ms);
+    pending.then_some(request)
+}
+
+/// Returns the pending manual promotion if it targets this server.
+pub(super) fn told<'a>(case: &Case<'a>) -> Option<&'a Seen<SwitchoverRequest>> {
+    by_hand(case).filter(|request| request.record.to == case.me())
+}
+
+/// Returns whether the lease records a pause and its holder may still rely on it.
+#[must_use]
+pub fn paused_lease(case: &Case<'_>) -> bool {
+    case.lease_node()
+        .is_some_and(|lease| lease.record.paused.is_some() && !lease.record.released && case.now < case.lease_over_at())
+}
+
+/// Returns when a pause expires. Counts from when we first saw it, so the result is never too early.
+fn end_of(pause: &Seen<Pause>) -> Moment {
+    let ms = pause.record.for_ms.map_or(Lease::FOREVER_MS, |ms| ms.min(Lease::FOREVER_MS));
+    pause.first_seen + Duration::from_millis(ms)
+}
+
+/// Returns whether the requested duration of a pause has elapsed.
+pub(super) fn is_over(case: &Case<'_>, pause: &Seen<Pause>) -> bool {
+    case.now >= end_of(pause)
+}
+
+/// Returns whether an unexpired pause request exists, even if it has not taken effect.
+pub(super) fn asked_to_pause(case: &Case<'_>) -> bool {
+    case.view.ensemble.pause.here().is_some_and(|pause| !is_over(case, pause))
+}
+
+/// Returns a description of the pause that is in effect, if any.
+pub(super) fn paused(case: &Case<'_>) -> Option<String> {
+    let lease = &case.lease_node()?.record;
+    let operation = lease.paused.as_ref()?;
+    let asked = case.view.ensemble.pause.here().filter(|pause| pause.record.operation == *operation);
+    match asked {
+        // A lease released during a pause has no expiry. Use the pause's, or elections would be blocked forever.
+        Some(pause) if paused_lease(case) || (lease.released && !is_over(case, pause)) => {
+            Some(in_words(lease, Some(&pause.record)))
+        }
+        None if paused_lease(case) => Some(in_words(lease, None)),
+        _ => None,
+    }
+}
+
+/// Describes a paused lease. `pause` is the request, or `None` if it has been withdrawn.
+pub(super) fn in_words(lease: &Lease, pause: Option<&Pause>) -> String {
+    let Some(pause) = pause else {
+        return format!(
+            "failover was resumed, but {} has not renewed its lease since and may still be writable; \
+             hint: wait for the renewal, or run 'promote NAME' (add --allow-data-loss only if {0} is certainly \
+             powered off)",
+            lease.name
+        );
+    };
+    let why = if pause.reason.is_empty() { String::new() } else { format!(" ({})", pause.reason) };
+    let end = pause.for_ms.map_or_else(String::new, |ms| format!(", for at most {} s", ms / 1000));
+    format!("failover paused since {}{why}{end}; hint: mysql-ha-agent resume", pause.at.0)
+}
+
+/// Returns what prevents an automatic promotion of this server, if anything. Manual promotions ignore it.
+pub(super) fn barred(case: &Case<'_>, epochs: &Epochs) -> Option<Bar> {
+    let own = &case.view.own;
+    if let Some(why) = paused(case) {
+        return Some((Reason::Paused, why));
+    }
+    if case.view.server.fenced_by_hand {
+        return Some((Reason::FencedByHand, "the server is manually fenced; hint: mysql-ha-agent unfence".to_owned()));
+    }
+    if case.last_writer() == Some(case.me()) {
+        // This applies only until another member takes over and becomes the last writer.
+        return (case.view.server.fenced == Some(Reason::ReadOnlyByHand)).then(|| {
+            let text = format!(
+                "the server was manually set read-only and no other member took over; \
+                 hint: SET GLOBAL super_read_only=OFF, read_only=OFF, or run 'promote {}'",
+                case.me()
+            );
+            (Reason::ReadOnlyByHand, text)
+        });
+    }
+    if own.mode == Mode::Manual {
+        let text = "failover.mode is manual; hint: mysql-ha-agent promote NAME".to_owned();
+        return Some((Reason::NotAutomatic, text));
+    }
+    let left = cooldown_left(case, epochs)?;
+    let text = format!(
+        "failover.cooldown allows the next failover in {} s; hint: run 'promote NAME' to skip the wait",
+        left.as_secs_f64().ceil()
+    );
+    Some((Reason::NotAutomatic, text))
+}
+
+/// Returns the remaining `failover.cooldown`, if any.
+pub(super) fn cooldown_left(case: &Case<'_>, epochs: &Epochs) -> Option<Duration> {
+    let topology = &case.topology()?.record;
+    let opened = epochs.opened.as_ref()?;
+    // The cooldown guards against faults that move with the primary role. Skip it after a manual fence, and if the
+    // primary served few or no writes: it could not enable them, or failed before it was published.
+    let unnamed = case.last_writer() != topology.last_writer.as_deref();
+    let given_up = matches!(topology.reason, Reason::FencedByHand | Reason::CannotOpen);
+    let at_once = topology.primary.is_none() && (unnamed || given_up);
+    let left = (opened.at + case.view.own.cooldown).until(case.now);
+    (opened.failover && !at_once && !left.is_zero()).then_some(left)
+}
+
+/// Records when this agent first sees that an epoch has enabled writes.
+pub(super) fn note_opened(case: &Case<'_>, epochs: &mut Epochs) {
+    let Some(topology) = case.connected().and_then(|_| case.topology()) else { return };
+    let topology = &topology.record;
+    let known = epochs.opened.as_ref();
+    // A winner that died before it was published still recorded `opened` in its lease.
+    let lease = case.lease_node().map(|lease| &lease.record);
+    let unnamed = lease.filter(|lease| lease.opened && lease.epoch == topology.epoch).map(|lease| &lease.name);
+    let who = topology.primary.as_ref().or(unnamed);
+    if known.is_some_and(|known| known.epoch >= topology.epoch || who.is_none()) {
+        return;
+    }
+    // If the primary is already lost, `reason` describes that loss. The epoch may then have begun with a failover.
+    let failover = topology.reason.is_failover();
+    let same = who.is_some() && known.is_some_and(|known| who == Some(&known.primary));
+    epochs.opened = Some(OpenedEpoch {
+        epoch: topology.epoch,
+        primary: who.cloned().unwrap_or_default(),
+        at: case.now,
+        failover: failover && !same,
+    });
+}
+
+/// Returns the newest writable epoch, if this agent saw it before the latest reading of its server.
+pub(super) fn read_in(case: &Case<'_>, epochs: &Epochs) -> Option<u64> {
+    epochs.opened.as_ref().filter(|opened| case.facts_at() >= Some(opened.at)).map(|opened| opened.epoch)
+}
+
+/// Records that the local server was read while it was the primary of the newest epoch.
+pub(super) fn note_led(case: &Case<'_>, epochs: &mut Epochs) {
+    let led = epochs.opened.as_ref().is_some_and(|opened| opened.primary == *case.me());
+    if let Some(epoch) = read_in(case, epochs).filter(|_| led) {
+        epochs.led_in = Some(epoch);
+    }
+}
+
+/// Returns why a failed primary keeps its role: a pause or manual mode rules out an automatic replacement.
+pub(super) fn role_stays(case: &Case<'_>) -> Option<Bar> {
+    if by_hand(case).is_some() || case.view.server.fenced_by_hand {
+        return None;
+    }
+    if let Some(why) = paused(case) {
+        return Some((Reason::Paused, why));
+    }
+    let manual = case.view.own.mode == Mode::Manual;
+    let text = "failover.mode is manual, so this server remains the primary; \
+         hint: wait for the server to recover, or run 'promote NAME'";
+    manual.then(|| (Reason::NotAutomatic, text.to_owned()))
+}
+
+/// Returns the unexpired pause from `control/pause` that our lease should record. Only a complete view changes the
+/// result, so that a ZooKeeper disconnect does not cancel a pause.
+pub(super) fn acknowledge(case: &Case<'_>, recorded: Option<&PauseTerm>) -> Option<PauseTerm> {
+    if case.connected().is_none() {
+        return recorded.cloned();
+    }
+    let lease = case.lease_node().filter(|lease| lease.record.name == case.me() && !lease.record.released);
+    lease.and_then(|lease| {
+        let pause = case.view.ensemble.pause.here()?;
+        let asked = end_of(pause);
+        // If the previous agent process recorded this pause, continue with the remaining time.
+        let carried = lease.record.paused.as_ref() == Some(&pause.record.operation);
+        let until = if carried { asked.min(case.lease_over_at()) } else { asked };
+        let known = recorded.filter(|known| known.operation == pause.record.operation);
+        let until = known.map_or(until, |known| known.until);
+        (case.now < until).then(|| PauseTerm { operation: pause.record.operation.clone(), until })
+    })
+}

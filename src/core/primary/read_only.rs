@@ -1,0 +1,108 @@
+//! Handles a primary that has become read-only while it holds the lease.
+
+use std::time::Duration;
+
+use super::writes;
+use crate::core::context::{Case, Term};
+use crate::core::decision::Outcome;
+use crate::core::local_state::LocalState;
+use crate::core::ownership::release_ops;
+use crate::core::{policy, topology};
+use crate::model::action::{Action, MysqlKind, Op, Purpose};
+use crate::model::reason::Reason;
+use crate::model::records::{MemberState, Role, Topology};
+use crate::model::snapshot::Seen;
+use crate::model::time::Moment;
+
+/// How long after writes are enabled a remote fence may still arrive. It times out in 1 s, but its host may be slow.
+const LATE_FENCE: Duration = Duration::from_secs(5);
+
+/// Handles a read-only primary. Re-enables writes after a fence or restart, but respects an operator's setting.
+pub(super) fn handle(case: &Case<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
+    let topology = term.topology;
+    let facts = case.facts()?;
+    if case.takes_writes() || !case.healthy() {
+        return None;
+    }
+    // A switchover has disabled writes, or is about to.
+    if local.switchover.is_closing() {
+        return None;
+    }
+    if writes::is_manually_read_only(&topology.record)
+        && let Some(request) = policy::by_hand(case).filter(|request| request.record.to != case.me())
+    {
+        return release_for_promotion(case, term, &request.record.to);
+    }
+    let server = &case.view.server;
+    // If the process is unknown, the incarnation never changes. Detect a restart from the uptime instead.
+    let younger =
+        facts.uptime.zip(server.lifted).zip(case.facts_at()).is_some_and(|((ran, open), at)| at >= open + ran);
+    let restarted = younger || local.opened_incarnation.as_ref().is_some_and(|life| *life != facts.incarnation);
+    // Only fences set `offline_mode`. Neither an obsolete local fence nor a late remote one from a resumed host may
+    // leave the primary read-only for good.
+    //
+    // While replicas acknowledge, a remote fence starts with read-only alone. If it stops there, it looks like an
+    // operator's change. So assume a fence just after enabling writes, and during or just after the failsafe.
+    let lately = |at: Option<Moment>| at.is_some_and(|at| case.now.since(at) < LATE_FENCE);
+    // A write-enable overtaken by a remote fence counts as failed, but has already cleared `offline_mode`.
+    let tried = server.came_of(MysqlKind::Open, case.now - LATE_FENCE).is_some();
+    let late = tried
+        || lately(server.opened)
+        || lately(local.failsafe.resumed)
+        || local.failsafe.on_acknowledgements.is_some();
+    // The fence from [`release_for_promotion`] must not undo the operator's setting. The promotion request may expire
+    // before the lease is released.
+    let made_way = server.fenced.or(server.fence_begun.and(server.fence_for)) == Some(Reason::ReadOnlyByHand);
+    // `closing` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
+    let for_switch = topology.record.closing;
+    let ours = server.fenced.is_some() || server.fence_begun.is_some() || facts.offline_mode || late || for_switch;
+    if !restarted && (made_way || !ours) {
+        let text = "the primary was manually set read-only, so no server is writable; \
+             hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
+        let outcome = Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text);
+        if !writes::is_published(case, &topology.record) {
+            return Some(outcome);
+        }
+        let mut next = topology::without_primary(&topology.record, case, Reason::ReadOnlyByHand);
+        if let Some(own) = next.members.get_mut(case.me()) {
+            own.state = MemberState::Read;
+        }
+        return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
+    }
+    let outcome = Outcome::wait(
+        Role::Primary,
+        Reason::Opening,
+        "the primary is read-only but still holds the lease; enabling writes",
+    )
+    .urgent();
+    Some(writes::enable(case, local, &topology.record, outcome))
+}
+
+/// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our
+/// own fence must complete first, since the variable reads ON while the operator's statement waits for commits.
+fn release_for_promotion(case: &Case<'_>, Term { topology, held, .. }: Term<'_>, to: &str) -> Option<Outcome> {
+    let closed = case.view.server.fenced.is_some() && case.facts().is_some_and(|facts| facts.super_read_only);
+    if !closed {
+        let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
+        let fence = Action::Fence(Reason::ReadOnlyByHand);
+        return Some(Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text).act(fence).urgent());
+    }
+    let text = format!("manually set read-only; releasing the lease so that {to} can be promoted");
+    let ops = release_ops(case, topology, Reason::ReadOnlyByHand, case.stays_closed(held))?;
+    Some(Outcome::wait(Role::Replica, Reason::ReadOnlyByHand, text).write(Purpose::Release, ops).urgent())
+}
+
+/// Publishes this server as the primary again after an operator clears read-only.
+pub(super) fn republish(case: &Case<'_>, topology: &Seen<Topology>) -> Option<Outcome> {
+    if !writes::is_manually_read_only(&topology.record) || !case.takes_writes() || !case.leased() {
+        return None;
+    }
+    let mut next = topology::published(&topology.record, case);
+    next.reason = Reason::Primary;
+    let ops = vec![Op::set_topology(next, topology.version)];
+    Some(
+        Outcome::wait(Role::Primary, Reason::Opening, "writes are enabled again; publishing this server as primary")
+            .write(Purpose::Publish, ops)
+            .urgent(),
+    )
+}

@@ -1,0 +1,146 @@
+//! Routine work and status of an agent that holds the lease.
+
+use std::time::Duration;
+
+use super::old_primary::{self, RETRY_DELAY};
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::durability::{eviction, plugins, semi_sync, settings};
+use crate::core::local_state::LocalState;
+use crate::core::message::join;
+use crate::core::policy;
+use crate::model::action::{MysqlAction, Op, Path, Purpose, Record};
+use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::reason::Reason;
+use crate::model::records::{Incident, Role, Topology};
+use crate::model::server::Health;
+use crate::model::snapshot::Seen;
+use crate::model::time::Moment;
+
+/// Removes our votes from the election that we won.
+pub(super) fn withdraw_vote(case: &Case<'_>) -> Option<Outcome> {
+    let (sequence, lock) = case.own_locks().next()?;
+    let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
+    Some(
+        Outcome::wait(Role::Primary, Reason::Primary, "the election is over; withdrawing this server's vote")
+            .write(Purpose::Withdraw, ops),
+    )
+}
+
+/// The primary's steady state: persists settings, updates the members and reports status.
+pub(super) fn maintain(
+    case: &Case<'_>,
+    local: &mut LocalState,
+    topology: &Seen<Topology>,
+    members: Option<Vec<Op>>,
+) -> Outcome {
+    // There are no facts if the agent could never log in (see `after_restart`).
+    if let Some(facts) = case.facts()
+        && case.writable()
+    {
+        local.opened_incarnation = Some(facts.incarnation.clone());
+    }
+    let (reason, text) = match &case.view.server.health {
+        Health::Blocked { by } => {
+            (Reason::Blocked, format!("the primary keeps its role, but a write is blocked: {by}"))
+        }
+        Health::Slow { why } => (Reason::Blocked, format!("the primary is slow and keeps its role: {why}")),
+        Health::Unreachable { why } => (Reason::Unhealthy, format!("the primary keeps its role: {why}")),
+        Health::Unknown => (Reason::Starting, "waiting for the first response from the local MySQL server".to_owned()),
+        Health::Healthy | Health::Failed { .. } => {
+            (Reason::Primary, format!("primary of epoch {}", topology.record.epoch))
+        }
+    };
+    let (reason, text) = match semi_sync::describe(case) {
+        Some(note) if reason == Reason::Primary => (Reason::Degraded, join(&text, &note)),
+        Some(note) => (reason, join(&text, &note)),
+        None => (reason, text),
+    };
+    let text = settings::describe(case).map_or_else(|| text.clone(), |note| join(&text, &note));
+    let text = eviction::describe(case).map_or_else(|| text.clone(), |note| join(&text, &note));
+    let unfenced = old_primary::retry_fence(case, local);
+    let (reason, text) = match &unfenced {
+        Some((old, _)) => (
+            if reason == Reason::Primary { Reason::OldPrimaryUnfenced } else { reason },
+            join(
+                &text,
+                &format!(
+                    "the old primary {old} may still be writable, retrying the fence every {} s; \
+                     hint: no action is needed if that host is powered off",
+                    RETRY_DELAY.as_secs()
+                ),
+            ),
+        ),
+        None => (reason, text),
+    };
+    let mut outcome = Outcome::wait(Role::Primary, reason, text);
+    if let Some(since) = local.failsafe.on_acknowledgements.take_if(|_| case.leased()) {
+        local.failsafe.resumed = Some(case.now);
+        outcome = outcome.write(Purpose::Incident, vec![failsafe_incident(case, since)]);
+    }
+    if let Some(ops) = members {
+        outcome = outcome.write(Purpose::Members, ops);
+    }
+    let retry = case.view.server.failed_at().is_none_or(|at| case.now.since(at) > Duration::from_secs(10));
+    let missing =
+        case.facts().filter(|_| case.healthy() && retry).and_then(|facts| pending_setup(case, topology, facts));
+    let load = if case.takes_writes() {
+        plugins::load(case, &mut local.loading, &local.eligibility.progress, false)
+    } else {
+        None
+    };
+    let action = load.or(missing).or(unfenced.and_then(|(_, fence)| fence));
+    match action {
+        Some(action) => outcome.mysql(action),
+        None => outcome,
+    }
+}
+
+/// Returns the next outstanding setup or cleanup action for a primary.
+fn pending_setup(case: &Case<'_>, topology: &Seen<Topology>, facts: &ServerFacts) -> Option<MysqlAction> {
+    if !facts.persisted_read_only {
+        Some(MysqlAction::PersistReadOnly)
+    } else if !facts.heartbeat_table {
+        Some(MysqlAction::CreateHeartbeatTable)
+    } else {
+        (case.writable() && has_leftover_channel(&topology.record, facts)).then_some(MysqlAction::ForgetSource)
+    }
+}
+
+/// Returns an incident that records how long the failsafe kept the primary writable.
+fn failsafe_incident(case: &Case<'_>, since: Moment) -> Op {
+    let length = case.now.since(since).as_secs_f64();
+    Op::Create(
+        Path::NewIncident,
+        Record::Incident(Incident {
+            at: case.view.wall.clone(),
+            kind: Reason::Failsafe,
+            subject: case.me().to_owned(),
+            noticed_by: case.me().to_owned(),
+            detail: format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s"),
+        }),
+    )
+}
+
+/// Returns true if a stopped channel to another member can be removed. Any other channel belongs to the operator.
+fn has_leftover_channel(topology: &Topology, facts: &ServerFacts) -> bool {
+    // Wait for a replica to connect. Deleting and syncing files would delay the first acknowledgement.
+    !facts.replicas.is_empty()
+        && facts.channel.as_ref().is_some_and(|channel| {
+            channel.io == IoThread::No && topology.members.values().any(|member| member.address == channel.source)
+        })
+}
+
+/// Removes an expired pause. The primary that acknowledged it, or its successor, does this.
+pub(super) fn expire_pause(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
+    let pause = case.view.ensemble.pause.here()?;
+    // If the lease carries the pause but `local` does not, `policy::acknowledge` has expired it.
+    let carried = case.lease_node().is_some_and(|lease| lease.record.paused.as_ref() == Some(&pause.record.operation));
+    let ended = pause.record.for_ms.is_some() && (carried || policy::is_over(case, pause));
+    if !ended || local.pause.is_some() {
+        return None;
+    }
+    let text = "the pause has expired; resuming normal operation";
+    let ops = vec![Op::Delete(Path::Pause, pause.version)];
+    Some(Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Progress, ops))
+}

@@ -1,0 +1,48 @@
+//! Enables writes under the lease, for a promotion and for a primary that was fenced or restarted.
+
+use std::time::Duration;
+
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::local_state::LocalState;
+use crate::core::policy::{self, OPEN_WITHIN};
+use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::reason::Reason;
+use crate::model::records::{DurabilityMode, Topology};
+use crate::model::view::Held;
+
+/// Delay between attempts to enable writes. Immediate failures would otherwise repeat 300 times a second.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+pub(super) fn is_published(case: &Case<'_>, topology: &Topology) -> bool {
+    topology.primary.as_deref() == Some(case.me())
+}
+
+/// Returns true if an operator made the primary read-only.
+pub(super) fn is_manually_read_only(topology: &Topology) -> bool {
+    topology.primary.is_none() && topology.reason == Reason::ReadOnlyByHand
+}
+
+/// Adds the write-enable action once a renewal has recorded `opened` (`Decision::want_opened`) and no retry delay runs.
+pub(super) fn enable(case: &Case<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
+    let failed = case.view.server.failure_of(MysqlKind::Open);
+    let rests = failed.is_some_and(|failure| case.now.since(failure.at) < RETRY_DELAY);
+    let outcome = Outcome { opens_lease: true, ..outcome };
+    match case.lease() {
+        Some(held) if held.opened && !rests => outcome.mysql(enable_action(case, local, held, topology)),
+        _ => outcome,
+    }
+}
+
+fn enable_action(case: &Case<'_>, local: &LocalState, held: &Held, topology: &Topology) -> MysqlAction {
+    let durability = &topology.durability;
+    let acknowledgements = match durability.mode {
+        DurabilityMode::Lossless if !durability.degraded => local.unmanaged.ack_count(durability.sync_replicas),
+        _ => 0,
+    };
+    // A paused lease is long. Limit the deadline so that an old decision cannot take effect
+    // (`docs/hazards.md#14-late-write-enable`).
+    let end = held.until - case.view.own.fencing_budget;
+    let not_after = if policy::paused_lease(case) { end.min(case.now + OPEN_WITHIN) } else { end };
+    MysqlAction::Open { not_after, acknowledgements }
+}

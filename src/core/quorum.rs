@@ -1,0 +1,289 @@
+//! Counts election votes: the leader, the received GTIDs and the quorum.
+//!
+//! Each vote is stored in a lock, `election/lock-<sequence>`. The leader is the lowest lock with a stopped IO thread,
+//! the current `topology` version and a priority above 0. Every agent computes the same result from the same locks. The
+//! transaction that claims `master` checks every counted lock, so a leader with a stale view fails.
+//!
+//! **Only a member's own agent casts its vote.** The leader does not stop the IO thread of an agentless member remotely
+//! and count its GTIDs. That agent may merely be stalled, and could restart the thread after the count, for a primary
+//! that runs on the failsafe. Also, only that agent knows the server's incarnation
+//! (`docs/hazards.md#7-relay-log-loss`). Remote votes would gain little: a member with its own replication account is
+//! evicted once its agent has been gone for a session timeout (`rows/shut_out.rs`). Its vote is missed only if the
+//! primary fails within about that time.
+
+use std::collections::BTreeSet;
+
+use super::context::Case;
+use crate::model::gtid::GtidSet;
+use crate::model::records::{AgentRecord, Durability, DurabilityMode, Topology, Vote};
+use crate::model::snapshot::Seen;
+
+/// A vote and the sequence number of its lock.
+pub type Lock<'a> = (i64, &'a Seen<Vote>);
+
+/// Returns the valid votes for this `topology` version, lowest sequence first. If a candidate has requeued and has
+/// several locks, only the highest counts.
+pub(super) fn counted<'a>(locks: impl DoubleEndedIterator<Item = Lock<'a>>, topology_version: i32) -> Vec<Lock<'a>> {
+    let mut seen = BTreeSet::new();
+    let mut counted: Vec<Lock<'a>> = locks
+        .rev()
+        // A member that voted under an earlier version may have acknowledged commits since
+        // (`docs/hazards.md#3-stale-votes`).
+        .filter(|(_, lock)| lock.record.frozen && lock.record.topology_version == topology_version)
+        .filter(|(_, lock)| seen.insert(lock.record.name.clone()))
+        .collect();
+    counted.reverse();
+    counted
+}
+
+/// Returns the first voter with a priority above 0.
+pub(super) fn leader<'a>(counted: &[Lock<'a>]) -> Option<Lock<'a>> {
+    counted.iter().find(|(_, lock)| lock.record.priority > 0).copied()
+}
+
+/// Returns the union of the voters' received sets.
+pub(super) fn received(counted: &[Lock<'_>]) -> GtidSet {
+    counted.iter().fold(GtidSet::new(), |all, (_, lock)| all.union(&lock.record.received))
+}
+
+/// Returns the voter other than `me` that has the largest part of `missing`.
+pub(super) fn best_source<'a>(counted: &[Lock<'a>], me: &str, missing: &GtidSet) -> Option<Lock<'a>> {
+    let lacks = |lock: &Lock<'_>| missing.subtract(&lock.1.record.received).count();
+    counted
+        .iter()
+        .filter(|(_, lock)| lock.record.name != me)
+        .filter(|lock| lacks(lock) < missing.count())
+        .min_by_key(|lock| lacks(lock))
+        .copied()
+}
+
+/// Returns why the votes are not enough for a lossless promotion, or `None` if they are.
+///
+/// At least k members of the sync set S have each acknowledged commit, so any |S| − k + 1 members include one that has
+/// it. Voters have stopped acknowledging, so the union of their received sets contains every acknowledged commit. The
+/// last writer has them all and needs no other vote (`docs/hazards.md#13-last-writer-lockout`). Neither holds for an
+/// incarnation that may have lost data. The leader can fetch from such a voter, but does not count its vote
+/// (`docs/hazards.md#7-relay-log-loss`).
+pub(super) fn quorum_missing(
+    counted: &[Lock<'_>],
+    durability: &Durability,
+    last_writer: Option<&str>,
+) -> Option<String> {
+    if durability.mode == DurabilityMode::Async {
+        return None;
+    }
+    let vote = |name: &str| counted.iter().find(|(_, lock)| lock.record.name == name).map(|(_, lock)| &lock.record);
+    let counts = |name: &str| vote(name).is_some_and(|vote| durability.kept_all(name, &vote.incarnation));
+    if last_writer.is_some_and(counts) {
+        return None;
+    }
+    if durability.degraded || durability.sync.is_empty() {
+        let last = last_writer.map(|name| format!(" ({name})")).unwrap_or_default();
+        return Some(format!(
+            "only the last primary{last} is known to have all acknowledged writes (durability is degraded or the \
+             sync set is empty); hint: bring the last primary back"
+        ));
+    }
+    let needed = durability.votes_needed();
+    let have = sync_set_votes(counted, durability);
+    if have >= needed {
+        return None;
+    }
+    let mut text = format!("{have} of {needed} votes received from the sync set ({})", durability.sync.join(", "));
+    let absent: Vec<&str> = durability.sync.iter().map(String::as_str).filter(|name| vote(name).is_none()).collect();
+    if !absent.is_empty() {
+        text.push_str(&format!(", missing: {}", absent.join(", ")));
+    }
+    text.push_str(&not_counted(counted, durability, last_writer).unwrap_or_default());
+    Some(text)
+}
+
+/// Returns how many votes count towards the quorum.
+pub(super) fn sync_set_votes(counted: &[Lock<'_>], durability: &Durability) -> usize {
+    let counts =
+        |vote: &&Vote| durability.sync.contains(&vote.name) && durability.kept_all(&vote.name, &vote.incarnation);
+    counted.iter().map(|(_, lock)| &lock.record).filter(counts).count()
+}
+
+/// Describes the votes that were rejected because of their incarnation, with a hint.
+fn not_counted(counted: &[Lock<'_>], durability: &Durability, last_writer: Option<&str>) -> Option<String> {
+    let asked = |name: &String| durability.sync.contains(name) || last_writer == Some(name);
+    let all: Vec<&str> = counted
+        .iter()
+        .map(|(_, lock)| &lock.record)
+        .filter(|vote| asked(&vote.name) && !durability.kept_all(&vote.name, &vote.incarnation))
+        .map(|vote| vote.name.as_str())
+        .collect();
+    if all.is_empty() {
+        return None;
+    }
+    let helps = match last_writer {
+        Some(name) if !all.contains(&name) => {
+            format!("bring the last primary ({name}) back or, if it is permanently lost")
+        }
+        _ => "as a last resort".to_owned(),
+    };
+    Some(format!(
+        "; not counted: {} (may have lost acknowledged writes in a reboot or restore); \
+         hint: {helps}, run 'promote NAME --allow-data-loss'",
+        all.join(", ")
+    ))
+}
+
+/// Returns how many candidates rank ahead of us by published received set, then priority, then name. Each rank delays
+/// the vote slightly, so that the best replica usually votes first and needs no fetch.
+pub(super) fn rank(me: &Standing<'_>, others: &[Standing<'_>]) -> u32 {
+    let ahead = others.iter().filter(|other| other.is_ahead_of(me)).count();
+    u32::try_from(ahead).unwrap_or(u32::MAX)
+}
+
+/// A replica's published state before the election.
+#[derive(Debug, Clone)]
+pub struct Standing<'a> {
+    /// Its agent's name.
+    pub name: &'a str,
+    /// `failover.priority`.
+    pub priority: u32,
+    /// The executed and retrieved GTIDs.
+    pub received: GtidSet,
+}
+
+impl<'a> Standing<'a> {
+    /// Returns an agent's standing. `no_ops` are ignored, because they say nothing about who is ahead.
+    #[must_use]
+    pub fn of(agent: &'a AgentRecord, no_ops: &GtidSet) -> Option<Self> {
+        let received = agent.server.as_ref()?.received().subtract(no_ops);
+        Some(Self { name: &agent.name, priority: agent.priority, received })
+    }
+
+    fn is_ahead_of(&self, other: &Standing<'_>) -> bool {
+        let key = |s: &Standing<'_>| (s.priority > 0, s.received.count(), s.priority);
+        key(self).cmp(&key(other)).then_with(|| other.name.cmp(self.name)).is_gt()
+    }
+}
+
+/// Returns the currently valid votes, and `topology`.
+pub(super) fn current_votes<'a>(case: &Case<'a>) -> Option<(Vec<Lock<'a>>, &'a Seen<Topology>)> {
+    let topology = case.topology()?;
+    let locks = case.view.ensemble.locks.iter().map(|(sequence, lock)| (*sequence, lock));
+    Some((counted(locks, topology.version), topology))
+}
+
+/// Applies [`quorum_missing`] with the effective durability settings. `None` without a `topology`.
+pub(super) fn votes_missing(case: &Case<'_>, counted: &[Lock<'_>]) -> Option<String> {
+    quorum_missing(counted, &case.counted_by()?, case.last_writer())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::model::time::Moment;
+
+    const A: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
+
+    fn vote(name: &str, received: u64, version: i32) -> Seen<Vote> {
+        let record = Vote {
+            name: name.into(),
+            received: format!("{A}:1-{received}").parse().unwrap(),
+            priority: 100,
+            topology_version: version,
+            incarnation: "life".into(),
+            frozen: true,
+            frozen_ms: 0,
+        };
+        Seen { record, version: 0, owner: 1, created: 1, first_seen: Moment(0) }
+    }
+
+    fn lossless(sync: &[&str], k: u32) -> Durability {
+        Durability {
+            mode: DurabilityMode::Lossless,
+            degraded: false,
+            sync: sync.iter().map(|name| (*name).to_owned()).collect(),
+            sync_replicas: k,
+            retiring: Vec::new(),
+            accounts: Default::default(),
+            shut_out: Default::default(),
+            floor: GtidSet::new(),
+            incarnations: BTreeMap::new(),
+        }
+    }
+
+    #[test]
+    fn stale_and_unfrozen_votes_do_not_count() {
+        let mut melted = vote("c", 9, 4);
+        melted.record.frozen = false;
+        let all = [vote("a", 9, 3), vote("b", 9, 4), melted];
+        let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
+        let counted = counted(locks.into_iter(), 4);
+        assert_eq!(counted.iter().map(|(_, l)| l.record.name.as_str()).collect::<Vec<_>>(), ["b"]);
+    }
+
+    #[test]
+    fn a_requeued_candidate_stands_at_its_last_lock_and_priority_zero_never_leads() {
+        let mut never = vote("z", 9, 4);
+        never.record.priority = 0;
+        let all = [vote("a", 5, 4), never, vote("b", 7, 4), vote("a", 5, 4)];
+        let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
+        let counted = counted(locks.into_iter(), 4);
+        assert_eq!(leader(&counted).unwrap().1.record.name, "b");
+        assert_eq!(received(&counted).count(), 9);
+        let missing: GtidSet = format!("{A}:6-9").parse().unwrap();
+        assert_eq!(best_source(&counted, "a", &missing).unwrap().1.record.name, "z");
+    }
+
+    #[test]
+    fn quorum_is_all_but_k_minus_one_of_s() {
+        let all = [vote("b", 5, 4), vote("c", 7, 4)];
+        let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
+        assert_eq!(quorum_missing(&locks, &lossless(&["b", "c"], 1), Some("a")), None);
+        assert!(quorum_missing(&locks[..1], &lossless(&["b", "c"], 1), Some("a")).is_some());
+        assert_eq!(quorum_missing(&locks[..1], &lossless(&["b", "c"], 2), Some("a")), None);
+        assert_eq!(
+            quorum_missing(&locks[..1], &lossless(&["c", "d"], 1), Some("b")),
+            None,
+            "the last writer alone is enough"
+        );
+        let mut degraded = lossless(&["b", "c"], 1);
+        degraded.degraded = true;
+        assert!(quorum_missing(&locks, &degraded, Some("a")).is_some());
+    }
+
+    #[test]
+    fn interleaving_07_a_vote_from_another_life_does_not_count() {
+        let all = [vote("b", 5, 4), vote("c", 7, 4)];
+        let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
+        let in_lives = |lives: &[(&str, &str)]| {
+            let incarnations = lives.iter().map(|(name, life)| ((*name).to_owned(), (*life).to_owned())).collect();
+            Durability { incarnations, ..lossless(&["b", "c"], 1) }
+        };
+        assert_eq!(quorum_missing(&locks, &in_lives(&[("b", "life"), ("c", "life")]), Some("a")), None);
+        let missing = quorum_missing(&locks, &in_lives(&[("b", "life"), ("c", "earlier")]), Some("a")).unwrap();
+        for part in ["1 of 2", "not counted: c (", "last primary (a) back", "--allow-data-loss"] {
+            assert!(missing.contains(part), "{missing}");
+        }
+        assert!(!missing.contains("missing"), "it is there: {missing}");
+        assert_eq!(received(&locks).count(), 7, "fetched from all the same");
+        assert_eq!(
+            quorum_missing(&locks, &in_lives(&[("c", "earlier")]), Some("b")),
+            None,
+            "the last writer needs nobody"
+        );
+        let unsynced = in_lives(&[("c", "earlier"), ("b", "earlier")]);
+        assert!(quorum_missing(&locks, &unsynced, Some("b")).is_some(), "unless it may have lost commits");
+        let two = Durability { sync_replicas: 2, ..in_lives(&[("c", "earlier")]) };
+        assert_eq!(quorum_missing(&locks, &two, Some("a")), None, "one vote of two is enough, and b's counts");
+    }
+
+    #[test]
+    fn rank_orders_by_received_then_priority_then_name() {
+        let standing = |name, priority, n| Standing { name, priority, received: format!("{A}:1-{n}").parse().unwrap() };
+        let me = standing("b", 100, 5);
+        assert_eq!(
+            rank(&me, &[standing("a", 100, 5), standing("c", 200, 5), standing("d", 1, 6), standing("e", 0, 9)]),
+            3
+        );
+        assert_eq!(rank(&me, &[standing("c", 100, 5)]), 0);
+    }
+}

@@ -1,0 +1,96 @@
+//! Starts clone attempts and tracks them. [`super::preconditions`] lists the hazards.
+
+use std::time::Duration;
+
+use super::preconditions;
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::message::{describe_errant, incident};
+use crate::model::action::{Action, MysqlKind, Purpose};
+use crate::model::reason::Reason;
+use crate::model::records::{AgentRecord, Role};
+use crate::model::rejoin::Ended;
+use crate::model::time::Moment;
+
+/// A clone attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attempt {
+    /// The id of the `rejoin` request.
+    pub operation: String,
+    /// The attempt number, starting at 1.
+    pub number: u32,
+    /// When the attempt was first requested.
+    pub asked: Moment,
+}
+
+/// Delay between clone attempts. It also gives mysqld time to exit after a completed clone.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The sum of all timeouts in the action that starts a clone. Only the last action's result is kept, so after this time
+/// we assume that it has finished.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(700);
+
+/// Returns true if `super_read_only` may be off for a clone, which ends when CLONE does. CLONE keeps dropping tables
+/// across an agent restart, and a fence by the new process would kill mysqld midway.
+pub(crate) fn may_clear_super_read_only(case: &Case<'_>, last: Option<&Attempt>) -> bool {
+    let server = &case.view.server;
+    let goes_on = || server.copying.as_ref().is_none_or(|seen| seen.said.running);
+    let of_before = server.copy.is_some() && last.is_none();
+    is_starting(case, last) || (of_before && goes_on())
+}
+
+/// Returns true if the action that starts a clone may be running.
+pub(crate) fn is_starting(case: &Case<'_>, last: Option<&Attempt>) -> bool {
+    let Some(asked) = last.filter(|_| case.view.server.copy.is_some()) else { return false };
+    let came = case.view.server.came_of(MysqlKind::Clone, asked.asked);
+    came.is_none() && case.now.since(asked.asked) < START_TIMEOUT
+}
+
+pub(crate) fn start(
+    case: &Case<'_>,
+    last: &mut Option<Attempt>,
+    donor: &AgentRecord,
+    operation: &str,
+    from: Option<&str>,
+) -> Outcome {
+    let failed = last.as_ref().and_then(|known| case.view.server.came_of(MysqlKind::Clone, known.asked));
+    // The action failed before writing its state file (a `state_dir` disk error). Retry after a delay.
+    if let Some(Err(failure)) = failed {
+        if case.now.since(failure.at) < RETRY_DELAY {
+            return waiting(format!("cannot clone yet: {}", failure.why));
+        }
+        *last = None;
+    }
+    let new = last.is_none();
+    record_attempt(case, last, operation, 1);
+    let errant = &case.view.server.errant;
+    let lost = if errant.is_empty() { String::new() } else { format!(", including {},", describe_errant(errant)) };
+    let text = format!("dropping this server's data{lost} and cloning from {}", donor.name);
+    let outcome = waiting(text.clone()).mysql(preconditions::begin(donor, operation, from, 1, false)).urgent();
+    match new {
+        true => outcome.write(Purpose::Incident, vec![incident(case, Reason::Rebuilding, case.me(), text)]),
+        false => outcome,
+    }
+}
+
+/// Records when an attempt was first requested.
+pub(crate) fn record_attempt(case: &Case<'_>, last: &mut Option<Attempt>, operation: &str, number: u32) {
+    let known = last.as_ref().filter(|attempt| attempt.number == number && attempt.operation == operation);
+    let asked = known.map_or(case.now, |known| known.asked);
+    *last = Some(Attempt { operation: operation.to_owned(), number, asked });
+}
+
+pub(crate) fn waiting(text: impl Into<String>) -> Outcome {
+    Outcome::wait(Role::Replica, Reason::Rebuilding, text)
+}
+
+pub(crate) fn finish(operation: &str, done: bool, detail: impl Into<String>) -> Action {
+    Action::Rejoined(Ended { operation: operation.to_owned(), done, detail: detail.into() })
+}
+
+/// Clears the state of a finished clone.
+pub(crate) fn clear_if_finished(case: &Case<'_>, last: &mut Option<Attempt>) {
+    if case.view.server.copy.is_none() && preconditions::wanted(case).is_none() {
+        *last = None;
+    }
+}

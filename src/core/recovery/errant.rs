@@ -1,0 +1,44 @@
+//! Tracks and classifies the local server's errant transactions.
+
+use std::time::Duration;
+
+use crate::core::context::Case;
+use crate::model::gtid::GtidSet;
+use crate::model::time::Moment;
+
+/// How long the incident for a diverged server waits for the binlog scan.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum number to copy. A crash leaves one errant heartbeat, or a session timeout's worth in `async` mode.
+const MAX_ERRANT_HEARTBEATS: u64 = 100;
+
+/// Errant transactions on the local server.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Diverged {
+    /// The errant GTIDs.
+    pub extra: GtidSet,
+    /// When they were detected.
+    pub since: Moment,
+    /// Whether the incident for this set has been written.
+    pub told: bool,
+}
+
+/// Returns true if the divergence incident is due. It is written once per errant set, after the binlog scan finishes or
+/// times out.
+pub(crate) fn incident_is_due(case: &Case<'_>, last: &mut Option<Diverged>, examined: bool) -> bool {
+    let errant = &case.view.server.errant;
+    let fresh = Diverged { extra: errant.clone(), since: case.now, told: false };
+    let known = last.take().filter(|known| known.extra == *errant).unwrap_or(fresh);
+    let tells = !known.told && (examined || case.now.since(known.since) > SCAN_TIMEOUT);
+    *last = Some(Diverged { told: known.told || tells, ..known });
+    tells
+}
+
+/// Returns true if all errant transactions are heartbeats that can be copied to the primary.
+pub(crate) fn are_only_heartbeats(case: &Case<'_>) -> bool {
+    let server = &case.view.server;
+    let errant = &server.errant;
+    let examined = server.examined.as_ref().filter(|examined| examined.extra == *errant);
+    let of_others = || case.other_primary().is_some_and(|primary| errant.of_others(&primary.server_uuid) == *errant);
+    examined.is_some_and(|examined| examined.heartbeats) && errant.count() <= MAX_ERRANT_HEARTBEATS && of_others()
+}

@@ -1,0 +1,280 @@
+//! Rejoin requests, clone state, preconditions and donor selection (`rejoin`, `rejoin.policy`). The rules are in
+//! [`crate::core::rebuilding`].
+//!
+//! `CLONE INSTANCE` drops all data before it copies. The hazards and their rules:
+//!
+//! - The server may hold the last copy of an acknowledged write. It first stops receiving and publishes that it no
+//!   longer acknowledges. In undegraded `lossless` mode it must also leave the sync set, which requires the others to
+//!   acknowledge a later heartbeat.
+//! - Commits block if too few other replicas acknowledge. The clone waits until enough do ([`hindered`]).
+//! - A stale request could wipe a server that has been the primary since. A request is valid only in its epoch.
+//! - If the primary fails before any data is dropped, the request waits and the server joins the election as usual.
+//! - If the primary fails later, the clone continues and the server stays out of the election, whatever its GTIDs say.
+//!   A state file (`Copy`) exists from before the first statement until the clone is complete.
+//! - CLONE survives an agent restart. The state file and `performance_schema.clone_status` show its progress.
+//! - A failed clone (donor lost, mysqld killed) leaves a running server with accounts but no data or GTIDs. The state
+//!   file keeps it from replicating from scratch. The agent makes `ATTEMPTS` attempts, preferring another donor, and
+//!   then retries only occasionally.
+//! - A retry could drop a backup restored after a failed clone. If the server has data again ([`holds_other_data`]), an
+//!   operator must declare it complete or request a new clone.
+//! - An earlier clone could be mistaken for this one. The state file records the earlier clone's start time.
+//! - CLONE cannot start or drop tables under `super_read_only`, but without it administrators can write. It is off only
+//!   until the tables are dropped, and `read_only` stays on. It is set again during the transfer (works on 9.7) and
+//!   persisted for the restart.
+//! - The server must not be fenced while `super_read_only` is off. The agent exempts it during the action, or if it
+//!   finds CLONE running after a restart (S4). The guard exempts it while the state file exists. That file is only
+//!   written for a read-only server without a lease.
+//! - Cloning a replica also copies its channel, with the wrong account and no relay log. The agent resets the channel
+//!   before it removes the state file, then configures replication from scratch.
+//! - As a future primary, the server could reuse a discarded GTID, which a long-absent replica would skip. It therefore
+//!   gets a new `server_uuid` at the restart that ends the clone.
+//! - An automatic clone could discard the only copy of acknowledged writes. It starts only after the errant
+//!   transactions are scanned, and are either saved in full or known to be unacknowledged (`only_copy`).
+//! - The server's votes must not vouch for its old data. It gets a new incarnation ([`crate::model::high_water_mark`]) and is outside
+//!   the sync set.
+
+use super::errant;
+use crate::core::context::Case;
+use crate::core::eligibility::{candidates, problems};
+use crate::core::topology;
+use crate::model::action::MysqlAction;
+use crate::model::facts::{Channel, IoThread, ServerFacts};
+use crate::model::records::{AgentRecord, DurabilityMode, Progress, RejoinProgress, SwitchoverRequest, Topology};
+use crate::model::rejoin::{Begin, Copy, CopyState, Policy};
+use crate::model::server::Server;
+use crate::model::snapshot::Ensemble;
+
+/// Maximum replication lag of a clone donor, in milliseconds.
+const DONOR_LAG_MS: u64 = 30_000;
+
+/// A pending clone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Wanted<'a> {
+    /// The operation id.
+    pub operation: &'a str,
+    /// The required donor, if any.
+    pub from: Option<&'a str>,
+    /// An operator has asked for it.
+    pub by_hand: bool,
+}
+
+/// The operation id of a clone started by `rejoin.policy`.
+const BY_POLICY: &str = "policy";
+
+/// Returns the clone that an operator or `rejoin.policy` calls for, if any.
+pub(crate) fn wanted<'a>(case: &Case<'a>) -> Option<Wanted<'a>> {
+    let server = &case.view.server;
+    if let Some(wish) = &server.rejoin {
+        let from = wish.from.as_deref();
+        return wish.clone.then_some(Wanted { operation: &wish.operation, from, by_hand: true });
+    }
+    let purged = || case.facts().and_then(|facts| facts.channel.as_ref()).is_some_and(Channel::is_purged);
+    // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
+    let apart = (!server.errant.is_empty() && !errant::are_only_heartbeats(case)) || purged();
+    (case.view.own.rejoin == Policy::Clone && apart && case.member().is_some()).then_some(Wanted {
+        operation: BY_POLICY,
+        from: None,
+        by_hand: false,
+    })
+}
+
+/// Returns true if this server must stop acknowledging because its data is about to be replaced.
+pub(crate) fn leaving(case: &Case<'_>) -> bool {
+    case.view.server.copy.is_some() || wanted(case).is_some_and(|wanted| hindered(case, &wanted).is_none())
+}
+
+/// Returns true if this server may be the only replica that has an acknowledged write.
+pub(crate) fn counted_on(case: &Case<'_>, topology: &Topology) -> bool {
+    let durability = &topology.durability;
+    let listed = |names: &[String]| names.iter().any(|name| name == case.me());
+    // While degraded, replica votes cannot elect anyone, and the primary has everything.
+    durability.mode == DurabilityMode::Lossless
+        && !durability.degraded
+        && (listed(&durability.sync) || listed(&durability.retiring))
+}
+
+/// Returns why a clone cannot start yet. The server is left unchanged meanwhile.
+#[must_use]
+pub fn hindered(case: &Case<'_>, wanted: &Wanted<'_>) -> Option<String> {
+    let Some(topology) = case.topology() else { return Some("the cluster has no topology".to_owned()) };
+    let topology = &topology.record;
+    if topology.primary.as_deref() == Some(case.me()) || case.own_master().is_some() {
+        return Some("this server is the primary; hint: promote another member first".to_owned());
+    }
+    let master = case.others_master().filter(|master| master.record.epoch == topology.epoch);
+    if master.is_none() || topology.primary.is_none() {
+        return Some("the cluster has no primary".to_owned());
+    }
+    let switch = case.view.ensemble.switchover.record().filter(|request| request.epoch == topology.epoch);
+    let asked = |request: &&SwitchoverRequest| matches!(request.progress, Progress::Requested | Progress::Released);
+    if topology.handover.is_some() || switch.filter(asked).is_some() {
+        return Some("a switchover is in progress".to_owned());
+    }
+    if !wanted.by_hand && case.view.ensemble.pause.here().is_some() {
+        return Some("failover is paused".to_owned());
+    }
+    if case.facts().is_some_and(ServerFacts::writable) {
+        return Some("this server is writable; hint: SET GLOBAL super_read_only=ON".to_owned());
+    }
+    if case.own_locks().next().is_some() {
+        return Some("an election is in progress".to_owned());
+    }
+    if let Some(why) = only_copy(case).filter(|_| !wanted.by_hand) {
+        return Some(why);
+    }
+    if !counted_on(case, topology) {
+        return None;
+    }
+    let others = others_acknowledge(&case.view.ensemble, topology, case.me());
+    (!topology.durability.is_enough(others)).then(|| {
+        format!(
+            "commits need {} semi-sync acknowledgement(s), but only {others} other replica(s) acknowledge; \
+             hint: add or repair another replica first",
+            topology.durability.k()
+        )
+    })
+}
+
+/// Counts the sync set members, other than `me`, that report that they acknowledge.
+#[must_use]
+pub fn others_acknowledge(ensemble: &Ensemble, topology: &Topology, me: &str) -> usize {
+    let acknowledges = |name: &&String| {
+        let server = ensemble.agents.get(*name).and_then(|agent| agent.record.server.as_ref());
+        name.as_str() != me && server.is_some_and(|server| server.acknowledging)
+    };
+    topology.durability.sync.iter().filter(acknowledges).count()
+}
+
+/// Returns why an automatic clone might destroy the only copy of an acknowledged write.
+fn only_copy(case: &Case<'_>) -> Option<String> {
+    let server = &case.view.server;
+    // The errant set may be stale. A server that lacks purged transactions has usually never been compared.
+    if !topology::held_beyond_published(case).is_some_and(|extra| server.errant.contains(&extra)) {
+        return Some("the server has not been checked for errant transactions yet".to_owned());
+    }
+    if server.errant.is_empty() {
+        return None;
+    }
+    let Some(examined) =
+        server.examined.as_ref().filter(|examined| examined.extra == server.errant && !server.scanning_no_ops)
+    else {
+        return Some("the binlog scan for the errant transactions has not finished".to_owned());
+    };
+    (!examined.can_be_spared()).then(|| {
+        format!(
+            "the errant transactions may have been acknowledged and no complete copy was saved; \
+             hint: run 'rejoin --clone' on {} to discard them",
+            case.me()
+        )
+    })
+}
+
+/// Returns true if the server has data that did not come from the failed clone, usually a restored backup.
+///
+/// A clone that fails while dropping tables leaves the GTID set unchanged. The clone status, which is stored with the
+/// data, distinguishes that case.
+pub(crate) fn holds_other_data(server: &Server, copy: &Copy) -> bool {
+    let Some(((facts, _), seen)) = server.facts.as_ref().zip(server.copying.as_ref()) else { return false };
+    // The UUID is discarded along with the old data.
+    let another = copy.server_uuid.as_ref().is_some_and(|uuid| *uuid != facts.server_uuid);
+    let no_copy_known = seen.said.state == CopyState::None && seen.said.error.is_empty();
+    // A status from an earlier incarnation may describe a clone that has since completed.
+    (another || (copy.dropped && no_copy_known)) && seen.life == facts.incarnation && !facts.executed.is_empty()
+}
+
+/// Chooses a clone donor. Prefers a healthy replica to the primary, and uses `avoid` only as a last resort.
+///
+/// # Errors
+/// No member qualifies. The message gives the reason for each.
+pub fn donor<'a>(case: &Case<'a>, from: Option<&str>, avoid: Option<&str>) -> Result<&'a AgentRecord, String> {
+    let Some(topology) = case.topology() else { return Err("the cluster has no topology".to_owned()) };
+    let topology = &topology.record;
+    let mut fit = Vec::new();
+    let mut against = Vec::new();
+    for name in topology.members.keys().filter(|name| *name != case.me()) {
+        if from.is_some_and(|from| from != name) {
+            continue;
+        }
+        match unfit(case, topology, name) {
+            Ok(agent) => fit.push(agent),
+            Err(why) => against.push(format!("{name}: {why}")),
+        }
+    }
+    let key = |agent: &&AgentRecord| {
+        let lag = agent.server.as_ref().and_then(|server| server.lag_ms).unwrap_or(0);
+        (avoid == Some(agent.name.as_str()), topology.primary.as_ref() == Some(&agent.name), lag, agent.name.clone())
+    };
+    fit.into_iter().min_by_key(key).ok_or_else(|| match from {
+        Some(from) if against.is_empty() => format!("{from} is not another member of the cluster"),
+        _ => format!("no clone donor is available ({})", against.join("; ")),
+    })
+}
+
+/// Returns the member's record, or the reason it cannot be a donor.
+fn unfit<'a>(case: &Case<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'static str> {
+    let agent = case.agent(name).ok_or("the agent is not running")?;
+    // MySQL would reject the address only after we had disabled `super_read_only`.
+    if agent.address.starts_with('[') {
+        return Err("mysql.advertise is an IPv6 address, but CLONE needs a host name or IPv4 address");
+    }
+    let server = agent.server.as_ref().filter(|server| server.healthy).ok_or("MySQL is not responding")?;
+    if agent.rejoin.as_ref().is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying || rejoin.dropped) {
+        return Err("the server is being rebuilt");
+    }
+    if !server.errant.is_empty() {
+        return Err("the server has errant transactions");
+    }
+    // A clone would inherit the gap but not the record of it. The last writer's data is authoritative.
+    if problems::lacks_data(agent) && topology.last_writer.as_deref() != Some(name) {
+        return Err("data may be missing because of a replication filter");
+    }
+    // CLONE works only within a release series. MySQL 8.0 itself enforces its stricter same-version rule.
+    if case.facts().is_some_and(|facts| candidates::series(&facts.version) != candidates::series(&server.version)) {
+        return Err("the server runs a different MySQL release series");
+    }
+    if topology.primary.as_deref() == Some(name) {
+        return if server.writable { Ok(agent) } else { Err("the primary is not writable") };
+    }
+    let primary = topology.primary.as_ref().and_then(|primary| topology.members.get(primary));
+    if !primary.is_some_and(|primary| topology::follows(agent, &primary.server_uuid)) {
+        return Err("the server does not replicate from the primary");
+    }
+    let running = server.source.as_ref().is_some_and(|source| source.io_running && source.sql_running);
+    match server.lag_ms {
+        Some(lag) if running && lag <= DONOR_LAG_MS => Ok(agent),
+        _ => Err("replication is lagging or stopped"),
+    }
+}
+
+/// Returns the action that starts a clone attempt.
+pub(crate) fn begin(
+    donor: &AgentRecord,
+    operation: &str,
+    from: Option<&str>,
+    attempt: u32,
+    dropped: bool,
+) -> MysqlAction {
+    MysqlAction::Clone(Box::new(Begin {
+        donor: donor.name.clone(),
+        address: donor.address.clone(),
+        server_uuid: donor.server.as_ref().map(|server| server.server_uuid.clone()).unwrap_or_default(),
+        operation: operation.to_owned(),
+        from: from.map(str::to_owned),
+        attempt,
+        dropped,
+    }))
+}
+
+/// Returns true if our record in ZooKeeper says that we neither receive nor acknowledge. The `topology` in the same
+/// snapshot is at least as recent.
+pub(crate) fn said_stopped(case: &Case<'_>) -> bool {
+    let server = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
+    server.is_some_and(|server| {
+        server.acknowledges == Some(false) && server.source.as_ref().is_none_or(|source| !source.io_running)
+    })
+}
+
+/// Returns true if the IO thread is running, or the server could acknowledge once it starts.
+pub(crate) fn receives(facts: &ServerFacts) -> bool {
+    facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No) || facts.semi_sync.may_acknowledge()
+}

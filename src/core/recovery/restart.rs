@@ -1,0 +1,235 @@
+//! Starts `mysql.service_unit` if we caused mysqld to exit and nothing else restarts it. Attempts back off and are
+//! recorded as incidents. The rules are C5 (after a clone), R16 (no primary), F13 (replica) and P2 (role kept).
+//!
+//! **Scope.** The agent starts mysqld only after its own or the guard's fence killed it (`fencing.command` or SIGKILL),
+//! or after a completed clone (error 3707). Manual stops and crashes are left to the operator and the service manager.
+//!
+//! **Safety.** The unit starts normally, including `prestart` if installed. The server comes up read-only and gains no
+//! role.
+//!
+//! # Race conditions, case by case
+//!
+//! 1. **systemd restarts mysqld** (`Restart=`). → It gets [`INITIAL_DELAY`] to do so. After that, we check the unit and wait
+//!    while it is busy. We stop once mysqld has been seen again.
+//! 2. **An operator stops the unit at the same time.** → A stop is not a fence, even if `prestop` kills mysqld. If our
+//!    fence overlaps it, `prestop` has recorded the incarnation, which we leave down. Without `prestop`, a stop in
+//!    progress shows as a job or `deactivating`. A later stop, even during the restart delay, leaves the unit inactive
+//!    rather than failed. We start it in neither case. Only a kill during a stop without `prestop` is indistinguishable
+//!    from a plain kill.
+//! 3. **A stop or host shutdown comes between the check and the start.** → `--job-mode=fail` makes the start fail
+//!    rather than replace that job.
+//! 4. **The agent restarts between the kill and the start.** → The agent records the kill in `state_dir` for this boot,
+//!    and the guard in its own file. If the record was not written, mysqld is left down. Silence from mysqld is not
+//!    enough: systemd must also report the unit as failed.
+//! 5. **A fence begins during the start.** → The fence is independent, and uses its own connection and the process. If
+//!    it kills the new incarnation, the same backoff continues.
+//! 6. **`prestart` would wait in vain for a new primary.** → Without a primary, the start is delayed by [`DELAY_WITHOUT_PRIMARY`]. It
+//!    then proceeds, because the election may need this server.
+//! 7. **The unit's start limit was reached.** → We run `reset-failed` first. Our backoff ([`crate::core::backoff`])
+//!    replaces that limit.
+//! 8. **The server must stay down**: manual fence, not a member, masked or unknown unit, a pause, or no ZooKeeper to
+//!    check for one. → It is left alone, and `status` says why.
+//! 9. **systemctl hangs.** → It blocks nothing else and is killed after a timeout. The next check shows its effect.
+
+use std::time::Duration;
+
+use crate::core::backoff::{Bounds, TRIES};
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::message::{incident, join};
+use crate::core::policy;
+use crate::model::action::{Action, Purpose};
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+use crate::model::time::Moment;
+use crate::model::unit::{Hand, OwnEnd, Start, Unit};
+
+/// How long systemd gets to restart mysqld first. Also the initial retry delay, which then doubles.
+pub const INITIAL_DELAY: Duration = Duration::from_secs(5);
+
+/// Delay before the first start while there is no primary.
+pub const DELAY_WITHOUT_PRIMARY: Duration = Duration::from_secs(30);
+
+/// Maximum age of a usable unit state.
+const MAX_UNIT_STATE_AGE: Duration = Duration::from_secs(10);
+
+/// A mysqld that we stopped and that has not been restarted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Restart {
+    /// When this agent noticed it.
+    pub since: Moment,
+    /// The backoff for starting the unit.
+    pub bounds: Bounds,
+}
+
+/// A mysqld that is down because of a fence or a clone.
+struct Down<'a> {
+    unit: &'a str,
+    end: &'a OwnEnd,
+}
+
+fn down<'a>(case: &Case<'a>) -> Option<Down<'a>> {
+    case.connected()?;
+    let server = &case.view.server;
+    let (unit, end) = (case.view.own.service_unit.as_deref()?, server.own_end.as_ref()?);
+    // Let other rules withdraw our vote first.
+    let takes_part = case.member().is_some() && case.own_locks().next().is_none();
+    (takes_part && server.is_down()).then_some(Down { unit, end })
+}
+
+/// Starts mysqld after it exited at the end of a clone.
+pub(crate) fn after_clone(case: &Case<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
+    let copy = case.view.server.copy.as_ref()?;
+    let down = down(case).filter(|down| down.end.hand == Hand::Copy)?;
+    let what = format!("the clone from {} is complete and mysqld has exited", copy.donor);
+    Some(start(case, state, &down, INITIAL_DELAY, Reason::Rebuilding, &what))
+}
+
+/// Starts a mysqld that a fence killed, while there is no primary.
+pub(crate) fn without_primary(case: &Case<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
+    let down = down_by_fence(case)?;
+    Some(start(case, state, &down, DELAY_WITHOUT_PRIMARY, Reason::Unhealthy, FENCED))
+}
+
+/// Starts a mysqld that a fence killed, while another member is primary.
+pub(crate) fn as_replica(case: &Case<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
+    let down = down_by_fence(case)?;
+    Some(start(case, state, &down, INITIAL_DELAY, Reason::Unhealthy, FENCED))
+}
+
+/// Starts a mysqld that a fence killed, on a primary that keeps its role (`stays`). There is no election to wait for.
+pub(crate) fn as_primary(case: &Case<'_>, state: &mut Option<Restart>, stays: Outcome) -> Outcome {
+    // Let `stays` publish first that no server is writable.
+    let Some(down) = down_by_fence(case).filter(|_| stays.actions.is_empty()) else { return stays };
+    let started = start(case, state, &down, INITIAL_DELAY, stays.reason, FENCED);
+    Outcome { role: stays.role, detail: join(&stays.detail, &started.detail), ..started }
+}
+
+const FENCED: &str = "mysqld was stopped by a fence";
+
+const EXITED: &str = "mysqld is not running";
+
+/// Returns a message that mysqld is down, with a hint on how to start it.
+pub(crate) fn describe_exit(case: &Case<'_>) -> String {
+    // The agent will start it, and reports that separately.
+    if down_by_fence(case).is_some() {
+        return EXITED.to_owned();
+    }
+    let by_fence = case.view.server.own_end.as_ref().is_some_and(|end| end.hand == Hand::Fence);
+    let what = if by_fence { FENCED } else { EXITED };
+    if let Some(unit) = &case.view.own.service_unit {
+        return format!("{what}; hint: run 'systemctl start {unit}' unless systemd restarts it");
+    }
+    // `mysql.service_unit` would only help after a fence.
+    let why = if by_fence { "; set mysql.service_unit to let the agent start it" } else { "" };
+    format!("{what}; hint: start mysqld unless its service manager does{why}")
+}
+
+fn down_by_fence<'a>(case: &Case<'a>) -> Option<Down<'a>> {
+    down(case).filter(|down| down.end.hand == Hand::Fence)
+}
+
+/// Starts the unit when an attempt is due, or reports why not.
+fn start(
+    case: &Case<'_>,
+    state: &mut Option<Restart>,
+    down: &Down<'_>,
+    patience: Duration,
+    reason: Reason,
+    what: &str,
+) -> Outcome {
+    let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{what}; {text}"));
+    let fresh = Restart { since: case.now, bounds: Bounds::new(case.now, INITIAL_DELAY) };
+    let restart = state.get_or_insert(fresh);
+    restart.bounds.see(case.now);
+    if let Some(why) = why_not_start(case, down) {
+        return wait(why);
+    }
+    let settled = restart.since + patience;
+    let left = restart.bounds.left(case.now).max((case.now < settled).then(|| settled.since(case.now)));
+    if let Some(left) = left {
+        return wait(match restart.bounds.given_up() {
+            true => describe_failure(case, down.unit),
+            false => describe_wait(case, down.unit, left, restart.bounds.tries + 1),
+        });
+    }
+    let tries = restart.bounds.count(case.now, INITIAL_DELAY);
+    let (starts, given_up) = (format!("starting {}", down.unit), describe_failure(case, down.unit));
+    let outcome = wait(if tries > TRIES { given_up.clone() } else { starts.clone() }).act(Action::StartUnit);
+    let told = match tries {
+        1..=TRIES => format!("{what}; {starts}, attempt {tries} of {TRIES}{}", last_error(case)),
+        _ if tries == TRIES + 1 => format!("{what}; {given_up}"),
+        _ => return outcome,
+    };
+    outcome.write(Purpose::Incident, vec![incident(case, Reason::Repaired, case.me(), told)])
+}
+
+/// Returns why the unit must not be started now.
+fn why_not_start(case: &Case<'_>, down: &Down<'_>) -> Option<String> {
+    let server = &case.view.server;
+    let unit = down.unit;
+    if policy::asked_to_pause(case) || policy::paused_lease(case) {
+        return Some(format!(
+            "not restarting during the pause; hint: run 'mysql-ha-agent resume' or 'systemctl start {unit}'"
+        ));
+    }
+    if server.fenced_by_hand {
+        return Some(format!(
+            "not restarting a manually fenced server; hint: run 'mysql-ha-agent unfence' or 'systemctl start {unit}'"
+        ));
+    }
+    let answered = match &server.start {
+        Start::UnderWay => return Some(format!("systemd is starting {unit}")),
+        Start::Answered { at, .. } => Some(*at),
+        Start::None => None,
+    };
+    // A state read before the last start completed is stale.
+    let seen =
+        server.unit.as_ref().filter(|seen| Some(seen.at) >= answered && case.now.since(seen.at) < MAX_UNIT_STATE_AGE);
+    let Some(seen) = seen else { return Some(format!("querying systemd for the state of {unit}")) };
+    if seen.unit.may_start(down.end.hand) {
+        return None;
+    }
+    Some(match &seen.unit {
+        Unit::Silent(why) => {
+            format!("cannot get the state of {unit} from systemd ({why}); hint: start mysqld manually")
+        }
+        Unit::Unusable(load) => format!(
+            "systemd cannot start {unit} ({load}); \
+             hint: fix the unit, or fix mysql.service_unit and restart the agent; then start mysqld"
+        ),
+        Unit::Busy(state) => format!("waiting for systemd ({unit} is {state})"),
+        Unit::Active => format!("{unit} is active, but mysqld is not responding; hint: systemctl status {unit}"),
+        Unit::Failed | Unit::Inactive => {
+            format!("not restarting {unit}, which has since been stopped; hint: systemctl start {unit}")
+        }
+    })
+}
+
+fn last_error(case: &Case<'_>) -> String {
+    match &case.view.server.start {
+        Start::Answered { answer: Err(why), .. } => format!(" (last error: {why})"),
+        _ => String::new(),
+    }
+}
+
+fn describe_wait(case: &Case<'_>, unit: &str, left: Duration, next: u32) -> String {
+    let left = left.as_secs_f64().ceil();
+    let last = last_error(case);
+    format!("starting {unit} in {left} s unless systemd restarts it (attempt {next} of {TRIES}){last}")
+}
+
+fn describe_failure(case: &Case<'_>, unit: &str) -> String {
+    let last = last_error(case);
+    format!(
+        "repeated starts of {unit} failed{last}, retrying every 10 minutes; \
+         hint: check 'journalctl -u {unit}', fix the cause, then run 'systemctl start {unit}'"
+    )
+}
+
+/// Resets the backoff once mysqld has been healthy for a while.
+pub(crate) fn reset_backoff(case: &Case<'_>, state: &mut Option<Restart>) {
+    if case.healthy() {
+        *state = state.take().filter(|restart| !restart.bounds.is_over(case.now));
+    }
+}

@@ -1,0 +1,279 @@
+//! Tells `prestart` which server replaced a crashed primary, and how long to delay the old primary's start.
+//! [`crate::core::recovery::rewind`] decides what may then be rolled back.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::rewind::{LastSeen, Leave, Wrote};
+use crate::core::eligibility::candidates;
+use crate::core::quorum;
+use crate::core::readiness::Forecast;
+use crate::model::records::{Master, MemberState, ServerRecord, SourceRecord, Topology};
+use crate::model::snapshot::{Ensemble, Node, Seen};
+use crate::model::time::Moment;
+
+/// How far the failover from this server has progressed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Roles {
+    /// Another server is the primary, and the received set of every other server is known.
+    Settled(NewPrimary),
+    /// Another server is the primary, but some server's received set is unknown, so a rewind is not yet safe. No rewind
+    /// is needed if the new primary has all local transactions.
+    Doubtful(NewPrimary, Leave),
+    /// The failover may still complete. Holds the result to report on a timeout.
+    Unsettled(Leave),
+    /// Waiting will not make a rewind possible.
+    Never(Leave),
+}
+
+/// The server that took over.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NewPrimary {
+    /// Its agent's name.
+    pub name: String,
+    /// Its MySQL address.
+    pub address: String,
+    /// Its `server_uuid`.
+    pub server_uuid: String,
+}
+
+/// Our server, which is down.
+#[derive(Debug, Clone, Copy)]
+pub struct Ours<'a> {
+    /// Our agent's name.
+    pub name: &'a str,
+    /// What the agent last persisted about the server.
+    pub seen: &'a LastSeen,
+    /// The server's last term as primary.
+    pub wrote: Wrote,
+    /// Agent records published from this time on were read after our server exited.
+    pub told_from: Moment,
+}
+
+/// Whether an automatic failover is expected: the mode is `automatic` and there is no `heartbeat.exit_grace`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MayMove(pub bool);
+
+/// The longest time a fenced server is kept down while the cluster is unreachable. Then it may serve stale reads.
+pub const HOLD: Duration = Duration::from_secs(15 * 60);
+
+/// When and why mysqld exited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Down {
+    /// The known time since the exit.
+    pub ago: Duration,
+    /// What was known when the exit was recorded.
+    pub noted: Noted,
+}
+
+/// What was known when mysqld's exit was recorded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Noted {
+    /// A local fence killed it.
+    Fenced,
+    /// It was not fenced, and ZooKeeper was unreachable.
+    Unasked,
+    /// It was not fenced, and ZooKeeper answered.
+    Asked,
+}
+
+impl Noted {
+    /// Classifies an exit that no fence caused.
+    #[must_use]
+    pub fn by(leave: &Leave) -> Self {
+        if leave.row == "C1" { Self::Unasked } else { Self::Asked }
+    }
+}
+
+/// Whether the recorded exit time still applies. Waiting for ZooKeeper must not use up the time allowed for a failover.
+/// After a zone loses power, the failover can start only once ZooKeeper is back.
+#[must_use]
+pub fn still_counts(leave: &Leave, down: Down) -> bool {
+    down.noted != Noted::Unasked || Noted::by(leave) == Noted::Unasked
+}
+
+/// Time limits derived from the configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Patience {
+    /// One candidate's time to take over: `failover.catch_up_timeout`.
+    pub catch_up: Duration,
+    /// The time until an election starts: `zookeeper.session_timeout` plus a margin.
+    pub begin: Duration,
+    /// The same after a recent failover: `failover.cooldown`.
+    pub cooldown: Duration,
+}
+
+/// Returns how much longer to keep mysqld down, or `None` to let it start.
+///
+/// Starting commits the in-flight transactions in its binary log. The server diverges if a new primary lacks them, so
+/// the start is delayed in these cases:
+///
+/// - A failover is nearly done. The winner is applying its relay log or enabling writes (C8), or is not reachable yet
+///   (C7). Or another server's received set is unknown (C9), because it has not changed its source, is down, or is
+///   still booting. At 500 writes/s this took up to 4 s, longer than one `prestart` attempt, and about 1 in 20 killed
+///   primaries diverged. The limit is one candidate's time, since the next leader may need this server's data.
+/// - The disk was slow (L14, X1). The roles are settled, and the file will be cached for the next attempt.
+/// - Our agent died with mysqld and could not release the lease, so the others wait for its expiry (C10).
+/// - A later primary is down too, but another candidate exists, so our data is not needed (C11).
+/// - A fence killed mysqld, so a failover is likely, but the cluster cannot be queried (C1, C7, C11). A server that
+///   died otherwise may be the last one left, and starts sooner. It still waits a while for ZooKeeper, which may be
+///   booting after a power loss and which it needs to become writable.
+///
+/// The delay normally costs only stale reads, because mysqld starts read-only. If this server is the last writer and
+/// has no successor (C5), writes may be waiting for it.
+#[must_use]
+pub fn held(leave: &Leave, down: Down, patience: Patience) -> Option<Duration> {
+    let fenced = down.noted == Noted::Fenced;
+    let bound = match leave.row {
+        "C1" | "C7" | "C11" if fenced => HOLD,
+        "C5" if fenced => patience.catch_up,
+        "C1" | "C7" | "C8" | "C9" | "L14" | "X1" => patience.catch_up,
+        "C10" => patience.begin,
+        "C11" => patience.cooldown + patience.catch_up,
+        _ => return None,
+    };
+    bound.checked_sub(down.ago).filter(|left| !left.is_zero())
+}
+
+/// Turns `leave` (rule C3, no successor yet) into C10 if a failover is forecast. Our agent died with mysqld or lost
+/// ZooKeeper, so the others are waiting for its lease to expire.
+#[must_use]
+pub fn about_to(leave: Leave, forecast: &Forecast) -> Leave {
+    if forecast.ready { Leave::refused("C10", forecast.text.clone()) } else { leave }
+}
+
+/// Determines from the ZooKeeper snapshot whether another server has replaced ours.
+#[must_use]
+pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
+    let Ours { name: me, seen, wrote, .. } = ours;
+    let topology = match &ensemble.topology {
+        Node::Here(topology) => topology,
+        _ => return Roles::Never(Leave::refused("C2", "the topology znode is missing or unreadable")),
+    };
+    let record = &topology.record;
+    if record.members.get(me).is_none_or(|member| member.server_uuid != seen.server_uuid) {
+        return Roles::Never(Leave::refused(
+            "C2",
+            format!("the topology has no member {me} with server_uuid {}", seen.server_uuid),
+        ));
+    }
+    let other = record.primary.as_deref().filter(|primary| *primary != me);
+    if record.epoch <= wrote.epoch {
+        if let Some(leave) = taking_over(ensemble, topology, me) {
+            return Roles::Unsettled(leave);
+        }
+        // No other server has been promoted. If none ever is, the local data is authoritative.
+        let leave =
+            Leave::nothing("C3", "no other server has been promoted, so this server keeps its in-flight commits");
+        let paused = ensemble.lease.record().is_some_and(|lease| lease.paused.is_some());
+        return if may_move.0 && !paused { Roles::Unsettled(leave) } else { Roles::Never(leave) };
+    }
+    if !record.has_kept_all_since(wrote.epoch) {
+        let text = format!(
+            "a promotion after epoch {} was forced or not proven lossless, so a rewind could discard acknowledged \
+             commits",
+            wrote.epoch
+        );
+        return Roles::Never(Leave::refused("C4", text));
+    }
+    let not_yet = |why: String| {
+        // An attempt that ends between a claim and the first write must not let mysqld start. This was seen with a
+        // repeatedly killed primary.
+        let taking = taking_over(ensemble, topology, me);
+        let writer = ensemble.last_writer().filter(|writer| *writer != me && another_could(ensemble, me));
+        let gone = writer.map(|writer| {
+            Leave::refused("C11", format!("{writer} was promoted after this server but is not writable now"))
+        });
+        Roles::Unsettled(taking.or(gone).unwrap_or_else(|| Leave::refused("C5", why)))
+    };
+    let Some((name, member)) = other.and_then(|other| record.members.get_key_value(other)) else {
+        return not_yet("no server is writable yet".to_owned());
+    };
+    let holds = |master: &Seen<Master>| master.record.name == *name && master.record.epoch == record.epoch;
+    if member.state != MemberState::ReadWrite || !ensemble.master.here().is_some_and(holds) || record.handover.is_some()
+    {
+        return not_yet(format!("{name} is recorded as the primary but is not active"));
+    }
+    let primary =
+        NewPrimary { name: name.clone(), address: member.address.clone(), server_uuid: member.server_uuid.clone() };
+    match unknown_server(ensemble, record, name, ours) {
+        None => Roles::Settled(primary),
+        Some(unknown) => {
+            let text = format!(
+                "cannot determine whether {unknown} received the in-flight commits, whose GTIDs would be reused"
+            );
+            Roles::Doubtful(primary, Leave::refused("C9", text))
+        }
+    }
+}
+
+/// Whether another server is a candidate. One whose mysqld is down counts, since it may be back soon.
+fn another_could(ensemble: &Ensemble, me: &str) -> bool {
+    ensemble.agents.values().any(|agent| agent.record.name != me && candidates::allows_promotion(&agent.record))
+}
+
+/// Returns C8 if another server has claimed the role, or leads the election with a quorum and is applying its relay
+/// log.
+fn taking_over(ensemble: &Ensemble, topology: &Seen<Topology>, me: &str) -> Option<Leave> {
+    let durability = &topology.record.durability;
+    let holds = |master: &&Seen<Master>| master.record.name != me && master.record.epoch == topology.record.epoch;
+    if let Some(master) = ensemble.master.here().filter(holds) {
+        let why = format!("{} is being promoted and is not writable yet", master.record.name);
+        return Some(Leave::refused("C8", why));
+    }
+    let locks = ensemble.locks.iter().map(|(sequence, lock)| (*sequence, lock));
+    let counted = quorum::counted(locks, topology.version);
+    let (_, leader) = quorum::leader(&counted).filter(|(_, lock)| lock.record.name != me)?;
+    quorum::quorum_missing(&counted, durability, topology.record.last_writer.as_deref()).is_none().then(|| {
+        let name = &leader.record.name;
+        Leave::refused("C8", format!("{name} has won the election and is applying its relay log"))
+    })
+}
+
+/// Returns a server that may have received transactions from us that its record does not show.
+///
+/// **A member is known if it was probed in the current epoch and receives nothing from us.** We are down, a closed
+/// connection delivers nothing, and its other sources are checked too. This covers replicas of the new primary. It also
+/// covers diverged servers, which have no channel or an old one. Waiting for those in vain would make every later
+/// crashed primary diverge too.
+///
+/// A channel to us must have been seen disconnected after our exit. Before that, we may have stalled and then sent the
+/// in-flight transactions. A probe from an older epoch is not enough. A replica may have used the same primary two
+/// epochs ago, switched to us, and lost ZooKeeper before publishing that. Its record stays stale until its session
+/// expires. With `sync_replicas: 2`, or outside the sync set, its vote was not needed. A non-member may also have
+/// received from us, whatever its source is now.
+///
+/// **A member that led a later epoch has nothing that we would roll back**, even if it is down. It had executed all it
+/// received when it claimed the role. That set became the floor, which every later leader had to have (C4 excludes
+/// forced promotions). The current primary lacks the transactions to roll back, so no leader after us had them or can
+/// pass them on. Without this rule, primaries killed in succession would wait for each other, time out and diverge.
+fn unknown_server(ensemble: &Ensemble, topology: &Topology, primary: &str, ours: Ours<'_>) -> Option<String> {
+    let Ours { name: me, seen, wrote, told_from } = ours;
+    let server = |name: &String| ensemble.agents.get(name).and_then(|agent| agent.record.server.as_ref());
+    let read_since = |server: &ServerRecord| server.read_in >= Some(topology.epoch);
+    let told_since = |name: &String| ensemble.agents.get(name).is_some_and(|agent| agent.first_seen >= told_from);
+    let our_address = topology.members.get(me).map(|member| &member.address);
+    let from_us = |source: &SourceRecord| match &source.server_uuid {
+        Some(uuid) => uuid.eq_ignore_ascii_case(&seen.server_uuid),
+        // The channel has never connected, so only the address is known.
+        None => Some(&source.address) == our_address,
+    };
+    let may_receive =
+        |name: &String, source: &SourceRecord| from_us(source) && (source.io_running || !told_since(name));
+    let known = |name: &String, server_uuid: &String| {
+        server(name).is_some_and(|server| {
+            let has_told =
+                read_since(server) && !server.source.as_ref().is_some_and(|source| may_receive(name, source));
+            server.server_uuid == *server_uuid && (has_told || server.led_in.is_some_and(|led| led > wrote.epoch))
+        })
+    };
+    let members = topology.members.iter().filter(|(name, member)| !known(name, &member.server_uuid));
+    let strangers = ensemble.agents.keys().filter(|name| !topology.members.contains_key(*name));
+    let strangers = strangers.filter(|name| server(name).is_some_and(|server| !read_since(server)));
+    // An eviction (`Durability::shut_out`) does not limit what a member has received. It is recorded before the account
+    // is locked, and the next primary counts the member in the sync set again.
+    let unknown = members.map(|(name, _)| name).chain(strangers).filter(|name| *name != me && *name != primary);
+    // Prefer a server without a published observation: it may never report.
+    unknown.min_by_key(|name| server(name).is_some()).cloned()
+}

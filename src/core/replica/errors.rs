@@ -1,0 +1,73 @@
+//! Reports replication errors that the agent cannot repair.
+
+use std::time::Duration;
+
+use super::source;
+use super::state::Replica;
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::model::facts::{Channel, IoThread, has_data_conflict};
+use crate::model::reason::Reason;
+use crate::model::records::{Master, Role};
+
+/// How often a rejected replica retries with the configured password.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Reports broken replication from the correct source. Retries after a purged binlog or a rejected login, since the
+/// configuration may have a newer password than the channel.
+pub(super) fn report(case: &Case<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
+    let channel = case.facts()?.channel.as_ref()?;
+    let mut text = describe(channel)?;
+    let durability = &case.topology()?.record.durability;
+    if channel.io != IoThread::Yes && durability.is_locked_at(case.me(), &primary.name) {
+        text = format!(
+            "this replica was evicted while its agent was down; waiting for {} to unlock its account: {text}",
+            primary.name
+        );
+    }
+    let rested = source::last_attempt_age(case, replica, primary).is_none_or(|age| age > RETRY_DELAY);
+    if channel.sql_running && (is_refused(channel) || channel.is_purged()) && rested {
+        return Some(source::change(case, replica, primary, Reason::ReplicationBroken, text));
+    }
+    Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
+}
+
+/// Returns true if the primary rejects the replication account (error 1045, matched by its message).
+fn is_refused(channel: &Channel) -> bool {
+    channel.io == IoThread::Connecting && channel.io_error.contains("Access denied")
+}
+
+/// Describes a data conflict, purged binlog or connection error on this channel.
+pub(super) fn describe(channel: &Channel) -> Option<String> {
+    if has_data_conflict(channel) {
+        return Some(format!(
+            "the applier stopped because the data differs from the primary's: {}; \
+             hint: fix the row and run START REPLICA, or rebuild this server from a backup or clone",
+            channel.sql_error
+        ));
+    }
+    if let Some(text) = describe_purged(channel) {
+        return Some(text);
+    }
+    if channel.io == IoThread::Connecting && !channel.io_error.is_empty() {
+        let mend = if is_refused(channel) {
+            "; hint: check the account on the primary and the user and password in mysql.replication; restart the \
+             agent after a change"
+        } else {
+            ""
+        };
+        return Some(format!("cannot connect to the primary: {}{mend}", channel.io_error));
+    }
+    None
+}
+
+/// Returns a message if the primary has purged binlogs that this server needs.
+pub(super) fn describe_purged(channel: &Channel) -> Option<String> {
+    channel.is_purged().then(|| {
+        format!(
+            "the primary has purged binlogs that this server needs: {}; \
+             hint: run 'mysql-ha-agent rejoin --clone', or restore a backup",
+            channel.io_error
+        )
+    })
+}

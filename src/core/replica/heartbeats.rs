@@ -1,0 +1,93 @@
+//! Copies errant heartbeats to the primary, so that this server can rejoin automatically.
+//!
+//! This is common after a network failure. A heartbeat waits for an acknowledgement, the fence has to kill mysqld, and
+//! crash recovery commits the heartbeat. It contains no client data, so our agent commits it on the new primary under
+//! the same GTID, and it replicates from there. The hazards and their rules:
+//!
+//! - The set may include a client transaction. Nothing is copied unless every transaction is found in the binlog and
+//!   changes only the heartbeat table ([`crate::binlog`]).
+//! - An empty transaction left by a replication filter is not a heartbeat. Another server may have the real one.
+//! - The set may be stale. We copy exactly the set last found on the read-only server, and compare again before
+//!   replication starts.
+//! - The primary may change. It then either refuses the write as read-only, or has committed it and copies it in turn
+//!   when it rejoins. The next primary skips GTIDs that it already has.
+//! - A server's first heartbeat inserts its row. Without that row, the next update would stop every replica (error
+//!   1032). We therefore copy the current rows rather than an empty transaction.
+//! - A GTID with the current primary's UUID means that the primary lost data and could reuse the GTID at any time. This
+//!   is left to an operator.
+//! - If `prestart` rewinds a heartbeat that is being copied, it replicates back from the primary.
+//! - A replica that has the original heartbeat skips the copy. Its row differs until the next update, which finds the
+//!   row by key.
+//! - With no other replica, the copy blocks on semi-sync. It is in the primary's binlog by then, which counts as
+//!   present. This server then replicates, joins the sync set and acknowledges it.
+//! - The primary may die before it publishes the copied GTIDs. A replica that has them would consider them errant and
+//!   not vote. We therefore publish them before copying.
+//! - A manually requested clone takes precedence.
+
+use std::time::Duration;
+
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::local_state::LocalState;
+use crate::core::message::{incident, plural};
+use crate::core::recovery::errant;
+use crate::model::action::{MysqlAction, MysqlKind, Purpose};
+use crate::model::reason::Reason;
+use crate::model::records::{Master, Role};
+
+/// Delay before a retry. In a two-node cluster the first attempt blocks on this server's acknowledgement. The retry
+/// finds the GTIDs present and sends nothing, so replication can start.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long `rejoin` waits for the binlog scan.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Copies errant heartbeats to the primary.
+pub(super) fn copy_to_primary(case: &Case<'_>, local: &mut LocalState, primary: &Master) -> Option<Outcome> {
+    let server = &case.view.server;
+    let errant = &server.errant;
+    let rebuilt = server.rejoin.as_ref().is_some_and(|wish| wish.clone);
+    if errant.is_empty() || rebuilt || !case.healthy() {
+        return None;
+    }
+    if !errant::are_only_heartbeats(case) {
+        return await_scan(case);
+    }
+    let what = format!("{} ({errant}) to {}", plural(errant.count(), "errant heartbeat"), primary.name);
+    let failure = server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::GiveHeartbeats);
+    if let Some(failure) = failure.filter(|failure| case.now.since(failure.at) < RETRY_DELAY) {
+        let text = format!("cannot copy {what}, retrying: {}", failure.why);
+        // Let a pending `rejoin` request report the failure and finish.
+        return server.rejoin.is_none().then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));
+    }
+    let published = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
+    if !published.is_some_and(|server| server.given.contains(errant)) {
+        let text = format!("notifying the other agents before copying {what}");
+        return Some(Outcome::wait(Role::Replica, Reason::Repointing, text));
+    }
+    let text = format!("copying {what} before rejoining");
+    let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone()).mysql(action(primary, case)).urgent();
+    Some(match errant::incident_is_due(case, &mut local.diverged, true) {
+        true => outcome.write(Purpose::Incident, vec![incident(case, Reason::Diverged, case.me(), text)]),
+        false => outcome,
+    })
+}
+
+fn action(primary: &Master, case: &Case<'_>) -> MysqlAction {
+    MysqlAction::GiveHeartbeats {
+        address: primary.address.clone(),
+        server_uuid: primary.server_uuid.clone(),
+        set: case.view.server.errant.clone(),
+    }
+}
+
+/// Makes `rejoin` wait for the binlog scan, which may show that the errant transactions are only heartbeats.
+fn await_scan(case: &Case<'_>) -> Option<Outcome> {
+    let server = &case.view.server;
+    if server.rejoin.is_none() || server.examined.as_ref().is_some_and(|examined| examined.extra == server.errant) {
+        return None;
+    }
+    let (_, compared) = server.done.filter(|(kind, _)| *kind == MysqlKind::Follow)?;
+    let text = "inspecting errant transactions in the binlog";
+    (case.now.since(compared) < SCAN_TIMEOUT).then(|| Outcome::wait(Role::Replica, Reason::Diverged, text))
+}

@@ -1,0 +1,208 @@
+//! Probes a primary that has stopped renewing its lease, and stops the IO thread early if it is unreachable (case 10
+//! in [`crate::core::failsafe`]).
+
+use std::time::Duration;
+
+use super::source;
+use super::state::Replica;
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::failsafe::{Early, Receiver};
+use crate::core::local_state::LocalState;
+use crate::core::policy::{self, Epochs};
+use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::facts::IoThread;
+use crate::model::reason::Reason;
+use crate::model::records::{Lease, Role};
+use crate::model::snapshot::{Seen, Session};
+use crate::model::time::Moment;
+
+/// Connection timeout for a reachability check. It allows a round trip on any network fit for replication.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Interval between reachability checks.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Like [`check_primary`], but without a ZooKeeper session. If the dead host also ran the ZooKeeper leader, electing a new
+/// one can take the whole lease TTL.
+///
+/// The primary may instead be healthy and briefly unreachable during a full ZooKeeper outage. It then needs our
+/// acknowledgements, and no renewal will show that. So this rule requires a longer silence and two consecutive failed
+/// checks. It starts only before the lease expires, since nothing is gained later. Replication resumes as soon as the
+/// host responds (`resume`).
+pub(crate) fn without_session(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
+    let Session::Lost { .. } = case.view.ensemble.session else { return None };
+    let ours = case.agent(case.me()).is_some_and(|agent| agent.instance == case.view.own.instance);
+    let late = case.now >= case.lease_over_at() && local.receiver.early.is_none_or(|early| !early.silent);
+    if !ours || late || case.writable() || case.lease().is_some() {
+        return None;
+    }
+    check_primary(case, replica, local)
+}
+
+/// Stops the IO thread if the primary is unreachable and only the failsafe window remains of its lease.
+///
+/// This is not a vote. It lets the window elapse while the session expires, and a renewal undoes it. The received set
+/// must also have stopped growing, so one lost packet does not trigger it.
+pub(super) fn check_primary(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
+    let Some(lease) = ageing_lease(case, &local.epochs) else {
+        local.receiver.early = None;
+        return None;
+    };
+    let stopped = case.facts()?.channel.as_ref().is_none_or(|channel| channel.io == IoThread::No);
+    // An old renewal that only becomes visible after a reconnect must not reset the state.
+    let known = local.receiver.early.filter(|early| early.lease == lease.version || (early.silent && stopped));
+    if stopped && known.is_none_or(|early| !early.silent) {
+        return None; // we did not stop it
+    }
+    let due = Early { lease: lease.version, asked: case.now, missed: 0, silent: false, blind: has_no_session(case) };
+    local.receiver.early = Some(Early { lease: lease.version, ..known.unwrap_or(due) });
+    let name = &lease.record.name;
+    match probe_state(case, &mut local.receiver)? {
+        ProbeState::Silent if !stopped => Some(stopped_early(name).mysql(MysqlAction::StopIo)),
+        ProbeState::Silent => while_stopped(case, replica, local, name),
+        ProbeState::NotYet => Some(probing(case, lease)),
+        ProbeState::Rests => None,
+        ProbeState::Again { missed } => {
+            let early = local.receiver.early.as_mut()?;
+            (early.asked, early.missed) = (case.now, missed);
+            reach(case, name, probing(case, lease))
+        }
+        ProbeState::AsksStill => reach(case, name, probing(case, lease)),
+    }
+}
+
+/// Returns true if we have no session, and so cannot see renewals.
+fn has_no_session(case: &Case<'_>) -> bool {
+    case.connected().is_none()
+}
+
+/// Returns true if we have stayed connected since the last renewal, and so would have seen a newer one.
+///
+/// Otherwise ZooKeeper may be the cause of the silence, and the stricter checks of `without_session` apply. A brief
+/// network fault would else cost a healthy primary its acknowledgements (simulation seed 504397).
+fn would_have_seen_renewal(case: &Case<'_>) -> bool {
+    let renewed = case.lease_node().map(|lease| lease.first_seen);
+    case.connected().zip(renewed).is_some_and(|((since, _), renewed)| since <= renewed)
+}
+
+/// The result of the reachability checks on the primary's host.
+enum ProbeState {
+    /// The host is unreachable and has stopped sending transactions.
+    Silent,
+    /// The check failed, but transactions arrived too recently to be sure.
+    NotYet,
+    /// The host responds or still sends transactions. The next check is not due yet.
+    Rests,
+    /// The next check is due.
+    Again {
+        /// Consecutive failed checks so far.
+        missed: u32,
+    },
+    /// The current check is pending or was dropped.
+    AsksStill,
+}
+
+fn probe_state(case: &Case<'_>, receiver: &mut Receiver) -> Option<ProbeState> {
+    let grew = receiver.growth.grew();
+    let early = receiver.early.as_mut()?;
+    if early.silent {
+        return Some(ProbeState::Silent);
+    }
+    let (silence, misses) = if would_have_seen_renewal(case) { (1, 1) } else { (2, 2) };
+    let rests_until = |at: Moment, missed| {
+        if case.now < at + PROBE_INTERVAL { ProbeState::Rests } else { ProbeState::Again { missed } }
+    };
+    let failed = match case.view.server.came_of(MysqlKind::Reach, early.asked) {
+        None => return Some(ProbeState::AsksStill),
+        Some(Ok(at)) => return Some(rests_until(at, 0)),
+        Some(Err(failure)) => failure.at,
+    };
+    let lately = grew.is_some_and(|grew| case.now.since(grew) < case.view.own.heartbeat_interval * silence);
+    if !lately && early.missed + 1 >= misses {
+        (early.silent, early.blind) = (true, has_no_session(case));
+        return Some(ProbeState::Silent);
+    }
+    Some(match grew.is_some_and(|grew| grew > failed) {
+        // Transactions arrived after the failed check, so the host is alive.
+        true => rests_until(failed, 0),
+        false if early.missed + 1 < misses => ProbeState::Again { missed: early.missed + 1 },
+        false => ProbeState::NotYet,
+    })
+}
+
+/// The IO thread was stopped early. Replication resumes when the primary's host answers again, unless we can expect to
+/// see a renewal instead. The host may have been briefly unreachable just as the ensemble returned, and its agent may
+/// be the last to reconnect (simulation seed 21007386). Without a session, this applies only to a stop made without
+/// one. A candidate never gets here, because the leader may rely on its stop (`docs/hazards.md#3-stale-votes`).
+fn while_stopped(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState, name: &str) -> Option<Outcome> {
+    let early = local.receiver.early.as_mut()?;
+    let stays = if has_no_session(case) { !early.blind } else { would_have_seen_renewal(case) };
+    if stays {
+        return Some(stopped_early(name));
+    }
+    match case.view.server.came_of(MysqlKind::Reach, early.asked) {
+        Some(Ok(_)) => resume(case, replica, local),
+        Some(Err(failure)) if case.now < failure.at + PROBE_INTERVAL => Some(stopped_early(name)),
+        Some(Err(_)) => {
+            early.asked = case.now;
+            reach(case, name, stopped_early(name))
+        }
+        None => reach(case, name, stopped_early(name)),
+    }
+}
+
+/// Adds a reachability check of this member's host to `outcome`.
+fn reach(case: &Case<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
+    let address = case.topology()?.record.members.get(name)?.address.clone();
+    Some(outcome.mysql(MysqlAction::Reach { address, limit: CONNECT_TIMEOUT }))
+}
+
+/// Reports a probe of the primary. With a short lease TTL, probing starts before the next renewal is even due, so it
+/// also happens in a healthy cluster.
+fn probing(case: &Case<'_>, lease: &Seen<Lease>) -> Outcome {
+    let (name, own) = (&lease.record.name, &case.view.own);
+    let overdue = case.now.since(lease.first_seen) > own.renew_interval + own.op_timeout;
+    if !overdue && !has_no_session(case) {
+        let text = format!("routine connectivity check of {name}");
+        return Outcome::wait(Role::Replica, Reason::Following, text).urgent().routine();
+    }
+    let text = format!("no recent lease renewal seen from {name}; checking that it is reachable");
+    Outcome::wait(Role::Replica, Reason::Following, text).urgent()
+}
+
+fn stopped_early(name: &str) -> Outcome {
+    let text = format!("{name} is unreachable; stopping the IO thread while waiting for a lease renewal");
+    Outcome::wait(Role::Replica, Reason::FrozenEarly, text).urgent()
+}
+
+/// Resumes replication from a primary that is reachable again, although no renewal has been seen.
+///
+/// No election relies on our stop: either it began after we lost the session, or we have not voted. We cannot have left
+/// the sync set unknowingly either. Removal needs our confirmation, and an evicted member cannot connect. A quorum that
+/// excludes us leaves too few replicas to acknowledge the old primary's commits.
+fn resume(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
+    let primary = &case.others_master()?.record;
+    local.receiver.early = None;
+    let text = format!("{} is reachable again; resuming replication", primary.name);
+    Some(source::change(case, replica, primary, Reason::Following, text))
+}
+
+/// Returns the primary's lease if little more than the failsafe window remains of it and this agent could vote.
+fn ageing_lease<'a>(case: &Case<'a>, epochs: &Epochs) -> Option<&'a Seen<Lease>> {
+    case.member()?;
+    let epoch = case.topology()?.record.epoch;
+    let master = &case.others_master()?.record;
+    let lease = case.lease_node()?;
+    let record = &lease.record;
+    let holds = record.name == master.name && record.epoch == epoch && master.epoch == epoch;
+    if !holds || record.released || record.paused.is_some() || record.proof_ms == 0 || !case.healthy() {
+        return None;
+    }
+    // Do not stop replicating while the promotion policy forbids an election (`consent`).
+    if policy::barred(case, epochs).is_some() {
+        return None;
+    }
+    let old = Duration::from_millis(record.ttl_ms.saturating_sub(record.proof_ms)).saturating_sub(CONNECT_TIMEOUT);
+    (case.now >= lease.first_seen + old).then_some(lease)
+}

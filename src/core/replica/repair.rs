@@ -1,0 +1,156 @@
+//! Repairs replication that broke after it had worked in this mysqld incarnation (rule F12).
+//!
+//! **Repaired.** A stopped thread is restarted, and a wrong or missing source is changed back to the primary. Attempts
+//! back off ([`crate::core::backoff`]) and are recorded as incidents. If they all fail, `status` reports that with a
+//! hint, and retries become infrequent.
+//!
+//! **Not repaired.** Errors 1032 and 1062 mean that the data differs. Transactions are never skipped, so a restart
+//! would fail again. The same goes for purged binlogs. During a `pause`, stopped threads stay stopped. Otherwise a
+//! cleanly stopped applier is left alone for [`MANUAL_STOP_DELAY`], for an inspection or a backup's last step. That delay does
+//! not apply if an agent died while turning an old primary into a replica.
+//!
+//! **Safety.** A repair uses `MysqlAction::Follow`, which never purges unapplied
+//! transactions. The exception is an unreadable relay log whose transactions the primary has.
+//!
+//! **The agent's own stops** are not faults. It remembers stopping the IO thread (`Receiver::frozen`), and an election
+//! ends the replica role. Rule F5 then restarts replication without an incident.
+
+use std::time::Duration;
+
+use super::source;
+use super::state::{Repair, Replica, ReplicationFault};
+use crate::core::backoff::{Bounds, TRIES};
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::local_state::LocalState;
+use crate::core::message::incident;
+use crate::core::policy;
+use crate::model::action::Purpose;
+use crate::model::facts::{IoThread, has_data_conflict};
+use crate::model::reason::Reason;
+use crate::model::records::{Master, Role};
+
+/// How long an applier that has stopped without an error is left alone.
+pub const MANUAL_STOP_DELAY: Duration = Duration::from_secs(30);
+
+/// Delay before the first repair of any other fault. It doubles with each attempt.
+const INITIAL_DELAY: Duration = Duration::from_secs(2);
+
+/// Returns the fault to repair and its description.
+fn find_fault(
+    case: &Case<'_>,
+    replica: &Replica,
+    local: &LocalState,
+    primary: &Master,
+) -> Option<(ReplicationFault, String)> {
+    let facts = case.facts()?;
+    let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation));
+    let Some(channel) = facts.channel.as_ref() else {
+        return ran.then(|| (ReplicationFault::Source, "replication was reset".to_owned()));
+    };
+    if channel.source != primary.address {
+        return ran.then(|| {
+            (
+                ReplicationFault::Source,
+                format!("the replication source is {} instead of {}", channel.source, primary.address),
+            )
+        });
+    }
+    if has_data_conflict(channel) || channel.is_purged() {
+        return None;
+    }
+    let because = |error: &str| if error.is_empty() { "without an error".to_owned() } else { error.to_owned() };
+    let stopped = channel.io == IoThread::No;
+    let both_by_hand = stopped && channel.io_error.is_empty() && channel.sql_error.is_empty();
+    // A mysqld restart also leaves both threads stopped. That is a fault only if they ran in this incarnation.
+    if !channel.sql_running && (!stopped || !channel.sql_error.is_empty() || (both_by_hand && ran)) {
+        return Some((ReplicationFault::Applier, format!("the applier stopped ({})", because(&channel.sql_error))));
+    }
+    let frozen = local.receiver.frozen.since.as_ref().is_some_and(|(_, life)| *life == facts.incarnation);
+    (stopped && ran && !frozen)
+        .then(|| (ReplicationFault::Receiver, format!("the IO thread stopped ({})", because(&channel.io_error))))
+}
+
+/// Returns the delay between detecting a fault and the first repair.
+fn initial_delay(case: &Case<'_>, replica: &Replica, local: &LocalState, fault: ReplicationFault) -> Duration {
+    let Some(facts) = case.facts() else { return INITIAL_DELAY };
+    let clean = facts.channel.as_ref().is_some_and(|channel| channel.sql_error.is_empty());
+    // The previous agent process died while turning this former primary into a replica.
+    let ours = replica.follow.is_none() && local.opened_incarnation.as_ref() == Some(&facts.incarnation);
+    if fault == ReplicationFault::Applier && clean && !ours { MANUAL_STOP_DELAY } else { INITIAL_DELAY }
+}
+
+/// Repairs a replication fault, with backoff.
+pub(super) fn repair_replication(
+    case: &Case<'_>,
+    replica: &mut Replica,
+    local: &LocalState,
+    primary: &Master,
+) -> Option<Outcome> {
+    let Some((fault, words)) = find_fault(case, replica, local, primary) else {
+        replica.repair = replica.repair.take().filter(|repair| !repair.bounds.is_over(case.now));
+        return None;
+    };
+    let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
+    if policy::paused_lease(case) && fault != ReplicationFault::Source {
+        replica.repair = None;
+        return wait(format!(
+            "{words}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
+        ));
+    }
+    let patience = initial_delay(case, replica, local, fault);
+    let fresh = Repair { fault, bounds: Bounds::new(case.now, patience) };
+    let repair = replica.repair.take().filter(|repair| repair.fault == fault).unwrap_or(fresh);
+    let repair = replica.repair.insert(repair);
+    repair.bounds.see(case.now);
+    if let Some(left) = repair.bounds.left(case.now) {
+        return wait(describe_wait(&words, repair, left));
+    }
+    let tries = repair.bounds.count(case.now, patience);
+    let (mends, given_up) =
+        (format!("{words}; {}", describe_repair(fault, primary)), format!("{words}; {}", describe_failure(fault)));
+    let text = if tries > TRIES { given_up.clone() } else { mends.clone() };
+    let outcome = source::change(case, replica, primary, Reason::ReplicationBroken, text);
+    // Otherwise replication would look as if it had never run, and be restarted without backoff.
+    if let Some(attempt) = &mut replica.follow {
+        attempt.ran = true;
+    }
+    let told = match tries {
+        1..=TRIES => format!("{mends}, attempt {tries} of {TRIES}"),
+        _ if tries == TRIES + 1 => given_up,
+        _ => return Some(outcome),
+    };
+    Some(outcome.write(Purpose::Incident, vec![incident(case, Reason::Repaired, case.me(), told)]))
+}
+
+fn describe_wait(words: &str, repair: &Repair, left: Duration) -> String {
+    if repair.bounds.given_up() {
+        return format!("{words}; {}", describe_failure(repair.fault));
+    }
+    let left = left.as_secs_f64().ceil();
+    format!(
+        "{words}; repairing in {left} s (attempt {} of {TRIES}); \
+         hint: to keep a thread stopped, run 'mysql-ha-agent pause'",
+        repair.bounds.tries + 1
+    )
+}
+
+fn describe_repair(fault: ReplicationFault, primary: &Master) -> String {
+    match fault {
+        ReplicationFault::Receiver | ReplicationFault::Applier => "restarting replication".to_owned(),
+        ReplicationFault::Source => format!("changing the source to {} ({})", primary.name, primary.address),
+    }
+}
+
+fn describe_failure(fault: ReplicationFault) -> &'static str {
+    match fault {
+        ReplicationFault::Receiver | ReplicationFault::Applier => {
+            "repeated repairs failed, retrying every 10 minutes; \
+             hint: fix the cause and run START REPLICA, or rebuild this server"
+        }
+        ReplicationFault::Source => {
+            "repeated repairs failed, retrying every 10 minutes; \
+             hint: find out what runs CHANGE REPLICATION SOURCE on this server"
+        }
+    }
+}

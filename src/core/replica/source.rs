@@ -1,0 +1,207 @@
+//! Changes the replication source to the primary, or to the target of a switchover.
+
+use std::time::Duration;
+
+use super::state::{Replica, SourceChange};
+use crate::core::context::Case;
+use crate::core::decision::Outcome;
+use crate::core::durability::acks;
+use crate::core::hooks::pre_promote;
+use crate::core::local_state::LocalState;
+use crate::core::switchover::Switchover;
+use crate::model::action::{Action, MysqlAction, MysqlKind};
+use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::reason::Reason;
+use crate::model::records::{Handover, Master, Member, MemberState, Role};
+
+/// Delay before a failed attempt is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How long the old primary in a switchover waits for its record to be published before it connects without semi-sync.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Changes the source to the primary and starts replication, if needed.
+pub(super) fn change_if_needed(
+    case: &Case<'_>,
+    replica: &mut Replica,
+    local: &LocalState,
+    primary: &Master,
+) -> Option<Outcome> {
+    let facts = case.facts()?;
+    if !needs_change(facts, primary) {
+        return None;
+    }
+    // If the previous agent process died while fencing, its statement waits forever for unacknowledged commits. A new
+    // fence escalates until they end.
+    if local.may_still_commit(case) {
+        let text = "another server is primary; fencing this former primary";
+        let fence = Action::Fence(Reason::LeaseLost);
+        return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).act(fence).urgent());
+    }
+    let gives = local.switchover.is_handing_over(case.now);
+    if gives && case.topology()?.record.primary.is_none() && enough_others(case, &primary.name) {
+        let text = format!("switchover: waiting for {} to become writable", primary.name);
+        return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
+    }
+    if gives && is_announcing_acks(case) {
+        let text = format!("switchover: preparing to replicate with semi-sync from {}", primary.name);
+        return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
+    }
+    let failed = case.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
+    let text = match failed {
+        Some(failure) => {
+            format!("changing the replication source to {}; the last attempt failed: {}", primary.name, failure.why)
+        }
+        None => format!("changing the replication source to {}", primary.name),
+    };
+    if let Some(again) = must_resubmit(case, replica, &primary.address, MysqlKind::Follow) {
+        let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
+        return Some(if again { outcome.mysql(change_action(case, primary)) } else { outcome });
+    }
+    Some(change(case, replica, primary, Reason::Repointing, text))
+}
+
+pub(super) fn needs_change(facts: &ServerFacts, primary: &Master) -> bool {
+    if facts.offline_mode {
+        return true; // lift our fence now that the role is known
+    }
+    let Some(channel) = &facts.channel else { return true };
+    if channel.source != primary.address || !channel.auto_position {
+        return true;
+    }
+    // Rule F12 handles threads that failed in this incarnation. A running applier's last error is obsolete.
+    let broken = (!channel.sql_running && !channel.sql_error.is_empty()) || channel.is_purged();
+    channel.io == IoThread::No && !broken
+}
+
+/// Starts replication from `primary`, with semi-sync if this member may acknowledge.
+pub(super) fn change(
+    case: &Case<'_>,
+    replica: &mut Replica,
+    primary: &Master,
+    reason: Reason,
+    text: String,
+) -> Outcome {
+    let incarnation = case.facts().map(|facts| facts.incarnation.clone()).unwrap_or_default();
+    replica.follow = Some(SourceChange { source: primary.address.clone(), incarnation, at: case.now, ran: false });
+    Outcome::wait(Role::Replica, reason, text).mysql(change_action(case, primary)).urgent()
+}
+
+fn change_action(case: &Case<'_>, primary: &Master) -> MysqlAction {
+    MysqlAction::Follow {
+        address: primary.address.clone(),
+        server_uuid: primary.server_uuid.clone(),
+        acknowledge: acks::allowed(case) && acks::announced(case),
+    }
+}
+
+/// Returns whether a recent attempt must be resubmitted, or `None` if there was none. A busy executor drops actions,
+/// and commits may be waiting for this one.
+fn must_resubmit(case: &Case<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
+    let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == source)?;
+    (case.now.since(attempt.at) < RETRY_DELAY).then(|| case.view.server.came_of(kind, attempt.at).is_none())
+}
+
+/// Returns true if the next attempt to start replication is due.
+pub(super) fn retry_is_due(case: &Case<'_>, replica: &Replica, primary: &Master) -> bool {
+    last_attempt_age(case, replica, primary).is_none_or(|age| age > RETRY_DELAY)
+}
+
+pub(super) fn last_attempt_age(case: &Case<'_>, replica: &Replica, primary: &Master) -> Option<Duration> {
+    let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == primary.address)?;
+    Some(case.now.since(attempt.at))
+}
+
+/// Returns the handover to another member that delays the election, until its hold expires on our clock.
+pub(crate) fn pending_handover<'a>(case: &Case<'a>, switchover: &Switchover) -> Option<&'a Handover> {
+    let topology = case.topology()?;
+    let handover = topology.record.handover.as_ref()?;
+    let until = match switchover.source_of(handover) {
+        Some(switch) => switch.deadline,
+        None => pre_promote::held_until(topology, &handover.operation)?,
+    };
+    (handover.to != case.me() && case.now < until).then_some(handover)
+}
+
+/// Waits for the target of a switchover to take over, and connects to it early.
+pub(crate) fn await_handover(
+    case: &Case<'_>,
+    replica: &mut Replica,
+    local: &LocalState,
+    handover: &Handover,
+) -> Outcome {
+    let text = format!("switchover: waiting for {} to take over", handover.to);
+    let outcome = Outcome::wait(Role::Replica, Reason::HeldBack, text).urgent();
+    match connect_to_target(case, replica, local, handover) {
+        Some(follow) => outcome.mysql(follow),
+        None => outcome,
+    }
+}
+
+/// Returns the action that changes our source to a switchover target before its promotion, if appropriate. The target's
+/// first write is then acknowledged without delay.
+///
+/// The old primary does this only if there are too few other replicas. Otherwise it waits until the new primary is
+/// published (see [`change_if_needed`]), because creating its channel takes as long as the rest of the switchover.
+///
+/// This is safe: this server has no vote outstanding (`docs/hazards.md#3-stale-votes`), the old primary is read-only
+/// with a final GTID set, and the target writes nothing before it holds `master`. If the target never claims the role,
+/// the switchover is undone or an election starts. Then [`change_if_needed`] changes the source, or the election stops the IO
+/// thread, as usual.
+fn connect_to_target(
+    case: &Case<'_>,
+    replica: &mut Replica,
+    local: &LocalState,
+    handover: &Handover,
+) -> Option<MysqlAction> {
+    let target = case.topology()?.record.members.get(&handover.to)?;
+    let facts = case.facts().filter(|_| case.healthy() && case.view.server.errant.is_empty())?;
+    let gives = local.switchover.source_of(handover).is_some();
+    if gives && enough_others(case, &handover.to) {
+        return None;
+    }
+    // Skip a replica's stopped channel, which is deliberate or broken. The old primary's is only a leftover. A server
+    // with more than the final set needs the regular errant transaction check.
+    let runs = match &facts.channel {
+        Some(channel) if channel.source == target.address && channel.io != IoThread::No => return None,
+        Some(channel) => gives || (channel.io != IoThread::No && channel.sql_running && channel.auto_position),
+        None => gives,
+    };
+    let lately = must_resubmit(case, replica, &target.address, MysqlKind::FollowTarget);
+    let waits = lately == Some(false) || (gives && is_announcing_acks(case));
+    if !runs || waits || case.own_locks().next().is_some() || !handover.final_set.contains(&facts.received()) {
+        return None;
+    }
+    if lately.is_none() {
+        replica.follow = Some(SourceChange {
+            source: target.address.clone(),
+            incarnation: facts.incarnation.clone(),
+            at: case.now,
+            ran: false,
+        });
+    }
+    Some(MysqlAction::FollowTarget {
+        address: target.address.clone(),
+        server_uuid: target.server_uuid.clone(),
+        final_set: handover.final_set.clone(),
+        acknowledge: acks::allowed(case) && acks::announced(case),
+    })
+}
+
+/// Returns true while the record that announces our semi-sync is being published.
+///
+/// Connecting earlier would need an IO thread restart, which delays the first commits. With two nodes that takes 1 s,
+/// because source-side semi-sync is disabled first (3 of 10 switchovers on 9.7).
+fn is_announcing_acks(case: &Case<'_>) -> bool {
+    let soon = case.topology().is_some_and(|topology| case.now < topology.first_seen + ANNOUNCE_TIMEOUT);
+    soon && acks::allowed(case) && !acks::announced(case)
+}
+
+/// Whether enough servers besides us can acknowledge the first write of `primary`.
+fn enough_others(case: &Case<'_>, primary: &str) -> bool {
+    let Some(topology) = case.topology() else { return false };
+    let readable = |(name, member): (&String, &Member)| {
+        member.state == MemberState::Read && name != primary && name != case.me() && case.agent(name).is_some()
+    };
+    topology.record.durability.is_enough(topology.record.members.iter().filter(|member| readable(*member)).count())
+}

@@ -1,0 +1,72 @@
+//! A replica's state.
+
+use crate::core::backoff::Bounds;
+use crate::model::gtid::GtidSet;
+use crate::model::time::Moment;
+
+/// The role of a member that replicates, or waits for a primary to replicate from.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Replica {
+    /// The last attempt to change the replication source.
+    pub follow: Option<SourceChange>,
+    /// The replication repair in progress.
+    pub repair: Option<Repair>,
+    /// The check of possibly errant transactions against the primary.
+    pub compared: Option<Comparison>,
+    /// When `rejoin` started to change this server's source to the primary.
+    pub rejoining: Option<Moment>,
+    /// When this replica last tried to commit its no-ops on the primary.
+    pub reconciled_at: Option<Moment>,
+}
+
+/// An attempt to change the replication source.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SourceChange {
+    /// The new source.
+    pub source: String,
+    /// The local server's incarnation.
+    pub incarnation: String,
+    /// When the attempt was requested.
+    pub at: Moment,
+    /// Whether replication has been seen running since. A busy executor may have dropped the request.
+    pub ran: bool,
+}
+
+impl SourceChange {
+    /// Returns whether replication from `source` was seen running in this incarnation.
+    #[must_use]
+    pub fn ran_from(&self, source: &str, life: &str) -> bool {
+        self.ran && self.source == source && self.incarnation == life
+    }
+}
+
+/// A check of transactions that the primary was not known to have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Comparison {
+    /// The GTIDs to check.
+    pub extra: GtidSet,
+    /// When the comparison was first requested.
+    pub asked: Moment,
+    /// When it completed.
+    pub ended: Option<Moment>,
+}
+
+/// A replication repair in progress.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Repair {
+    /// The problem to repair.
+    pub fault: ReplicationFault,
+    /// The retry backoff.
+    pub bounds: Bounds,
+}
+
+/// A repairable replication fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplicationFault {
+    /// The IO thread is stopped.
+    Receiver,
+    /// The applier is stopped, with or without an error.
+    Applier,
+    /// The source is wrong or missing.
+    Source,
+}

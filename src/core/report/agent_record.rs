@@ -1,0 +1,155 @@
+//! Builds the record that the agent publishes in `agents/<name>`.
+
+use std::time::Duration;
+
+use crate::core::decision::{Decision, Outcome};
+use crate::model::facts::{Channel, IoThread, ServerFacts};
+use crate::model::node_config::Own;
+use crate::model::reason::Reason;
+use crate::model::records::{AgentRecord, RejoinProgress, RejoinRecord, Role, ServerRecord, SourceRecord};
+use crate::model::server::{Enabling, Examined, Health, Process, Server};
+use crate::model::time::{Moment, Wall};
+
+/// Returns the agent's record for the latest observation and decision.
+#[must_use]
+pub fn agent_record(own: &Own, server: &Server, decision: Option<&Decision>, wall: Wall, now: Moment) -> AgentRecord {
+    let outcome = decision.map(|decision| &decision.outcome);
+    AgentRecord {
+        name: own.name.clone(),
+        address: own.address.clone(),
+        boot_id: own.boot_id.clone(),
+        home: own.home.clone(),
+        instance: own.instance.clone(),
+        agent_version: own.agent_version.clone(),
+        at: wall,
+        zone: own.zone.clone(),
+        priority: own.priority,
+        mode: own.mode,
+        fenced_by_hand: server.fenced_by_hand,
+        tags: own.tags.clone(),
+        role: outcome.map_or(Role::Unknown, |outcome| outcome.role),
+        row: decision.map_or_else(String::new, |decision| decision.row.to_owned()),
+        reason: outcome.map_or(Reason::Starting, |outcome| outcome.reason),
+        detail: outcome.map_or_else(String::new, |outcome| outcome.detail.clone()),
+        proposes: Some(own.terms()),
+        limits: Some(own.limits()),
+        replication_user: Some(own.replication_user.clone()).filter(|user| !user.is_empty()),
+        guard: None,
+        pre_promote: decision.and_then(|decision| decision.permission.clone()),
+        rejoin: rejoin_record(server, outcome),
+        server: server.facts.as_ref().map(|(facts, at)| {
+            let intends = decision.is_some_and(|decision| decision.may_acknowledge);
+            ServerRecord {
+                unfit: decision.map(|decision| decision.unfit.clone()).unwrap_or_default(),
+                unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
+                // The observation may be newer than the decision, but never older.
+                read_in: decision.and_then(|decision| decision.read_in),
+                led_in: decision.and_then(|decision| decision.led_in),
+                ..server_record(server, facts, now.since(*at), intends)
+            }
+        }),
+    }
+}
+
+/// Reports the unfinished clone if there is one, then a pending request, then the last result.
+fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRecord> {
+    let says = outcome.map_or("", |outcome| &outcome.detail);
+    let record = |operation: &str, progress, detail: &str| RejoinRecord {
+        operation: operation.to_owned(),
+        progress,
+        detail: detail.to_owned(),
+        dropped: false,
+        bytes: None,
+        of: None,
+    };
+    if let Some(copy) = &server.copy {
+        let seen = server.copying.as_ref().filter(|seen| seen.said.began != copy.before);
+        // A new request replaces the clone's operation id.
+        let anew = server.rejoin.as_ref().filter(|wish| wish.clone).map(|wish| &wish.operation);
+        // Rule C1 has handed the clone over to an operator.
+        let given_up = anew.is_none_or(|anew| *anew == copy.operation)
+            && outcome.is_some_and(|outcome| outcome.reason == Reason::WaitingForRejoin);
+        let progress = if given_up { RejoinProgress::Failed } else { RejoinProgress::Copying };
+        return Some(RejoinRecord {
+            dropped: given_up || copy.dropped || seen.is_some_and(|seen| seen.said.dropped),
+            bytes: seen.map(|seen| seen.said.bytes),
+            of: seen.map(|seen| seen.said.of),
+            ..record(anew.unwrap_or(&copy.operation), progress, says)
+        });
+    }
+    if let Some(wish) = &server.rejoin {
+        return Some(record(&wish.operation, RejoinProgress::Asked, says));
+    }
+    let ended = server.rejoined.as_ref()?;
+    let progress = if ended.done { RejoinProgress::Done } else { RejoinProgress::Failed };
+    Some(record(&ended.operation, progress, &ended.detail))
+}
+
+fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: bool) -> ServerRecord {
+    let exited = matches!(server.process, Process::Exited { .. });
+    let healthy = server.health.is_up();
+    ServerRecord {
+        server_uuid: facts.server_uuid.clone(),
+        server_id: facts.server_id,
+        version: facts.version.clone(),
+        healthy,
+        // Keep reporting writable (and acknowledging) until proven otherwise, even just after a restart. During a clone
+        // only administrators can write, and their writes are dropped too.
+        writable: facts.writable() && !exited && !(server.copy.is_some() && facts.read_only),
+        executed: facts.executed.clone(),
+        retrieved: facts.channel.as_ref().map(|channel| channel.retrieved.clone()).unwrap_or_default(),
+        source: facts.channel.as_ref().map(source_record),
+        lag_ms: lag(facts, age),
+        replicas: facts.replicas.clone(),
+        blocked: match &server.health {
+            Health::Slow { why } => Some(format!("the server is slow: {why}")),
+            Health::Blocked { by } => Some(by.clone()),
+            Health::Unreachable { why } | Health::Failed { why, .. } => Some(why.clone()),
+            Health::Healthy | Health::Unknown => None,
+        },
+        // Once `skip_replica_start` is persisted, mysqld restarts with replication stopped.
+        acknowledges: Some(
+            !(exited && facts.persisted_read_only)
+                && (intends || server.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
+        ),
+        acknowledging: !exited && facts.semi_sync.replica.is_some_and(|replica| replica.active),
+        unmanaged_semi_sync: None,
+        errant: server.errant.clone(),
+        given: match examined(server) {
+            Some(examined) if examined.heartbeats => server.given.union(&examined.extra),
+            _ => server.given.clone(),
+        },
+        no_ops: server.no_ops.clone(),
+        filters: facts.replication_filters().to_vec(),
+        log_filters: facts.log_filters.clone(),
+        left_out: server.left_out.as_ref().map(|left_out| left_out.filters.clone()),
+        unfit: Vec::new(),
+        divergence: examined(server).map(Examined::record),
+        incarnation: Some(facts.life()),
+        read_in: None,
+        led_in: None,
+    }
+}
+
+/// Returns the binlog scan result if it matches the current errant set.
+fn examined(server: &Server) -> Option<&Examined> {
+    server.examined.as_ref().filter(|examined| examined.extra == server.errant && !server.errant.is_empty())
+}
+
+/// Returns the replication lag in milliseconds, or `None` if it is unknown or the server is not a replica.
+fn lag(facts: &ServerFacts, age: Duration) -> Option<u64> {
+    facts.channel.as_ref()?;
+    u64::try_from((facts.heartbeat_age? + age).as_millis()).ok()
+}
+
+fn source_record(channel: &Channel) -> SourceRecord {
+    let error = [&channel.sql_error, &channel.io_error].into_iter().find(|error| !error.is_empty()).cloned();
+    SourceRecord {
+        address: channel.source.clone(),
+        user: Some(channel.user.clone()),
+        server_uuid: Some(channel.source_uuid.clone()).filter(|uuid| !uuid.is_empty()),
+        io_running: channel.io == IoThread::Yes,
+        sql_running: channel.sql_running,
+        error,
+    }
+}

@@ -1,0 +1,5 @@
+//! What the agent tells operators, load balancers and other agents.
+
+pub mod agent_record;
+pub mod health_checks;
+pub mod status;

@@ -1,0 +1,442 @@
+//! Builds the cluster status report for `status` and `/status`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::core::durability::eviction;
+use crate::core::durability::unmanaged::HINT;
+use crate::core::eligibility::candidates;
+use crate::core::message::with_hint;
+use crate::core::policy;
+use crate::core::readiness::{Ages, Forecast, Prospect};
+use crate::model::gtid::GtidSet;
+use crate::model::reason::Reason;
+use crate::model::records::{
+    AgentRecord, DurabilityMode, HistoryRecord, Lease, MemberState, Mode, Progress, Role, Topology,
+};
+use crate::model::snapshot::{Ensemble, Node};
+
+/// A snapshot of the cluster, as printed by `status --json`.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Status {
+    /// The cluster's name.
+    pub cluster: String,
+    /// True if there are no problems.
+    pub healthy: bool,
+    /// Current problems, worst first.
+    pub problems: Vec<String>,
+    /// Issues that need attention but cause no harm yet.
+    pub warnings: Vec<String>,
+    /// The epoch; 0 before adoption.
+    pub epoch: u64,
+    /// The writable server, if any.
+    pub primary: Option<String>,
+    /// When the roles last changed.
+    pub since: Option<String>,
+    /// The reason code of that change.
+    pub reason: Option<String>,
+    /// Failover readiness and expected data loss, if requested.
+    pub failover: Option<Forecast>,
+    /// The full `topology` record.
+    pub topology: Option<Topology>,
+    /// Transactions known to be lost in the promotion that began this epoch.
+    pub lost: GtidSet,
+    /// Members that cannot be promoted without a fix or `--allow-newer`, with the reason. Lesser issues are warnings.
+    pub not_promoted: BTreeMap<String, String>,
+    /// All known servers, including those not in `topology`.
+    pub members: Vec<MemberStatus>,
+}
+
+/// One server.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct MemberStatus {
+    /// Its agent's name.
+    pub name: String,
+    /// The server's `host:port`.
+    pub address: String,
+    /// What clients may do with it; none when it is not recorded.
+    pub state: Option<MemberState>,
+    /// The intended role, from `topology` or a switchover in progress. `None` for a non-member.
+    pub wanted: Option<Role>,
+    /// Whether it is in the sync set.
+    pub in_sync_set: bool,
+    /// Its agent's observation; none when no agent is present.
+    pub agent: Option<AgentRecord>,
+    /// The age of `agent` in milliseconds. For display only, since it compares two hosts' wall clocks. `None` without
+    /// an agent, or if its clock is ahead.
+    pub age_ms: Option<u64>,
+    /// Received and not yet applied transactions.
+    pub unapplied: Option<u64>,
+    /// Equals `age_ms` if the record is older than a live agent would allow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_word_ms: Option<u64>,
+}
+
+impl MemberStatus {
+    /// Returns the agent's status message, with its age if it is stale.
+    #[must_use]
+    pub fn says(&self) -> String {
+        let detail = self.agent.as_ref().map_or("-", |agent| &agent.detail);
+        match self.last_word_ms {
+            Some(ms) => format!("last report {:.0} s ago: {detail}", ms as f64 / 1000.0),
+            None => detail.to_owned(),
+        }
+    }
+}
+
+/// Grace period for a member to resume replication after a switchover.
+const RETURNING: Duration = Duration::from_secs(10);
+
+/// Builds the status from a ZooKeeper snapshot.
+#[must_use]
+pub fn status(cluster: &str, ensemble: &Ensemble, ages: &Ages) -> Status {
+    let topology = ensemble.topology.record();
+    let mut names: Vec<&String> = topology.map(|topology| topology.members.keys().collect()).unwrap_or_default();
+    names.extend(ensemble.agents.keys());
+    names.sort_unstable();
+    names.dedup();
+    let mut members: Vec<MemberStatus> = names.into_iter().map(|name| member(name, ensemble)).collect();
+    for member in &mut members {
+        let age = member.agent.as_ref().and_then(|agent| (ages.between)(&agent.at, &ages.now));
+        let in_ms = |age: Duration| u64::try_from(age.as_millis()).ok();
+        member.age_ms = age.and_then(in_ms);
+        member.last_word_ms = age.filter(|age| *age > ages.lives_within).and_then(in_ms);
+    }
+    let switched = topology.is_some_and(|topology| {
+        let planned = matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone);
+        planned && (ages.between)(&topology.since, &ages.now).is_some_and(|age| age < RETURNING)
+    });
+    let (returning, others): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
+        members.iter().partition(|member| switched && returns(member));
+    let problems = problems(ensemble, &others);
+    let returning = returning
+        .iter()
+        .map(|member| format!("{}: rejoining as a replica after the switchover: {}", member.name, member.says()));
+    let warnings = silent_primary(ensemble, &members)
+        .into_iter()
+        .chain(returning)
+        .chain(warnings(&members))
+        .chain(unmanaged_replicas(ensemble).into_iter().map(|line| format!("{line}; hint: {}", HINT)))
+        .chain(distrusted(topology, ensemble))
+        .collect();
+    Status {
+        cluster: cluster.to_owned(),
+        healthy: problems.is_empty(),
+        problems,
+        warnings,
+        epoch: topology.map_or(0, |topology| topology.epoch),
+        primary: topology.and_then(|topology| topology.primary.clone()),
+        since: topology.map(|topology| topology.since.0.clone()),
+        reason: topology.map(|topology| topology.reason.code().to_owned()),
+        failover: None,
+        topology: topology.cloned(),
+        lost: GtidSet::new(),
+        not_promoted: not_promoted(topology, ensemble),
+        members,
+    }
+}
+
+fn member(name: &str, ensemble: &Ensemble) -> MemberStatus {
+    let recorded = ensemble.topology.record().and_then(|topology| topology.members.get(name));
+    let agent = ensemble.agents.get(name).map(|seen| seen.record.clone());
+    let server = agent.as_ref().and_then(|agent| agent.server.as_ref());
+    MemberStatus {
+        name: name.to_owned(),
+        address: recorded
+            .map(|member| member.address.clone())
+            .or_else(|| agent.as_ref().map(|agent| agent.address.clone()))
+            .unwrap_or_default(),
+        state: recorded.map(|member| member.state),
+        wanted: ensemble.topology.record().and_then(|topology| wanted(name, topology, ensemble)),
+        in_sync_set: ensemble
+            .topology
+            .record()
+            .is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name)),
+        unapplied: server.map(|server| server.retrieved.subtract(&server.executed).count()),
+        agent,
+        age_ms: None,
+        last_word_ms: None,
+    }
+}
+
+/// Returns a member's intended role. A switchover in progress overrides `topology`.
+fn wanted(name: &str, topology: &Topology, ensemble: &Ensemble) -> Option<Role> {
+    topology.members.get(name)?;
+    let request = ensemble.switchover.record().filter(|request| {
+        request.epoch == topology.epoch && matches!(request.progress, Progress::Requested | Progress::Released)
+    });
+    let primary = request.map(|request| &request.to).or(topology.primary.as_ref());
+    Some(if primary.is_some_and(|primary| primary == name) { Role::Primary } else { Role::Replica })
+}
+
+/// Returns true if a healthy member is still changing its source to the new primary.
+fn returns(member: &MemberStatus) -> bool {
+    let Some(agent) = member.agent.as_ref().filter(|_| member.last_word_ms.is_none()) else { return false };
+    let on_its_way = matches!(
+        agent.reason,
+        Reason::Switchover | Reason::HeldBack | Reason::WaitingForPrimary | Reason::Repointing | Reason::Following
+    );
+    let server = agent.server.as_ref();
+    member.state == Some(MemberState::Na)
+        && on_its_way
+        && !agent.fenced_by_hand
+        && server.is_some_and(|server| server.healthy && server.errant.is_empty())
+}
+
+/// The hint for an invalid `topology`, which anyone with write access to the node can cause.
+pub const UNREADABLE_TOPOLOGY: &str =
+    "restore the znode, or delete it while the primary is writable to adopt the cluster again";
+
+fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
+    let mut problems = Vec::new();
+    let leaderless = ensemble.topology.record().is_some_and(|topology| topology.primary.is_none());
+    let no_agents = ensemble.agents.is_empty() && !leaderless && paused(ensemble).is_none();
+    match &ensemble.topology {
+        Node::Absent => problems.push("no topology yet: the replica set has not been adopted".to_owned()),
+        Node::Unreadable { why, .. } => {
+            problems.push(format!(
+                "role changes are blocked: cannot read the topology znode: {why}; hint: {UNREADABLE_TOPOLOGY}"
+            ));
+        }
+        Node::Here(topology) if topology.record.primary.is_none() => {
+            let last = topology.record.last_writer.as_ref().map(|name| format!("; the last primary was {name}"));
+            problems.push(format!("no server is writable ({}){}", topology.record.reason, last.unwrap_or_default()));
+        }
+        // `topology.primary` is stale: without an agent, the server is fenced when its lease expires.
+        Node::Here(_) if no_agents => {
+            let hint = "run 'systemctl start mysql-ha-agent' on each host";
+            problems.push(format!("no agent is running, so no server is writable; hint: {hint}"));
+        }
+        Node::Here(topology) if topology.record.durability.degraded => problems.push(
+            "durability is degraded: commits do not wait for replicas, and automatic failover is disabled; hint: \
+             semi-sync resumes once enough replicas have been healthy for degrade.check_period × \
+             degrade.allow_times (20 s by default)"
+                .to_owned(),
+        ),
+        Node::Here(_) => {}
+    }
+    problems.extend(paused(ensemble));
+    problems.extend(mixed_modes(ensemble));
+    problems.extend(other_terms(ensemble));
+    let kept_out = ensemble.topology.record().map(|topology| eviction::describe_members(topology, &ensemble.agents));
+    let kept_out = kept_out.unwrap_or_default();
+    for member in members {
+        match (&member.agent, member.state) {
+            (None, _) if no_agents && !kept_out.contains_key(&member.name) => {}
+            (None, _) => {
+                let more = kept_out.get(&member.name).map(|text| format!("; {text}")).unwrap_or_default();
+                let hint = format!("run 'systemctl start mysql-ha-agent' on {}", member.name);
+                problems.push(with_hint(&format!("{}: the agent is not running{more}", member.name), &hint));
+            }
+            (Some(agent), _)
+                if matches!(
+                    agent.reason,
+                    Reason::OldPrimaryUnfenced
+                        | Reason::NotAutomatic
+                        | Reason::FencedByHand
+                        | Reason::Blocked
+                        | Reason::ReplicationBroken
+                ) =>
+            {
+                problems.push(format!("{}: {}", member.name, member.says()));
+            }
+            (Some(agent), _) if agent.fenced_by_hand => {
+                problems.push(format!(
+                    "{}: manually fenced, not eligible until 'mysql-ha-agent unfence'; {}",
+                    member.name,
+                    member.says()
+                ));
+            }
+            (Some(_), Some(MemberState::Na) | None) => problems.push(format!("{}: {}", member.name, member.says())),
+            (Some(agent), Some(_))
+                if agent.server.as_ref().is_none_or(|server| !server.healthy || !server.errant.is_empty()) =>
+            {
+                problems.push(format!("{}: {}", member.name, member.says()));
+            }
+            // Show in full what each member is waiting for, since the table is too narrow.
+            (Some(_), Some(_)) if leaderless => problems.push(format!("{}: {}", member.name, member.says())),
+            (Some(agent), Some(MemberState::Read)) => {
+                let why = receives_nothing(agent);
+                problems.extend(why.map(|why| format!("{}: {why}; {}", member.name, member.says())));
+            }
+            _ => {}
+        }
+    }
+    problems
+}
+
+/// Lag, in milliseconds, above which a stopped IO thread is a problem.
+const RECEIVES_AGAIN: u64 = 5_000;
+
+/// Reports a stopped IO thread at once if it has an error, and otherwise once the replica lags. This tolerates the
+/// brief restart after a role change.
+fn receives_nothing(agent: &AgentRecord) -> Option<String> {
+    let server = agent.server.as_ref()?;
+    let source = server.source.as_ref().filter(|source| !source.io_running)?;
+    // Lag measures how long the IO thread has been stopped only once the applier has drained the relay log.
+    let catching_up = source.sql_running && server.unfit.is_empty() && !server.executed.contains(&server.retrieved);
+    match &source.error {
+        Some(error) => Some(format!("not replicating from {}: {error}", source.address)),
+        None if catching_up => None,
+        None if server.lag_ms.is_none_or(|lag| lag > RECEIVES_AGAIN) => {
+            Some(format!("not replicating from {}: the IO thread is not running", source.address))
+        }
+        None => None,
+    }
+}
+
+/// Warns that the primary has stopped renewing its lease. A newly connected subcommand can only compare wall clocks.
+/// This is therefore just a warning, so that clock skew pages no one.
+fn silent_primary(ensemble: &Ensemble, members: &[MemberStatus]) -> Option<String> {
+    let primary = ensemble.topology.record()?.primary.as_ref()?;
+    // Age means nothing without ZooKeeper, and a paused lease stays valid without renewals.
+    let renews = |lease: &&Lease| lease.name == *primary && !lease.released && lease.paused.is_none();
+    let lease = ensemble.lease.record().filter(|_| ensemble.is_usable()).filter(renews)?;
+    let silent = members.iter().find(|member| member.name == *primary)?.last_word_ms?;
+    let seconds = |ms: u64| Duration::from_millis(ms).as_secs_f64();
+    Some(format!(
+        "{primary} (primary) has not renewed its lease for {:.0} s; the lease expires in {:.0} s",
+        seconds(silent),
+        seconds(lease.ttl_ms.saturating_sub(silent))
+    ))
+}
+
+/// Warns about missing guards. The cluster works without one, and a guard restart must not page anyone.
+fn warnings(members: &[MemberStatus]) -> Vec<String> {
+    let unguarded =
+        members.iter().filter(|member| member.agent.as_ref().is_some_and(|agent| agent.guard == Some(false)));
+    unguarded
+        .map(|member| {
+            format!(
+                "{0}: the guard is not running, so the server would not be fenced if its agent failed; hint: \
+                 run 'systemctl start mysql-ha-guard.service' on {0}",
+                member.name
+            )
+        })
+        .collect()
+}
+
+/// Returns one line for each server that has unmanaged semi-sync replicas.
+#[must_use]
+pub fn unmanaged_replicas(ensemble: &Ensemble) -> Vec<String> {
+    let lines = ensemble.agents.iter().filter_map(|(name, agent)| {
+        let report = agent.record.server.as_ref()?.unmanaged_semi_sync.as_ref()?;
+        Some(format!("{name}: {}", report.describe()))
+    });
+    lines.collect()
+}
+
+/// Returns the members that cannot be promoted now, with the reason for each.
+fn not_promoted(topology: Option<&Topology>, ensemble: &Ensemble) -> BTreeMap<String, String> {
+    let Some(topology) = topology else { return BTreeMap::new() };
+    let others = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(*name));
+    others
+        .filter_map(|name| Some((name.clone(), candidates::why_not_promotable(ensemble, topology, name, false)?)))
+        .collect()
+}
+
+/// Returns warnings for eligibility problems. Deliberate exclusions (`failover.priority`, `fence`) are omitted.
+fn distrusted(topology: Option<&Topology>, ensemble: &Ensemble) -> Vec<String> {
+    let mut all = Vec::new();
+    for (name, seen) in &ensemble.agents {
+        let unfit = seen.record.server.iter().flat_map(|server| &server.unfit);
+        all.extend(unfit.map(|unfit| format!("{name} has an eligibility problem: {}", unfit.why)));
+        let primary = topology.and_then(|topology| topology.primary.as_ref());
+        let newer = topology.filter(|topology| topology.members.contains_key(name) && primary != Some(name));
+        let newer =
+            newer.and_then(|topology| candidates::too_new(ensemble, topology, name, topology.last_writer.as_deref()));
+        all.extend(newer.map(|why| format!("{name} has an eligibility problem: {why}")));
+    }
+    all
+}
+
+/// Reports a pause as a problem, so that it is not forgotten.
+fn paused(ensemble: &Ensemble) -> Option<String> {
+    let lease = ensemble.lease.record().filter(|lease| lease.paused.is_some());
+    match (lease, ensemble.pause.record()) {
+        (Some(lease), Some(pause)) if lease.paused.as_ref() == Some(&pause.operation) => {
+            Some(policy::in_words(lease, Some(pause)))
+        }
+        (_, Some(pause)) => {
+            Some(format!("the pause requested at {} is NOT in effect: the primary has not acknowledged it", pause.at.0))
+        }
+        (Some(lease), None) if !lease.released => Some(policy::in_words(lease, None)),
+        _ => None,
+    }
+}
+
+/// Reports agents that disagree on `failover.mode`. Each follows its own setting, so a mix is rarely intended.
+fn mixed_modes(ensemble: &Ensemble) -> Option<String> {
+    let mode = |name: &String| ensemble.agents.get(name).map(|seen| seen.record.mode);
+    let differs = ensemble.agents.keys().any(|name| mode(name) != ensemble.agents.keys().next().and_then(mode));
+    let list = || ensemble.agents.iter().map(|(name, seen)| format!("{name} {:?}", seen.record.mode).to_lowercase());
+    differs.then(|| format!("failover.mode differs between the agents: {}", list().collect::<Vec<_>>().join(", ")))
+}
+
+/// Reports hosts with different durability settings, which would otherwise go unnoticed until one became primary.
+fn other_terms(ensemble: &Ensemble) -> Option<String> {
+    let durability = &ensemble.topology.record()?.durability;
+    let list: Vec<String> = ensemble
+        .agents
+        .values()
+        .map(|seen| &seen.record)
+        .filter(|agent| agent.mode != Mode::Observe)
+        .filter_map(|agent| Some((&agent.name, agent.proposes.filter(|terms| !durability.is_as(terms))?)))
+        .map(|(name, terms)| format!("{name} {} with sync_replicas {}", terms.durability, terms.sync_replicas))
+        .collect();
+    let in_force = match durability.mode {
+        DurabilityMode::Lossless => format!("lossless with failover.sync_replicas {}", durability.k()),
+        DurabilityMode::Async => "async".to_owned(),
+    };
+    (!list.is_empty()).then(|| {
+        format!(
+            "failover.durability is {in_force}, but some hosts are configured differently: {}; \
+             hint: use the same settings on every host and reload; the primary's settings apply",
+            list.join(", ")
+        )
+    })
+}
+
+/// Failover obstacles that are already reported as problems.
+const SAID_ALREADY: [Prospect; 5] =
+    [Prospect::NoZookeeper, Prospect::NotAdopted, Prospect::NoPrimary, Prospect::Paused, Prospect::Degraded];
+
+impl Status {
+    /// Adds failover readiness. An obstacle that is not yet reported becomes the first warning.
+    #[must_use]
+    pub fn with_failover(mut self, forecast: Forecast) -> Self {
+        if !forecast.ready && SAID_ALREADY.iter().all(|prospect| prospect.code() != forecast.reason) {
+            self.warnings.insert(0, format!("{}: {}", forecast.verdict(), forecast.text));
+        }
+        self.failover = Some(forecast);
+        self
+    }
+
+    /// Marks the status as stale because ZooKeeper is unavailable. `ago` is the length of the outage, if known.
+    #[must_use]
+    pub fn seen_last(mut self, ago: Option<Duration>) -> Self {
+        let since = ago.map(|ago| format!(" for {:.0} s", ago.as_secs_f64())).unwrap_or_default();
+        self.problems.insert(0, format!("ZooKeeper unavailable{since}: showing the last known state"));
+        self.healthy = false;
+        self
+    }
+
+    /// Adds the lost transactions from the newest history record, if it belongs to the current epoch.
+    #[must_use]
+    pub fn with_newest(mut self, newest: Option<&HistoryRecord>) -> Self {
+        let Some(record) = newest.filter(|record| record.epoch == self.epoch && !record.lost.is_empty()) else {
+            return self;
+        };
+        self.lost = record.lost.clone();
+        self.warnings.push(format!(
+            "the promotion in epoch {} lost {} transactions that {} had executed: {}",
+            record.epoch,
+            record.lost.count(),
+            record.from.as_deref().unwrap_or("the old primary"),
+            record.lost
+        ));
+        self
+    }
+}

@@ -1,0 +1,468 @@
+//! The old primary's side of a switchover (`docs/protocol.md#switchover`).
+//!
+//! A request from an earlier epoch is void. If the target dies after the release, we reclaim `master` after the
+//! deadline and then enable writes. If we die after the release, the others hold an election once the hold has expired
+//! on their clocks. If a long statement blocks read-only, the switchover is undone before anything else has changed.
+//!
+//! `topology` tells clients to drain `DRAIN_TIME` before writes are disabled. They finish current work and hold new work,
+//! instead of seeing errors 1290 and 3032.
+//!
+//! The request's timeout covers the whole switchover, which mostly waits for the target or for locks. Writes block only
+//! briefly. Each attempt to disable them gets `DISABLE_WRITES_TIMEOUT`, and they resume if it fails. The target must take over
+//! within `HANDOVER_TIMEOUT`, or the switchover is rolled back.
+
+use std::time::Duration;
+
+use super::context::Case;
+use super::decision::{Outcome, Ruling, try_rule};
+use super::eligibility::candidates;
+use super::message::describe_errant;
+use super::ownership::released_lease;
+use super::topology;
+use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Record};
+use crate::model::facts::ServerFacts;
+use crate::model::reason::Reason;
+use crate::model::records::{Handover, Progress, Role, SwitchoverRequest, Topology};
+use crate::model::rule::Rule;
+use crate::model::server::Health;
+use crate::model::snapshot::Seen;
+use crate::model::time::Moment;
+
+/// How long one attempt to disable writes may block them.
+const DISABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Delay between attempts to disable writes.
+const RETRY_DELAY: Duration = Duration::from_secs(4);
+
+/// Retry delay if a blocking session was found before writes were affected.
+const RECHECK_DELAY: Duration = Duration::from_millis(500);
+
+/// How long clients get to drain, from when we see `closing` in `topology`. They see it at about the same time.
+const DRAIN_TIME: Duration = Duration::from_millis(20);
+
+/// Time limit from starting to disable writes until the target's claim. The target has already caught up.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// This agent's side of a switchover away from its server. It outlasts the primary role.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Switchover {
+    /// The switchover in progress.
+    pub switch: Option<ActiveSwitchover>,
+    /// When a switchover demoted this server, if its clients must still be disconnected.
+    pub clients_to_end: Option<Moment>,
+}
+
+impl Switchover {
+    /// Returns whether the switchover has begun to disable writes.
+    #[must_use]
+    pub fn is_closing(&self) -> bool {
+        self.switch.as_ref().is_some_and(|switch| switch.closing.is_some())
+    }
+
+    /// Like [`Self::is_closing`], but only until the switchover's deadline.
+    #[must_use]
+    pub fn is_handing_over(&self, now: Moment) -> bool {
+        self.switch.as_ref().is_some_and(|switch| switch.closing.is_some() && now < switch.deadline)
+    }
+
+    /// Returns the switchover in progress if it led to this handover.
+    #[must_use]
+    pub fn source_of(&self, handover: &Handover) -> Option<&ActiveSwitchover> {
+        self.switch.as_ref().filter(|switch| switch.operation == handover.operation)
+    }
+}
+
+/// The old primary's state during a switchover.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ActiveSwitchover {
+    /// The request's operation id.
+    pub operation: String,
+    /// The target's name.
+    pub to: String,
+    /// When the request was first seen.
+    pub started: Moment,
+    /// The switchover is rolled back after this time.
+    pub deadline: Moment,
+    /// When preparation for the current attempt to disable writes started.
+    pub preparing: Option<Moment>,
+    /// When the server was asked to become read-only.
+    pub closing: Option<Moment>,
+    /// The last attempt to disable writes, if it failed.
+    pub failed: Option<FailedAttempt>,
+}
+
+/// A failed attempt to disable writes for a switchover.
+#[derive(Debug, Clone, PartialEq)]
+pub struct FailedAttempt {
+    /// The error message.
+    pub why: String,
+    /// The number of attempts that have blocked writes so far.
+    pub tries: u32,
+    /// The earliest time of the next attempt. Writes continue until then.
+    pub again: Moment,
+}
+
+/// Returns the pending switchover request if we are the primary.
+fn pending<'a>(case: &Case<'a>) -> Option<(&'a Seen<SwitchoverRequest>, &'a Seen<Topology>)> {
+    case.own_master()?;
+    let request = case.view.ensemble.switchover.here()?;
+    let topology = case.topology()?;
+    let ours = request.record.progress == Progress::Requested && topology.record.primary.as_deref() == Some(case.me());
+    ours.then_some((request, topology))
+}
+
+fn answer(seen: &Seen<SwitchoverRequest>, progress: Progress, detail: String) -> Op {
+    let record = SwitchoverRequest { progress, detail, ..seen.record.clone() };
+    Op::Set(Path::Switchover, Record::Switchover(record), seen.version)
+}
+
+/// Ends a request as refused if writes were never blocked, and otherwise as rolled back.
+fn refuse(state: &mut Switchover, seen: &Seen<SwitchoverRequest>, why: String) -> Outcome {
+    let switch = state.switch.take();
+    let tries = switch.as_ref().and_then(|switch| switch.failed.as_ref()).map_or(0, |failed| failed.tries);
+    // Keep the count so that a repeated answer is the same. `forget` clears it once the answer is visible.
+    state.switch = switch.filter(|_| tries > 0);
+    let (progress, reason, word) = match tries {
+        0 => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
+        _ => (Progress::Undone, Reason::SwitchoverUndone, "rolled back"),
+    };
+    Outcome::wait(Role::Primary, reason, format!("switchover to {} {word}: {why}", seen.record.to))
+        .write(Purpose::Progress, vec![answer(seen, progress, why)])
+        .urgent()
+}
+
+/// Waits until the request times out, then refuses it. Writes continue meanwhile.
+fn wait_or_refuse(case: &Case<'_>, state: &mut Switchover, seen: &Seen<SwitchoverRequest>, why: String) -> Outcome {
+    if state.switch.as_ref().is_none_or(|switch| case.now >= switch.deadline) {
+        return refuse(state, seen, why);
+    }
+    Outcome::wait(Role::Primary, Reason::Switchover, format!("switchover to {} is waiting: {why}", seen.record.to))
+        .urgent()
+}
+
+/// An obstacle to a switchover.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    /// A human-readable explanation.
+    pub why: String,
+    /// The obstacle is transient, so the switchover waits for it.
+    pub passes: bool,
+}
+
+/// Returns why `to` cannot take over now. Also used by `promote --dry-run`.
+#[must_use]
+pub fn obstacle(case: &Case<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Obstacle> {
+    let lasting = |why| Obstacle { why, passes: false };
+    permanent_obstacle(case, topology, to, allow_newer)
+        .map(lasting)
+        .or_else(|| unclassified_errant(case, to))
+        .or_else(|| not_replicating(case, topology, to))
+}
+
+/// The target has extra transactions that its agent has not classified yet. It will report them as errant or as no-ops.
+/// Transactions too recent to show here are caught by the target itself, against the final set.
+fn unclassified_errant(case: &Case<'_>, to: &str) -> Option<Obstacle> {
+    let extra = topology::held_beyond_ours(case, to).filter(|extra| !extra.is_empty())?;
+    Some(Obstacle { why: format!("{to} has {}", describe_errant(&extra)), passes: true })
+}
+
+/// Returns an obstacle that waiting will not resolve.
+fn permanent_obstacle(case: &Case<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
+    if topology.primary.as_deref() == Some(to) {
+        return Some(format!("{to} is already the primary"));
+    }
+    if let Some(why) = candidates::why_not_promotable(&case.view.ensemble, topology, to, allow_newer) {
+        return Some(why);
+    }
+    let server = case.agent(to)?.server.as_ref()?;
+    if let Some(unfit) = server.unfit.first() {
+        return Some(format!("{to} cannot be promoted: {}", unfit.why));
+    }
+    let error = server.source.as_ref()?.error.as_ref()?;
+    Some(format!("replication on {to} has failed: {error}"))
+}
+
+/// Returns an obstacle if the target is not replicating, which is transient after a restart or role change. This uses
+/// its agent's record, because the rule that updates its state in `topology` does not run while we wait.
+fn not_replicating(case: &Case<'_>, topology: &Topology, to: &str) -> Option<Obstacle> {
+    let (agent, primary) = (case.agent(to)?, topology.members.get(topology.primary.as_ref()?)?);
+    if topology::follows(agent, &primary.server_uuid) && topology::receives(agent) {
+        return None;
+    }
+    let left_so = matches!(agent.reason, Reason::ReplicationBroken | Reason::WaitingForRejoin | Reason::Rebuilding);
+    // Quote its agent, since it may be receiving but not applying.
+    let why = match left_so {
+        true => format!("{to}: {}", agent.detail),
+        false => format!("{to} is not replicating from the primary yet"),
+    };
+    Some(Obstacle { why, passes: !left_so })
+}
+
+/// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval.
+pub fn max_target_lag(case: &Case<'_>) -> Duration {
+    case.view.own.heartbeat_interval * 2 + Duration::from_secs(1)
+}
+
+/// Validates a request. Refuses it if it cannot succeed, and waits if the target is not ready yet.
+pub(super) fn validate(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
+    let (request, topology) = pending(case)?;
+    let outcome = check_request(case, state, request, topology)?;
+    // Send the answer first. Later rules clean up.
+    if !outcome.actions.is_empty() {
+        return Some(outcome);
+    }
+    // Release drained clients while the switchover waits.
+    if topology.record.closing {
+        return Some(set_closing(outcome, topology, false));
+    }
+    Some(outcome)
+}
+
+fn check_request(
+    case: &Case<'_>,
+    state: &mut Switchover,
+    request: &Seen<SwitchoverRequest>,
+    topology: &Seen<Topology>,
+) -> Option<Outcome> {
+    let wanted = &request.record;
+    if wanted.epoch != topology.record.epoch || wanted.from != case.me() {
+        return Some(refuse(
+            state,
+            request,
+            format!("the request is for epoch {}, but the current epoch is {}", wanted.epoch, topology.record.epoch),
+        ));
+    }
+    let known = state.switch.as_ref().is_some_and(|switch| switch.operation == wanted.operation);
+    if !known {
+        state.switch = Some(ActiveSwitchover {
+            operation: wanted.operation.clone(),
+            to: wanted.to.clone(),
+            started: case.now,
+            // Count from first sight, so that a request made while we were not primary cannot run much later.
+            deadline: request.first_seen + Duration::from_millis(wanted.timeout_ms),
+            preparing: None,
+            closing: None,
+            failed: None,
+        });
+    }
+    let switch = state.switch.as_ref()?;
+    if switch.closing.is_some() {
+        return None;
+    }
+    // A restart, fence or operator disabled writes. Refuse now, so that rule P6 can handle it.
+    if !case.writable() {
+        let failed = switch.failed.as_ref().map(|failed| failed.why.clone());
+        let why = failed.unwrap_or_else(|| format!("the primary {} is currently read-only", case.me()));
+        return Some(refuse(state, request, why));
+    }
+    if let Some(against) = obstacle(case, &topology.record, &wanted.to, wanted.allow_newer) {
+        return Some(match against.passes {
+            true => wait_or_refuse(case, state, request, against.why),
+            false => refuse(state, request, against.why),
+        });
+    }
+    if let Some(outcome) = await_hook(case, state, request) {
+        return Some(outcome);
+    }
+    let switch = state.switch.as_ref()?;
+    if case.now >= switch.deadline
+        && let Some(failed) = &switch.failed
+    {
+        let times = if failed.tries > 1 { format!("tried {} times: ", failed.tries) } else { String::new() };
+        let why = format!("{times}{}", failed.why);
+        return Some(refuse(state, request, why));
+    }
+    // Check this first: if our heartbeat is blocked, the target only appears to lag.
+    if let Health::Blocked { by } | Health::Slow { why: by } = &case.view.server.health {
+        let why = format!("a write on {} is blocked: {by}", case.me());
+        return Some(wait_or_refuse(case, state, request, why));
+    }
+    await_catch_up(case, state, request)
+}
+
+/// Waits for the target's `pre_promote` hook while writes continue. Returns `None` if it approved or there is no hook.
+fn await_hook(case: &Case<'_>, state: &mut Switchover, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
+    let (to, said) = (&request.record.to, case.agent(&request.record.to)?.pre_promote.as_ref()?);
+    if said.operation != request.record.operation {
+        let why = format!("hooks.pre_promote on {to} has not finished");
+        return Some(wait_or_refuse(case, state, request, why));
+    }
+    let why = format!("hooks.pre_promote on {to} refused the promotion: {}", said.refused.as_ref()?);
+    Some(refuse(state, request, why))
+}
+
+/// Waits for the target to catch up. Returns `None` once it has.
+fn await_catch_up(case: &Case<'_>, state: &mut Switchover, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
+    let (to, switch) = (&request.record.to, state.switch.as_ref()?);
+    // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
+    let fresh = switch.started + case.view.own.heartbeat_interval;
+    let late = case.now >= switch.deadline;
+    if case.view.ensemble.agents.get(to).is_none_or(|seen| seen.first_seen <= fresh) && !late {
+        let text = format!("switchover: waiting for a status update from {to}");
+        return Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent());
+    }
+    let lag = case.agent(to)?.server.as_ref()?.lag_ms.map(Duration::from_millis);
+    if lag.is_some_and(|lag| lag <= max_target_lag(case)) {
+        let why = "the request timed out before the switchover could start".to_owned();
+        return late.then(|| refuse(state, request, why));
+    }
+    // Lag compares two hosts' clocks, which may disagree.
+    let behind = match lag.map(|lag| lag.as_secs_f64()) {
+        Some(lag) => {
+            format!("{lag:.1} s behind; hint: if that looks wrong, compare clocks with 'mysql-ha-agent check'")
+        }
+        None => "its lag is unknown".to_owned(),
+    };
+    Some(wait_or_refuse(case, state, request, format!("{to} has not caught up: {behind}")))
+}
+
+/// Tells clients to drain, after checking that no session would block read-only.
+pub(super) fn drain_clients(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
+    let (request, topology) = pending(case)?;
+    let switch = state.switch.as_mut()?;
+    if switch.closing.is_some() || switch.failed.as_ref().is_some_and(|failed| case.now < failed.again) {
+        return None;
+    }
+    let says = |text: &str| {
+        let text = format!("switchover to {}: {text}", request.record.to);
+        Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent())
+    };
+    let since = *switch.preparing.get_or_insert(case.now);
+    match case.view.server.came_of(MysqlKind::LookBeforeClose, since) {
+        // Once `closing` is set the check has passed, even if a later action replaced its result.
+        None if !topology.record.closing => {
+            return says("checking for blocking sessions").map(|outcome| outcome.mysql(MysqlAction::LookBeforeClose));
+        }
+        Some(Err(failure)) => {
+            schedule_retry(switch, &failure.why, false, case.now);
+            return None;
+        }
+        _ => {}
+    }
+    if !topology.record.closing {
+        return says("draining clients").map(|outcome| set_closing(outcome, topology, true));
+    }
+    if case.now < topology.first_seen + DRAIN_TIME { says("waiting for clients to finish") } else { None }
+}
+
+fn set_closing(outcome: Outcome, topology: &Seen<Topology>, closing: bool) -> Outcome {
+    let next = Topology { closing, ..topology.record.clone() };
+    outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)])
+}
+
+/// Disables writes and releases the lease. The release is repeated until ZooKeeper shows it.
+pub(super) fn hand_over(case: &Case<'_>, state: &mut Switchover) -> Option<Ruling> {
+    try_rule!(Rule::DisableWrites, disable_writes(case, state));
+    try_rule!(Rule::HandOver, release(case, state));
+    None
+}
+
+/// Disables writes, retrying until the timeout. The role is not released before this succeeds.
+fn disable_writes(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
+    let (request, topology) = pending(case)?;
+    let switch = state.switch.as_mut()?;
+    match switch.closing {
+        Some(closing) => {
+            let failure = case.view.server.failure.as_ref();
+            if let Some(failure) = failure.filter(|failure| failure.kind == MysqlKind::Close && failure.at >= closing) {
+                schedule_retry(switch, &failure.why, failure.touched, case.now);
+            } else if final_facts(case, switch).is_some() {
+                return None;
+            }
+        }
+        None if switch.failed.as_ref().is_none_or(|failed| case.now >= failed.again) => switch.closing = Some(case.now),
+        None => {}
+    }
+    let to = &request.record.to;
+    if let (None, Some(failed)) = (switch.closing, &switch.failed) {
+        let text = format!("switchover to {to}: retrying until the timeout: {}", failed.why);
+        let outcome = Outcome::wait(Role::Primary, Reason::Switchover, text).urgent();
+        // If the server is still read-only, writes must be enabled first. P11 then clears `closing`.
+        let may_come_back = topology.record.closing && case.writable();
+        return Some(if may_come_back { set_closing(outcome, topology, false) } else { outcome });
+    }
+    let limit = (switch.deadline.until(case.now) / 2).min(DISABLE_WRITES_TIMEOUT);
+    let text = format!("switchover to {to}: disabling writes");
+    Some(Outcome::wait(Role::Primary, Reason::Switchover, text).mysql(MysqlAction::Close { limit }).urgent())
+}
+
+/// Schedules another attempt. Writes and heartbeats continue until then. `touched` means that writes were blocked.
+fn schedule_retry(switch: &mut ActiveSwitchover, why: &str, touched: bool, now: Moment) {
+    let before = switch.failed.as_ref().map_or(0, |failed| failed.tries);
+    let (tries, pause) = if touched { (before + 1, RETRY_DELAY) } else { (before, RECHECK_DELAY) };
+    (switch.preparing, switch.closing) = (None, None);
+    switch.failed = Some(FailedAttempt { why: why.to_owned(), tries, again: now + pause });
+}
+
+/// Returns the final facts, read after the statement that disables writes has *returned*.
+///
+/// `super_read_only` already reads ON while `SET GLOBAL` waits for in-flight commits (seen on 9.7). An earlier probe
+/// could omit those commits from the final set.
+fn final_facts<'a>(case: &Case<'a>, switch: &ActiveSwitchover) -> Option<&'a ServerFacts> {
+    case.view.server.fenced?;
+    let facts = case.facts().filter(|facts| facts.super_read_only && case.read_since_fence())?;
+    (case.facts_at()? > switch.closing?).then_some(facts)
+}
+
+/// Releases the lease to the target with the final GTID set, in one transaction.
+fn release(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
+    let (request, topology) = pending(case)?;
+    let switch = state.switch.as_mut()?;
+    let facts = final_facts(case, switch)?;
+    switch.deadline = switch.deadline.min(switch.closing? + HANDOVER_TIMEOUT);
+    if case.now >= switch.deadline {
+        // We still hold `master`, so `read_only_primary` will re-enable writes.
+        let why = "the deadline passed before the role could be released".to_owned();
+        // Record that writes were blocked, so that W1 gives the same answer if this one is lost.
+        schedule_retry(switch, &why, true, case.now);
+        let ops = vec![answer(request, Progress::Undone, why)];
+        return Some(
+            Outcome::wait(Role::Primary, Reason::SwitchoverUndone, "switchover rolled back: timed out")
+                .write(Purpose::Progress, ops)
+                .urgent(),
+        );
+    }
+    let rest = switch.deadline.until(case.now);
+    // The others wait a little longer than we do, so a rollback needs no election.
+    let hold = rest + case.view.own.op_timeout * 2;
+    let handover = Handover {
+        operation: switch.operation.clone(),
+        to: switch.to.clone(),
+        final_set: facts.executed.clone(),
+        hold_ms: u64::try_from(hold.as_millis()).unwrap_or(u64::MAX),
+    };
+    let next = topology::handed_over(&topology.record, case, handover);
+    let ops = vec![
+        Op::set_topology(next, topology.version),
+        Op::Delete(Path::Master, case.own_master()?.version),
+        released_lease(case)?,
+        answer(request, Progress::Released, String::new()),
+    ];
+    let text = format!("switchover: writes are disabled; handing over to {}", switch.to);
+    Some(Outcome::wait(Role::Replica, Reason::Switchover, text).write(Purpose::Release, ops).urgent())
+}
+
+/// Clears the state of a finished or abandoned switchover.
+pub(super) fn clear_if_finished(case: &Case<'_>, state: &mut Switchover) {
+    let Some(switch) = &state.switch else { return };
+    let named = case.topology().is_some_and(|topology| topology.record.primary.as_deref() == Some(case.me()));
+    if !named && switch.closing.is_none() && case.own_master().is_some() {
+        // The server became read-only for another reason, which rule P6 handles.
+        state.switch = None;
+        return;
+    }
+    let request = case.view.ensemble.switchover.record();
+    let over = request.is_none_or(|request| {
+        request.operation != switch.operation
+            || matches!(request.progress, Progress::Done | Progress::Refused | Progress::Undone)
+    });
+    if over {
+        // Disconnect clients only now, so that they find the new primary at once and do not slow its promotion.
+        let another = case
+            .topology()
+            .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != case.me()));
+        let to_end = another && switch.closing.is_some() && case.view.own.kill_connections;
+        state.clients_to_end = to_end.then_some(case.now);
+        state.switch = None;
+    }
+}

@@ -1,0 +1,492 @@
+//! The actions that a decision asks the runtime to perform. They are plain data, so the simulation executes them too.
+//!
+//! Each action belongs to one executor, which runs one action at a time. An executor stays busy until the result has
+//! been read back into the view. Actions sent to a busy executor are dropped, and the next step repeats them if they
+//! are still needed. [`Action::Fence`] has its own executor so that it never waits. [`Action::StartUnit`] has one so
+//! that nothing waits for systemd.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::gtid::GtidSet;
+use super::reason::Reason;
+use super::records::{AgentRecord, HistoryRecord, Incident, Lease, Master, Pause, SwitchoverRequest, Topology, Vote};
+use super::rejoin::{Begin, Ended};
+use super::time::Moment;
+
+/// A side effect requested by a decision.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Action {
+    /// Fence the local server now, escalating as far as necessary.
+    Fence(Reason),
+    /// Run SQL statements.
+    Mysql(MysqlAction),
+    /// Run a ZooKeeper transaction.
+    Write(Write),
+    /// Finish a `rejoin` request and remove it from `state_dir`.
+    Rejoined(Ended),
+    /// Start mysqld's systemd unit ([`crate::core::recovery::restart`]), ignoring its start rate limit. The unit is rechecked
+    /// first, and an operator's job is never replaced. Dropped if another start is in progress.
+    StartUnit,
+    /// Run the `pre_promote` hook for this promotion attempt ([`crate::core::hooks::pre_promote`]).
+    AskHook(String),
+    /// Exit with code 5 without changing anything.
+    Refuse(String),
+}
+
+/// An action on a MySQL server. Only one runs at a time.
+#[derive(Debug, Clone, PartialEq)]
+pub enum MysqlAction {
+    /// Stop the IO thread and disable replica-side semi-sync, then read both back. The replica then acknowledges
+    /// nothing, even if someone restarts the thread (`docs/hazards.md#4-ack-after-vote`).
+    StopIo,
+    /// Start only the applier, and kill any session that holds a lock it needs. Used only while there is no primary,
+    /// when writes are down until the relay log is applied.
+    StartApplier,
+    /// Wait up to `limit` for `set` to be executed. The next step repeats the action if necessary.
+    WaitApplied {
+        /// The GTIDs to wait for.
+        set: GtidSet,
+        /// The timeout for one attempt.
+        limit: Duration,
+    },
+    /// Clear `SOURCE_DELAY` so that the relay log is applied at once. The relay log is preserved, and the IO thread is
+    /// stopped.
+    LiftDelay,
+    /// Fetch `set` from a server other than the primary: change the source with the applier running
+    /// (`docs/hazards.md#15-relay-log-purge`), wait until `set` is received, and stop the IO thread. If `limit` expires
+    /// first, the transfer continues until another `Fetch` completes it or `StopIo` cancels it.
+    Fetch {
+        /// `host:port` of the candidate that has the transactions.
+        from: String,
+        /// The GTIDs to fetch.
+        set: GtidSet,
+        /// The timeout for one attempt.
+        limit: Duration,
+    },
+    /// Check for errant transactions as `Compare` does, change the source to the primary, and start replication.
+    Follow {
+        /// `host:port` of the primary.
+        address: String,
+        /// The primary's UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// Whether to enable or disable replica-side semi-sync.
+        acknowledge: bool,
+    },
+    /// Check for errant transactions, reading the local GTID set before the primary's. Changes nothing.
+    Compare {
+        /// `host:port` of the primary.
+        address: String,
+        /// The primary's UUID. Any other server at that address is refused.
+        server_uuid: String,
+    },
+    /// Like `Follow`, but for a switchover target that has not claimed the role yet. GTIDs in `final_set` are not
+    /// errant, because the target applies them before it enables writes.
+    FollowTarget {
+        /// `host:port` of the target.
+        address: String,
+        /// The target's UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// The GTIDs that the target applies before its claim.
+        final_set: GtidSet,
+        /// As for `Follow`.
+        acknowledge: bool,
+    },
+    /// Commit this server's errant heartbeats on the primary under the same GTIDs, so that they are no longer errant.
+    GiveHeartbeats {
+        /// `host:port` of the primary.
+        address: String,
+        /// The primary's UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// The heartbeats' GTIDs, all untagged.
+        set: GtidSet,
+    },
+    /// Commit an empty transaction on the primary for each GTID of `set` that it lacks ([`crate::core::eligibility::no_ops`]).
+    ReconcileNoOps {
+        /// `host:port` of the primary.
+        address: String,
+        /// The primary's UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// Errant transactions that change no data.
+        set: GtidSet,
+    },
+    /// Enable or disable replica-side semi-sync. Restarts a running IO thread, which the change needs to take effect.
+    Acknowledge {
+        /// The new setting.
+        on: bool,
+    },
+    /// Configure source-side semi-sync to wait before every commit, without a timeout.
+    AwaitAcknowledgements {
+        /// The ack count. 0 disables semi-sync.
+        count: u32,
+    },
+    /// Install the missing semi-sync plugins, without enabling them. mysqld then loads them at every start.
+    LoadSemiSync {
+        /// Briefly clear a replica's `super_read_only`, which forbids the installation. `read_only` stays on.
+        lift: bool,
+    },
+    /// Commit a marker on a separate connection, without waiting for the result. This releases blocked commits that a
+    /// replica received before it enabled semi-sync (`docs/hazards.md#16-stuck-commits`).
+    CommitMarker,
+    /// Remove the replication source of a writable server. Refused while the IO thread runs or the relay log has
+    /// unapplied transactions.
+    ForgetSource,
+    /// Enable writes: stop replication, then clear read-only with a statement that includes the lease deadline
+    /// (`docs/hazards.md#14-late-write-enable`).
+    Open {
+        /// The lease expiry minus the fencing budget. After this time, the statement leaves the server read-only.
+        not_after: Moment,
+        /// The ack count for `lossless` mode. Semi-sync is enabled before writes are. 0 leaves semi-sync unchanged.
+        acknowledgements: u32,
+    },
+    /// Check whether a session would block [`MysqlAction::Close`]. Changes nothing.
+    LookBeforeClose,
+    /// Disable writes for a switchover within `limit`, or leave the server unchanged.
+    Close {
+        /// How long to wait for read-only to take effect.
+        limit: Duration,
+    },
+    /// Try to make the old primary read-only over the network. Failure is tolerated.
+    FenceRemote {
+        /// `host:port`.
+        address: String,
+        /// The old primary's UUID. Any other server at that address is left untouched.
+        server_uuid: String,
+        /// The timeout.
+        limit: Duration,
+        /// Whether its replicas still acknowledge. If so, commits in flight get half of `limit` to finish.
+        acknowledged: bool,
+    },
+    /// Check that `address` accepts connections, and fail if it does not. This is not a health check: logins can hang
+    /// behind blocked commits on a live host (`docs/hazards.md#16-stuck-commits`).
+    Reach {
+        /// `host:port`.
+        address: String,
+        /// The timeout.
+        limit: Duration,
+    },
+    /// Rotate the binary log if the current file is large, because each connecting replica scans it from the start.
+    FlushBinaryLog,
+    /// Persist the settings that make mysqld restart read-only and with replication stopped.
+    PersistReadOnly,
+    /// Create the heartbeat table on the primary if it is missing.
+    CreateHeartbeatTable,
+    /// Disconnect the clients of a server that has become read-only (`fencing.kill_connections`).
+    EndClientConnections,
+    /// Evict a member (`docs/hazards.md#6-incomplete-eviction`): lock its accounts on this server, mark them as locked
+    /// for it, and kill all their connections. Nothing is written to the binary log, so nothing waits for an
+    /// acknowledgement (`docs/hazards.md#16-stuck-commits`).
+    ShutOut {
+        /// The member.
+        member: String,
+        /// Exactly the users that the member can connect as.
+        users: BTreeSet<String>,
+    },
+    /// Readmit a member. Unlocks only the accounts that [`MysqlAction::ShutOut`] locked for it on this server.
+    LetIn {
+        /// The member.
+        member: String,
+    },
+    /// Kill the dump threads of these replicas.
+    DisconnectReplicas {
+        /// See `DumpThread::replica`.
+        replicas: BTreeSet<String>,
+    },
+    /// Find the members whose accounts [`MysqlAction::ShutOut`] locked here, in any epoch. Changes nothing.
+    FindLocked,
+    /// Replace this server's data with `CLONE INSTANCE`. The attempt is recorded in `state_dir` first, and is never
+    /// started twice. Returns once the clone is running in the background. Refused while this server receives,
+    /// acknowledges or accepts writes.
+    Clone(Box<Begin>),
+    /// Cancel a running clone. The server then reports it as failed.
+    EndCopy,
+    /// After a clone, remove the cloned replication channels and the in-progress record, so that the server can
+    /// replicate from the primary.
+    ForgetCopied {
+        /// The id of the `rejoin` request.
+        operation: String,
+    },
+}
+
+/// The variant of a MySQL action, without its arguments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[allow(missing_docs)] // each is documented at its action
+pub enum MysqlKind {
+    StopIo,
+    StartApplier,
+    WaitApplied,
+    LiftDelay,
+    Fetch,
+    Follow,
+    Compare,
+    FollowTarget,
+    GiveHeartbeats,
+    ReconcileNoOps,
+    Acknowledge,
+    AwaitAcknowledgements,
+    LoadSemiSync,
+    CommitMarker,
+    ForgetSource,
+    Open,
+    LookBeforeClose,
+    Close,
+    FenceRemote,
+    Reach,
+    FlushBinaryLog,
+    PersistReadOnly,
+    CreateHeartbeatTable,
+    EndClientConnections,
+    ShutOut,
+    LetIn,
+    DisconnectReplicas,
+    FindLocked,
+    Clone,
+    EndCopy,
+    ForgetCopied,
+}
+
+impl MysqlKind {
+    /// Returns the name for logs and for `observe` mode.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::StopIo => "stop IO thread",
+            Self::StartApplier => "start applier",
+            Self::WaitApplied => "wait for applier",
+            Self::LiftDelay => "clear SOURCE_DELAY",
+            Self::Fetch => "fetch transactions",
+            Self::Follow => "replicate from primary",
+            Self::Compare => "check for errant transactions",
+            Self::FollowTarget => "replicate from switchover target",
+            Self::GiveHeartbeats => "reconcile errant heartbeats",
+            Self::ReconcileNoOps => "inject empty transactions",
+            Self::Acknowledge => "configure replica semi-sync",
+            Self::AwaitAcknowledgements => "configure source semi-sync",
+            Self::LoadSemiSync => "install semi-sync plugins",
+            Self::CommitMarker => "commit marker",
+            Self::ForgetSource => "remove replication source",
+            Self::Open => "enable writes",
+            Self::LookBeforeClose => "check for blocking sessions",
+            Self::Close => "disable writes",
+            Self::FenceRemote => "fence old primary",
+            Self::Reach => "test connection",
+            Self::FlushBinaryLog => "rotate binary log",
+            Self::PersistReadOnly => "persist read-only",
+            Self::CreateHeartbeatTable => "create heartbeat table",
+            Self::EndClientConnections => "disconnect clients",
+            Self::ShutOut => "evict member",
+            Self::LetIn => "readmit member",
+            Self::DisconnectReplicas => "disconnect replicas",
+            Self::FindLocked => "find locked accounts",
+            Self::Clone => "start clone",
+            Self::EndCopy => "cancel clone",
+            Self::ForgetCopied => "clean up after clone",
+        }
+    }
+}
+
+impl MysqlAction {
+    /// Returns whether the action enables replica-side semi-sync.
+    #[must_use]
+    pub fn enables(&self) -> bool {
+        matches!(
+            self,
+            Self::Follow { acknowledge: true, .. }
+                | Self::FollowTarget { acknowledge: true, .. }
+                | Self::Acknowledge { on: true }
+        )
+    }
+
+    /// Returns `host:port` of the peer that the action contacts, if any.
+    #[must_use]
+    pub fn peer(&self) -> Option<&str> {
+        match self {
+            Self::Fetch { from, .. } => Some(from),
+            Self::Follow { address, .. }
+            | Self::Compare { address, .. }
+            | Self::FollowTarget { address, .. }
+            | Self::GiveHeartbeats { address, .. }
+            | Self::ReconcileNoOps { address, .. }
+            | Self::FenceRemote { address, .. }
+            | Self::Reach { address, .. } => Some(address),
+            _ => None,
+        }
+    }
+
+    /// Returns the variant without its arguments.
+    #[must_use]
+    pub fn kind(&self) -> MysqlKind {
+        match self {
+            Self::StopIo => MysqlKind::StopIo,
+            Self::StartApplier => MysqlKind::StartApplier,
+            Self::WaitApplied { .. } => MysqlKind::WaitApplied,
+            Self::LiftDelay => MysqlKind::LiftDelay,
+            Self::Fetch { .. } => MysqlKind::Fetch,
+            Self::Follow { .. } => MysqlKind::Follow,
+            Self::Compare { .. } => MysqlKind::Compare,
+            Self::FollowTarget { .. } => MysqlKind::FollowTarget,
+            Self::GiveHeartbeats { .. } => MysqlKind::GiveHeartbeats,
+            Self::ReconcileNoOps { .. } => MysqlKind::ReconcileNoOps,
+            Self::Acknowledge { .. } => MysqlKind::Acknowledge,
+            Self::AwaitAcknowledgements { .. } => MysqlKind::AwaitAcknowledgements,
+            Self::LoadSemiSync { .. } => MysqlKind::LoadSemiSync,
+            Self::CommitMarker => MysqlKind::CommitMarker,
+            Self::ForgetSource => MysqlKind::ForgetSource,
+            Self::Open { .. } => MysqlKind::Open,
+            Self::LookBeforeClose => MysqlKind::LookBeforeClose,
+            Self::Close { .. } => MysqlKind::Close,
+            Self::FenceRemote { .. } => MysqlKind::FenceRemote,
+            Self::Reach { .. } => MysqlKind::Reach,
+            Self::FlushBinaryLog => MysqlKind::FlushBinaryLog,
+            Self::PersistReadOnly => MysqlKind::PersistReadOnly,
+            Self::CreateHeartbeatTable => MysqlKind::CreateHeartbeatTable,
+            Self::EndClientConnections => MysqlKind::EndClientConnections,
+            Self::ShutOut { .. } => MysqlKind::ShutOut,
+            Self::LetIn { .. } => MysqlKind::LetIn,
+            Self::DisconnectReplicas { .. } => MysqlKind::DisconnectReplicas,
+            Self::FindLocked => MysqlKind::FindLocked,
+            Self::Clone(_) => MysqlKind::Clone,
+            Self::EndCopy => MysqlKind::EndCopy,
+            Self::ForgetCopied { .. } => MysqlKind::ForgetCopied,
+        }
+    }
+}
+
+/// A transaction on ZooKeeper.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Write {
+    /// The purpose, which identifies the write in logs.
+    pub purpose: Purpose,
+    /// The operations, applied atomically.
+    pub ops: Vec<Op>,
+}
+
+/// The purpose of a ZooKeeper write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Purpose {
+    /// Create the first `topology` of a running replica set.
+    Adopt,
+    /// Take over the znodes and lease of this agent's previous process.
+    TakeOver,
+    /// Recreate `master` in the same epoch, after staying writable without ZooKeeper.
+    TakeBack,
+    /// Vote in the election.
+    Vote,
+    /// Delete this node's vote.
+    Withdraw,
+    /// Claim `master`.
+    Claim,
+    /// Name the now writable server as the primary in `topology`.
+    Publish,
+    /// Release the lease once the server is proven read-only or dead.
+    Release,
+    /// Delete a `master` node that this agent owns but cannot use.
+    DropStrayMaster,
+    /// Update the members or their states.
+    Members,
+    /// Report the progress of a switchover.
+    Progress,
+    /// Record an incident.
+    Incident,
+    /// Record a completed role change.
+    History,
+}
+
+impl Purpose {
+    /// Returns the name for logs and for `observe` mode.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Adopt => "adopt cluster",
+            Self::TakeOver => "take over lease",
+            Self::TakeBack => "recreate master znode",
+            Self::Vote => "vote",
+            Self::Withdraw => "withdraw vote",
+            Self::Claim => "claim primary role",
+            Self::Publish => "publish primary",
+            Self::Release => "release lease",
+            Self::DropStrayMaster => "delete unused master znode",
+            Self::Members => "update topology",
+            Self::Progress => "update switchover request",
+            Self::Incident => "record incident",
+            Self::History => "record role change",
+        }
+    }
+}
+
+/// One operation of a transaction.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Op {
+    /// The node must exist with this version.
+    Check(Path, i32),
+    /// Create a node.
+    Create(Path, Record),
+    /// Replace a node's content; it must have this version.
+    Set(Path, Record, i32),
+    /// Delete a node; it must have this version.
+    Delete(Path, i32),
+}
+
+/// A node below `<root>/<cluster>`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Path {
+    /// `topology`
+    Topology,
+    /// `master`, ephemeral
+    Master,
+    /// `lease`
+    Lease,
+    /// `agents/<name>`, ephemeral
+    Agent(String),
+    /// `election/lock-<sequence>`
+    Lock(i64),
+    /// `election/lock-`, ephemeral sequential. Only valid for creation.
+    NewLock,
+    /// `incidents/incident-`, persistent sequential. Only valid for creation.
+    NewIncident,
+    /// `history/<epoch>`
+    History(u64),
+    /// `control/switchover`
+    Switchover,
+    /// `control/pause`
+    Pause,
+}
+
+impl Op {
+    /// Returns the node that the operation refers to.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        match self {
+            Op::Check(path, _) | Op::Create(path, _) | Op::Set(path, ..) | Op::Delete(path, _) => path,
+        }
+    }
+
+    /// Replaces this version of `topology`.
+    #[must_use]
+    pub fn set_topology(next: Topology, version: i32) -> Op {
+        Op::Set(Path::Topology, Record::Topology(Box::new(next)), version)
+    }
+}
+
+/// The content of a znode.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Record {
+    /// `topology`
+    Topology(Box<Topology>),
+    /// `master`
+    Master(Master),
+    /// `lease`
+    Lease(Lease),
+    /// `agents/<name>`
+    Agent(Box<AgentRecord>),
+    /// `election/lock-…`
+    Vote(Vote),
+    /// `incidents/…`
+    Incident(Incident),
+    /// `history/<epoch>`
+    History(Box<HistoryRecord>),
+    /// `control/switchover`
+    Switchover(SwitchoverRequest),
+    /// `control/pause`
+    Pause(Pause),
+}

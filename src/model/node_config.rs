@@ -1,0 +1,97 @@
+//! The identity and settings on which an agent's decisions depend.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::records::{DurabilityMode, Limits, Mode, Terms};
+use super::rejoin;
+use super::time::milliseconds;
+
+/// Identity and policy, from the configuration and the host.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Own {
+    /// `cluster`.
+    pub cluster: String,
+    /// `name`.
+    pub name: String,
+    /// `mysql.advertise`.
+    pub address: String,
+    /// `zone`.
+    pub zone: Option<String>,
+    /// `tags`.
+    pub tags: BTreeMap<String, String>,
+    /// The host's boot id.
+    pub boot_id: String,
+    /// Which `state_dir` this agent holds (`AgentRecord::home`).
+    pub home: Option<String>,
+    /// The id of this agent process. Changes at every start.
+    pub instance: String,
+    /// The program's version.
+    pub agent_version: String,
+    /// `failover.mode`.
+    pub mode: Mode,
+    /// `failover.cooldown`.
+    pub cooldown: Duration,
+    /// `failover.priority`.
+    pub priority: u32,
+    /// `failover.durability`.
+    pub durability: DurabilityMode,
+    /// `failover.sync_replicas`.
+    pub sync_replicas: u32,
+    /// `failover.max_lag`.
+    pub max_lag: Duration,
+    /// `failover.catch_up_timeout`.
+    pub catch_up_timeout: Duration,
+    /// `zookeeper.renew_interval`.
+    pub renew_interval: Duration,
+    /// `zookeeper.op_timeout`.
+    pub op_timeout: Duration,
+    /// `fencing.budget`.
+    pub fencing_budget: Duration,
+    /// `fencing.kill_connections`.
+    pub kill_connections: bool,
+    /// `heartbeat.interval`.
+    pub heartbeat_interval: Duration,
+    /// `heartbeat.timeout`.
+    pub heartbeat_timeout: Duration,
+    /// `mysql.replication.user`.
+    pub replication_user: String,
+    /// `failover.failsafe`.
+    pub failsafe: bool,
+    /// `degrade.*`.
+    pub degrade: Policy,
+    /// `rejoin.policy`.
+    pub rejoin: rejoin::Policy,
+    /// `mysql.service_unit`.
+    pub service_unit: Option<String>,
+    /// `hooks.pre_promote` is set.
+    pub pre_promote: bool,
+    /// A marker in `state_dir` shows that this server is already managed. It must then not be writable without a lease,
+    /// even while ZooKeeper is unreachable.
+    pub managed: bool,
+}
+
+impl Own {
+    /// Returns the configured durability settings.
+    #[must_use]
+    pub fn terms(&self) -> Terms {
+        Terms { durability: self.durability, sync_replicas: self.sync_replicas }
+    }
+
+    /// Returns the configured limits on promoting this node.
+    #[must_use]
+    pub fn limits(&self) -> Limits {
+        Limits { cooldown_ms: milliseconds(self.cooldown), max_lag_ms: milliseconds(self.max_lag) }
+    }
+}
+
+/// `degrade.*`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Policy {
+    /// `degrade.check_period`, or twice `heartbeat.interval` if that is 0.
+    pub period: Duration,
+    /// The maximum age of the received set in a healthy replica's report.
+    pub news: Duration,
+    /// `degrade.allow_times`. `None` means never degrade.
+    pub times: Option<u32>,
+}

@@ -1,0 +1,913 @@
+//! The ZooKeeper records, shared by agents, subcommands and clients (`docs/reference/zookeeper.md`).
+//!
+//! The JSON form of these types is a stable interface. They derive serde's traits directly, which avoids a duplicate
+//! set of types for the core. Unknown fields are ignored, so a newer agent can add fields within the same `format`. A
+//! higher `format` is rejected ([`Topology::FORMAT`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::gtid::GtidSet;
+use super::reason::Reason;
+use super::time::{Moment, Wall};
+
+/// What a client may do with a member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum MemberState {
+    /// The primary: reads and writes.
+    ReadWrite,
+    /// A replica that can be read from.
+    Read,
+    /// Writable, but should not be read from.
+    Write,
+    /// Not available.
+    Na,
+}
+
+impl fmt::Display for MemberState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::ReadWrite => "READ_WRITE",
+            Self::Read => "READ",
+            Self::Write => "WRITE",
+            Self::Na => "NA",
+        })
+    }
+}
+
+/// A server of the cluster as clients see it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// `host:port` at which clients and replicas reach it.
+    pub address: String,
+    /// `@@server_uuid`. A different UUID means a different server.
+    pub server_uuid: String,
+    /// What clients may do with it.
+    pub state: MemberState,
+}
+
+/// The durability the operator asked for (`failover.durability`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DurabilityMode {
+    /// No acknowledged write may be lost: semi-sync, and a quorum of the sync set before a promotion.
+    Lossless,
+    /// Bounded and reported loss.
+    Async,
+}
+
+impl fmt::Display for DurabilityMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Lossless => "lossless",
+            Self::Async => "async",
+        })
+    }
+}
+
+/// How much an agent does automatically (`failover.mode`). Each agent follows its own setting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    /// Promote automatically.
+    #[default]
+    Automatic,
+    /// Fence and report; promote only when told to.
+    Manual,
+    /// Write nothing to MySQL; log what would be done.
+    Observe,
+}
+
+impl Mode {
+    fn is_automatic(&self) -> bool {
+        *self == Mode::Automatic
+    }
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+fn is_false(flag: &bool) -> bool {
+    !*flag
+}
+
+/// Reads an epoch or sequence number. Values above `i64::MAX` are rejected, so incrementing one cannot overflow.
+fn counter<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    u64::try_from(i64::deserialize(deserializer)?).map_err(serde::de::Error::custom)
+}
+
+/// The configured durability settings. They take effect when the holder of `master` records them in `topology`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// `failover.durability`.
+    pub durability: DurabilityMode,
+    /// `failover.sync_replicas`.
+    pub sync_replicas: u32,
+}
+
+/// Configured limits that can prevent the automatic promotion of a healthy server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// `failover.cooldown`. Unit: milliseconds.
+    pub cooldown_ms: u64,
+    /// `failover.max_lag`. Unit: milliseconds.
+    pub max_lag_ms: u64,
+}
+
+/// Wildcard that matches any host boot in [`Durability::incarnations`].
+const ANY_BOOT: char = '*';
+
+/// Returns the data replacement counter of an incarnation (`ServerFacts::life`), if it has one.
+fn losses(life: &str) -> Option<&str> {
+    life.rsplit_once('+').map(|(_, losses)| losses)
+}
+
+/// The durability in force, recorded before it takes effect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Durability {
+    /// The mode recorded by the holder of `master`. It overrides each candidate's own configuration.
+    pub mode: DurabilityMode,
+    /// `lossless` has degraded to asynchronous replication, so automatic failover is off.
+    #[serde(default)]
+    pub degraded: bool,
+    /// The sync set. It always contains every server that can acknowledge a commit.
+    #[serde(default)]
+    pub sync: Vec<String>,
+    /// The ack count: how many acknowledgements a commit waits for.
+    pub sync_replicas: u32,
+    /// Members asked to stop acknowledging. They stay in the sync set until that is confirmed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retiring: Vec<String>,
+    /// The replication users of each sync set member, recorded before use. A member without an entry cannot be evicted.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub accounts: BTreeMap<String, BTreeSet<String>>,
+    /// Maps each evicted member to the servers that have locked, or are about to lock, its accounts. Each server
+    /// removes its own lock.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shut_out: BTreeMap<String, BTreeSet<String>>,
+    /// A candidate must have all of these transactions to be promoted (`docs/hazards.md#5-quorum-change`).
+    #[serde(default)]
+    pub floor: GtidSet,
+    /// The recorded incarnation of each sync set member ([`ServerRecord::incarnation`]). Another incarnation may have
+    /// lost acknowledged transactions, so its vote does not count until the primary has seen it catch up
+    /// (`docs/hazards.md#7-relay-log-loss`). Older agents record no entry, and such a member counts in any incarnation.
+    /// The last writer has an entry only if its commits were not synced.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub incarnations: BTreeMap<String, String>,
+}
+
+impl Durability {
+    /// Returns these settings with an empty sync set.
+    #[must_use]
+    pub fn without_members(terms: Terms) -> Self {
+        Durability {
+            mode: terms.durability,
+            degraded: false,
+            sync: Vec::new(),
+            sync_replicas: terms.sync_replicas,
+            retiring: Vec::new(),
+            accounts: BTreeMap::new(),
+            shut_out: BTreeMap::new(),
+            floor: GtidSet::new(),
+            incarnations: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the ack count, which is at least 1.
+    #[must_use]
+    pub fn k(&self) -> u32 {
+        self.sync_replicas.max(1)
+    }
+
+    /// Returns true if this many sync set members satisfy the ack count.
+    #[must_use]
+    pub fn is_enough(&self, members: usize) -> bool {
+        u32::try_from(members).is_ok_and(|members| members >= self.k())
+    }
+
+    /// Returns the election quorum. Each commit is on k members of the sync set S, so any |S| − k + 1 include one.
+    #[must_use]
+    pub fn votes_needed(&self) -> usize {
+        let k = usize::try_from(self.k()).unwrap_or(usize::MAX);
+        (self.sync.len() + 1).saturating_sub(k).max(1)
+    }
+
+    /// Returns true if `server` has locked, or is about to lock, the accounts of `member`.
+    #[must_use]
+    pub fn is_locked_at(&self, member: &str, server: &str) -> bool {
+        self.shut_out.get(member).is_some_and(|by| by.contains(server))
+    }
+
+    /// Returns true if these settings are in effect. The ack count is irrelevant in `async` mode.
+    #[must_use]
+    pub fn is_as(&self, terms: &Terms) -> bool {
+        self.mode == terms.durability
+            && (self.mode == DurabilityMode::Async || self.sync_replicas == terms.sync_replicas)
+    }
+
+    /// Returns true if this incarnation is certain to have everything that the server ever acknowledged
+    /// (`docs/hazards.md#7-relay-log-loss`). Without an entry, any incarnation qualifies unless its data was replaced.
+    /// The last writer needs no entry as long as its data was never replaced.
+    #[must_use]
+    pub fn kept_all(&self, name: &str, incarnation: &str) -> bool {
+        match self.incarnations.get(name) {
+            None => losses(incarnation).is_none(),
+            Some(known) if known.starts_with(ANY_BOOT) => losses(known) == losses(incarnation),
+            Some(known) => known == incarnation,
+        }
+    }
+
+    /// Records the primary's own incarnation if needed. A primary has executed everything it acknowledged, so its vote
+    /// normally suffices in any incarnation (`docs/hazards.md#13-last-writer-lockout`). If its commits are not
+    /// `synced`, a host crash can lose the latest ones.
+    pub fn note_own(&mut self, name: &str, life: String, synced: bool) {
+        self.incarnations.remove(name);
+        if self.mode == DurabilityMode::Async {
+            return;
+        }
+        if !synced {
+            self.incarnations.insert(name.to_owned(), life);
+        } else if let Some(losses) = losses(&life) {
+            // Valid across reboots, until the data is replaced again.
+            self.incarnations.insert(name.to_owned(), format!("{ANY_BOOT}+{losses}"));
+        }
+    }
+
+    /// Lets votes count even if the voter's host has rebooted. Data replaced since it was recorded still does not.
+    pub(crate) fn accept_any_boot(&mut self) {
+        let any_boot =
+            |(name, known): (&String, &String)| Some((name.clone(), format!("{ANY_BOOT}+{}", losses(known)?)));
+        self.incarnations = self.incarnations.iter().filter_map(any_boot).collect();
+    }
+
+    /// Removes a member from the sync set. Its account locks stay recorded.
+    pub fn forget(&mut self, name: &str) {
+        self.sync.retain(|member| member != name);
+        self.retiring.retain(|member| member != name);
+        self.accounts.remove(name);
+        // An evicted member counts again in the next epoch, under its old incarnation (`topology::claimed`).
+        if !self.shut_out.contains_key(name) {
+            self.incarnations.remove(name);
+        }
+    }
+
+    /// Returns true if this member may acknowledge commits. It is recorded before it enables semi-sync
+    /// (`docs/hazards.md#18-stale-membership`).
+    #[must_use]
+    pub fn counts_on(&self, name: &str) -> bool {
+        self.sync.iter().any(|member| member == name) && !self.retiring.iter().any(|member| member == name)
+    }
+}
+
+/// A switchover in progress. The old primary is read-only and has released its lease to `to`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handover {
+    /// The operation id of the request.
+    pub operation: String,
+    /// The member the lease was released to.
+    pub to: String,
+    /// The old primary's executed set. The target takes over once it has applied all of it.
+    pub final_set: GtidSet,
+    /// How long the other members delay an election. Each counts on its own clock, from when it first sees this record
+    /// (`docs/hazards.md#19-abandoned-switchover`).
+    pub hold_ms: u64,
+}
+
+/// `topology`: the authoritative cluster state. A versioned write always replaces the whole record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Topology {
+    /// Version of this layout.
+    pub format: u32,
+    /// The replica set's name.
+    pub cluster: String,
+    /// Grows by one with every promotion.
+    #[serde(deserialize_with = "counter")]
+    pub epoch: u64,
+    /// The writable server, if any.
+    pub primary: Option<String>,
+    /// When the roles last changed.
+    pub since: Wall,
+    /// Why the roles last changed.
+    pub reason: Reason,
+    /// All servers of the cluster by agent name.
+    pub members: BTreeMap<String, Member>,
+    /// The last server that was writable. It needs no quorum if its data is intact and no later epoch enabled writes
+    /// (`docs/hazards.md#13-last-writer-lockout`).
+    pub last_writer: Option<String>,
+    /// The durability settings and sync set in effect.
+    pub durability: Durability,
+    /// The switchover in progress, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
+    /// The last epoch that began with `promote --allow-data-loss`, and so may have lost acknowledged writes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forced: Option<u64>,
+    /// Every epoch after this one began with all acknowledged writes. `prestart` relies on this. `None` if the last
+    /// promotion was in `async` mode, was forced, or was made by an older agent, which drops this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_since: Option<u64>,
+    /// A switchover is imminent. The primary is still writable, but clients should drain and wait for the next one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closing: bool,
+    /// Acknowledged transactions that this epoch's primary is known to lack. They are stored here because the winner
+    /// may restart or die before it writes the history record.
+    #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
+    pub lost: GtidSet,
+    /// Replication filters that all members share ([`crate::core::eligibility::filters`]).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filters: Vec<String>,
+}
+
+impl Topology {
+    /// The layout this program writes and the newest it understands.
+    pub const FORMAT: u32 = 1;
+
+    /// Returns true if every epoch after `epoch` provably began with all acknowledged writes, and none was forced.
+    #[must_use]
+    pub fn has_kept_all_since(&self, epoch: u64) -> bool {
+        self.forced.is_none_or(|forced| forced <= epoch) && self.kept_since.is_some_and(|since| since <= epoch)
+    }
+}
+
+/// `master`: ephemeral node of the primary's agent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Master {
+    /// The agent's name.
+    pub name: String,
+    /// The epoch it holds.
+    #[serde(deserialize_with = "counter")]
+    pub epoch: u64,
+    /// The server's `host:port`.
+    pub address: String,
+    /// The server's UUID.
+    pub server_uuid: String,
+    /// The host's boot id (`/proc/sys/kernel/random/boot_id`).
+    pub boot_id: String,
+    /// Identifies the agent process. A restarted agent recognizes its predecessor's nodes by name and boot id.
+    pub instance: String,
+}
+
+/// `lease`: a persistent node that every renewal rewrites. It is independent of the session (`docs/protocol.md#lease`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lease {
+    /// The holder's name.
+    pub name: String,
+    /// The holder's epoch.
+    #[serde(deserialize_with = "counter")]
+    pub epoch: u64,
+    /// Counts renewals.
+    #[serde(deserialize_with = "counter")]
+    pub sequence: u64,
+    /// How long other agents wait after first seeing this version, in milliseconds. During a pause, it is at least the
+    /// remaining pause time.
+    pub ttl_ms: u64,
+    /// The failsafe window in milliseconds (`failover.failsafe`), or 0 if disabled. The holder may stay writable this
+    /// long after an acknowledged heartbeat. A successor waits as long after its quorum stopped replicating.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub proof_ms: u64,
+    /// Whether the holder has made its server writable (or is about to).
+    pub opened: bool,
+    /// Transactions known to be executed *and* acknowledged. A candidate that lacks any has lost writes.
+    #[serde(default)]
+    pub watermark: GtidSet,
+    /// The holder had enabled writes, is now proven read-only or dead, and gave up the lease. A successor need not
+    /// wait.
+    #[serde(default)]
+    pub released: bool,
+    /// The operation id of the pause that the holder has acknowledged. The lease then lasts for `ttl_ms` without
+    /// renewal, and no election starts until the holder renews it without this field
+    /// (`docs/hazards.md#12-unseen-resume`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub paused: Option<String>,
+    /// When this version was sent, on the holder's clock (`timing::sent_by`). None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sent: Option<Sent>,
+}
+
+/// A timestamp from one agent process. Only timestamps from the same process are comparable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sent {
+    /// The agent process.
+    pub instance: String,
+    /// Microseconds, rounded down. Nanoseconds since boot can exceed the integer range of some JSON readers.
+    pub at_us: u64,
+}
+
+impl Sent {
+    /// Creates a timestamp for the process `instance`.
+    #[must_use]
+    pub fn new(instance: &str, at: Moment) -> Self {
+        Sent { instance: instance.to_owned(), at_us: at.0 / 1000 }
+    }
+}
+
+impl Lease {
+    /// `ttl_ms` of an indefinite pause: 100 years, which every JSON reader can represent.
+    pub const FOREVER_MS: u64 = 100 * 365 * 24 * 3_600_000;
+}
+
+/// `election/lock-<sequence>`: a member's vote in an election.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vote {
+    /// The voter.
+    pub name: String,
+    /// Executed and retrieved GTIDs, read after the IO thread stopped.
+    pub received: GtidSet,
+    /// `failover.priority`; 0 never leads.
+    pub priority: u32,
+    /// The `topology` version under which the voter stopped its IO thread. The vote is stale under any other version
+    /// (`docs/hazards.md#3-stale-votes`).
+    pub topology_version: i32,
+    /// The [`ServerRecord::incarnation`] that received these transactions (`docs/hazards.md#7-relay-log-loss`).
+    pub incarnation: String,
+    /// The IO thread is stopped, so the voter can acknowledge nothing more.
+    pub frozen: bool,
+    /// How long the IO thread had been stopped when the vote was written, in milliseconds on the voter's clock.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub frozen_ms: u64,
+}
+
+/// `agents/<name>`: an agent's latest observation of its server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentRecord {
+    /// The agent's name.
+    pub name: String,
+    /// The server's `host:port`.
+    pub address: String,
+    /// The host's boot id.
+    pub boot_id: String,
+    /// Device and inode of `state_dir`. Its lock proves that a predecessor is dead, so only an agent with the same
+    /// directory can take over. None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
+    /// The agent process.
+    pub instance: String,
+    /// The program's version.
+    pub agent_version: String,
+    /// When this was observed.
+    pub at: Wall,
+    /// The configured `zone`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
+    /// `failover.priority`.
+    pub priority: u32,
+    /// `failover.mode`.
+    #[serde(default, skip_serializing_if = "Mode::is_automatic")]
+    pub mode: Mode,
+    /// Fenced manually with `fence`. The server votes and replicates but cannot be promoted.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub fenced_by_hand: bool,
+    /// Free-form labels set by the operator.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tags: BTreeMap<String, String>,
+    /// The server's role according to its agent.
+    pub role: Role,
+    /// The id of the rule that matched last.
+    pub row: String,
+    /// The decision's reason code.
+    pub reason: Reason,
+    /// A human-readable explanation.
+    pub detail: String,
+    /// The configured durability settings, which may not be in effect. None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proposes: Option<Terms>,
+    /// The configured promotion limits, used to assess failover readiness. None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<Limits>,
+    /// The configured `mysql.replication.user`. None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication_user: Option<String>,
+    /// Whether a guard is running on this host, if known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub guard: Option<bool>,
+    /// The current or last operation started by `rejoin` or `rejoin.policy`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejoin: Option<RejoinRecord>,
+    /// The `pre_promote` hook's result for a switchover. None without that hook, and from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pre_promote: Option<PermissionRecord>,
+    /// The server's state. None until it first responds.
+    pub server: Option<ServerRecord>,
+}
+
+/// The part of an observation that others need.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerRecord {
+    /// `@@server_uuid`.
+    pub server_uuid: String,
+    /// `@@server_id`.
+    pub server_id: u32,
+    /// `@@version`.
+    pub version: String,
+    /// Whether it answers its probes.
+    pub healthy: bool,
+    /// Neither `read_only` nor `super_read_only` nor `offline_mode` keeps clients from writing.
+    pub writable: bool,
+    /// `@@gtid_executed`.
+    pub executed: GtidSet,
+    /// Retrieved by the replication channel and perhaps not yet executed.
+    pub retrieved: GtidSet,
+    /// The replication source, if one is configured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<SourceRecord>,
+    /// Age of the newest applied heartbeat, in milliseconds. Unknown lag is `None`, never zero.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag_ms: Option<u64>,
+    /// UUIDs of the replicas connected to it.
+    #[serde(default)]
+    pub replicas: Vec<String>,
+    /// Why the server is slow, blocked, unreachable or failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked: Option<String>,
+    /// Whether it may acknowledge commits, or is about to. `false` only if it certainly cannot. None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub acknowledges: Option<bool>,
+    /// The IO thread is currently connected with semi-sync.
+    #[serde(default)]
+    pub acknowledging: bool,
+    /// Connected semi-sync replicas outside the sync set, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unmanaged_semi_sync: Option<Report>,
+    /// Transactions that the primary does not have.
+    #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
+    pub errant: GtidSet,
+    /// Errant heartbeats that are being, or were, copied to the primary ([`crate::core::replica::heartbeats`]). Other members
+    /// may have replicated them from there.
+    #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
+    pub given: GtidSet,
+    /// Transactions that change no data and that the primary is not yet known to have ([`crate::core::eligibility::no_ops`]).
+    #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
+    pub no_ops: GtidSet,
+    /// Its replication filters. On a primary, those it would have as a replica.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub filters: Vec<String>,
+    /// Descriptions of its binlog filters, such as `binlog_do_db`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub log_filters: Vec<String>,
+    /// Replication filters seen since the data was last replaced. If set, the server may lack data that its GTIDs
+    /// claim. None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_out: Option<String>,
+    /// Problems that affect its eligibility for promotion.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unfit: Vec<Unfit>,
+    /// Details of `errant`. None until the binlog has been scanned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub divergence: Option<DivergenceRecord>,
+    /// Changes whenever received transactions may have been lost: with a host reboot, and under `relay_log_recovery`
+    /// with a mysqld restart (`docs/hazards.md#7-relay-log-loss`). None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incarnation: Option<String>,
+    /// The last epoch known to have enabled writes before this observation. The record therefore covers everything
+    /// received in earlier epochs. None before the first such observation, and from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_in: Option<u64>,
+    /// The last epoch in which the server was observed as the primary. It had applied everything by then, and received
+    /// nothing more in that epoch. Unlike `read_in`, this is kept when mysqld dies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub led_in: Option<u64>,
+}
+
+impl ServerRecord {
+    /// Returns the union of the executed and retrieved sets.
+    #[must_use]
+    pub fn received(&self) -> GtidSet {
+        self.executed.union(&self.retrieved)
+    }
+}
+
+/// A replica's view of its source.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceRecord {
+    /// `host:port` as configured.
+    pub address: String,
+    /// The account that the channel actually uses. None from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The source's UUID, once it has been connected to.
+    pub server_uuid: Option<String>,
+    /// The IO thread is running *and* connected.
+    pub io_running: bool,
+    /// The applier is running.
+    pub sql_running: bool,
+    /// The last error of either thread.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// A server's role according to its own agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// Holds the lease and is writable.
+    Primary,
+    /// Replicates, or is about to.
+    Replica,
+    /// Not decided yet.
+    Unknown,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Primary => "primary",
+            Self::Replica => "replica",
+            Self::Unknown => "unknown",
+        })
+    }
+}
+
+/// `incidents/incident-<sequence>`: a notable event.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Incident {
+    /// When it was detected.
+    pub at: Wall,
+    /// The reason code.
+    pub kind: Reason,
+    /// The affected member.
+    pub subject: String,
+    /// The agent that reported it.
+    pub noticed_by: String,
+    /// A human-readable description.
+    pub detail: String,
+}
+
+/// `history/<epoch>`: one role change.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct HistoryRecord {
+    /// The epoch that began.
+    #[serde(deserialize_with = "counter")]
+    pub epoch: u64,
+    /// When the new primary became writable.
+    pub at: Wall,
+    /// Why the role changed.
+    pub cause: Reason,
+    /// The previous primary.
+    pub from: Option<String>,
+    /// The new primary.
+    pub to: String,
+    /// How long each phase took, in the order of [`Phases::in_order`]. Unit: milliseconds.
+    pub phases: Phases,
+    /// The winner's received set while it led the election.
+    pub received: GtidSet,
+    /// The winner's executed set when it enabled writes.
+    pub executed: GtidSet,
+    /// The part of the old primary's last watermark that the winner lacks (`async` or forced promotion).
+    #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
+    pub lost: GtidSet,
+    /// Upper bound on the write outage, in milliseconds: from the old primary's last applied heartbeat until writes
+    /// were enabled. It relies on both hosts' wall clocks and can overstate by one `heartbeat.interval`. None if no
+    /// heartbeat was known, and from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writes_stopped_ms: Option<f64>,
+    /// Who requested the change. None if it was automatic, and from older agents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub asked_by: Option<String>,
+}
+
+/// Durations of a role change's phases, each from the end of the one before. Unit: milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+pub struct Phases {
+    /// From detecting the failure (or the old primary becoming read-only) to leading the election with a quorum.
+    pub raced: f64,
+    /// Fetching and applying what was received.
+    pub caught_up: f64,
+    /// The ZooKeeper transaction that claims `master`.
+    pub claimed: f64,
+    /// Waiting until the old lease could not be in use any more.
+    pub waited: f64,
+    /// Making the server writable.
+    pub promoted: f64,
+    /// Publishing the new primary in `topology`.
+    pub published: f64,
+}
+
+impl Phases {
+    /// Returns the phase names and durations in chronological order.
+    #[must_use]
+    pub fn in_order(&self) -> [(&'static str, f64); 6] {
+        [
+            ("raced", self.raced),
+            ("caught_up", self.caught_up),
+            ("claimed", self.claimed),
+            ("waited", self.waited),
+            ("promoted", self.promoted),
+            ("published", self.published),
+        ]
+    }
+
+    /// Returns the sum of all phases, in milliseconds.
+    #[must_use]
+    pub fn total(&self) -> f64 {
+        self.in_order().iter().map(|(_, ms)| ms).sum()
+    }
+}
+
+/// The state of a switchover request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Progress {
+    /// Written by `promote`; nothing touched yet.
+    Requested,
+    /// The primary has become read-only and released its lease.
+    Released,
+    /// The target is writable.
+    Done,
+    /// Refused before anything was touched.
+    Refused,
+    /// Rolled back. The old primary is writable again.
+    Undone,
+}
+
+/// `control/switchover`: a switchover request. It is void once the epoch changes
+/// (`docs/hazards.md#19-abandoned-switchover`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwitchoverRequest {
+    /// The request's unique id.
+    pub operation: String,
+    /// The epoch in which the request is valid.
+    #[serde(deserialize_with = "counter")]
+    pub epoch: u64,
+    /// The current primary.
+    pub from: String,
+    /// The target.
+    pub to: String,
+    /// Who made the request, for `history`. None from older versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// The overall timeout in milliseconds, counted from when the primary's agent first sees the request.
+    pub timeout_ms: u64,
+    /// When the request was made.
+    pub at: Wall,
+    /// The current state.
+    pub progress: Progress,
+    /// Why it was refused or rolled back.
+    #[serde(default)]
+    pub detail: String,
+    /// Requested when no primary could hand over. Only `to` may lead the election.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub after_loss: bool,
+    /// `--allow-data-loss`: skips the quorum and watermark checks.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub force: bool,
+    /// `--allow-newer`: proceeds even if some replicas are too old to replicate from the target.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub allow_newer: bool,
+}
+
+/// `control/pause`: suspends automatic role changes. Takes effect once the primary's lease carries its operation id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    /// The pause's unique id.
+    #[serde(default)]
+    pub operation: String,
+    /// When the pause was requested.
+    pub at: Wall,
+    /// Duration in milliseconds from when the primary's agent first sees it. `None` means until `resume`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub for_ms: Option<u64>,
+    /// The reason given by the operator.
+    #[serde(default)]
+    pub reason: String,
+}
+
+/// The kind of an eligibility problem.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fault {
+    /// Replication has a `SOURCE_DELAY`.
+    SourceDelay,
+    /// Replication or binary log filters may have dropped data.
+    Filters,
+    /// The binary log is disabled, or omits replicated transactions or the heartbeat.
+    BinaryLog,
+    /// The server has extra replication channels.
+    SeveralSources,
+    /// `performance_schema` is off, so waiting sessions cannot be diagnosed.
+    PerformanceSchema,
+    /// A replication thread runs but makes no progress.
+    NoProgress,
+    /// One of the server's disks is nearly full.
+    DiskNearlyFull,
+    /// The semi-sync source plugin is not loaded.
+    SemiSync,
+    /// The server refuses new logins. Existing connections last only until the next restart.
+    LoginRefused,
+    /// A recent promotion failed to enable writes.
+    CannotOpen,
+    /// `mysql.advertise` points to another server.
+    Address,
+    /// Another server has the same address.
+    SharedAddress,
+    /// A code from a newer agent version.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A reason not to promote a server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unfit {
+    /// The kind of problem.
+    pub fault: Fault,
+    /// A description with a hint.
+    pub why: String,
+}
+
+impl Unfit {
+    pub(crate) fn new(fault: Fault, why: impl Into<String>) -> Self {
+        Self { fault, why: why.into() }
+    }
+
+    /// Returns whether the server may still be promoted as a last resort.
+    #[must_use]
+    pub fn only_behind_others(&self) -> bool {
+        matches!(
+            self.fault,
+            Fault::NoProgress | Fault::DiskNearlyFull | Fault::LoginRefused | Fault::CannotOpen | Fault::SharedAddress
+        )
+    }
+}
+
+/// The report on errant transactions that is published in `agents/<name>`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DivergenceRecord {
+    /// The errant GTIDs that cannot have been acknowledged to a client.
+    #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
+    pub unacknowledged: GtidSet,
+    /// Why the others may have been acknowledged.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub why: String,
+    /// The directory of the saved copy on that host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<String>,
+    /// Why the copy is incomplete or missing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<String>,
+}
+
+/// The hook's result for the current switchover, as published in `agents/<name>`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PermissionRecord {
+    /// The switchover's operation id. Empty if there is no result.
+    pub operation: String,
+    /// The reason for the veto, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refused: Option<String>,
+}
+
+/// The progress of a rejoin request, published in `agents/<name>`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejoinRecord {
+    /// The operation id.
+    pub operation: String,
+    /// The current state.
+    pub progress: RejoinProgress,
+    /// A human-readable description.
+    pub detail: String,
+    /// The old data has been dropped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dropped: bool,
+    /// Bytes copied so far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
+    /// Estimated total bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub of: Option<u64>,
+}
+
+/// See [`RejoinRecord`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RejoinProgress {
+    /// Requested. No data has been dropped.
+    Asked,
+    /// A clone has started.
+    Copying,
+    /// The server replicates from the primary.
+    Done,
+    /// The agent gave up.
+    Failed,
+}
+
+/// The unmanaged replicas connected to a server, as its agent publishes them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// `user@host` by `DumpThread::replica`. Never empty.
+    pub replicas: BTreeMap<String, String>,
+    /// Whether commits wait for an extra acknowledgement for each of them.
+    pub protected: bool,
+}
+
+impl Report {
+    /// One line for the operator.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let replicas: Vec<String> = self.replicas.iter().map(|(id, client)| format!("{id} ({client})")).collect();
+        let effect = if self.protected { "; commits wait for one extra acknowledgement each" } else { "" };
+        format!("unmanaged semi-sync replica outside the sync set: {}{effect}", replicas.join(", "))
+    }
+}

@@ -1,0 +1,438 @@
+//! What the agent knows about its own server: readings, health, fences and the results of actions.
+
+use std::collections::BTreeSet;
+
+use super::action::{MysqlAction, MysqlKind};
+use super::facts::ServerFacts;
+use super::filtered::LeftOut;
+use super::gtid::GtidSet;
+use super::high_water_mark::Holdings;
+use super::reason::Reason;
+use super::records::DivergenceRecord;
+use super::rejoin::{Copy, CopySeen, Ended, Wish};
+use super::time::Moment;
+use super::unit::{OwnEnd, Start, UnitSeen};
+
+/// Our own server as last seen.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Server {
+    /// The failure detector's verdict.
+    pub health: Health,
+    /// The process behind the socket.
+    pub process: Process,
+    /// The last complete probe result, and when that probe started.
+    pub facts: Option<(ServerFacts, Moment)>,
+    /// The server's GTID high-water mark.
+    pub holdings: Holdings,
+    /// Evidence that the server applied less than it received. `None` if never observed for this data.
+    pub left_out: Option<LeftOut>,
+    /// The errant GTIDs found by the last `Follow` or `Compare`.
+    pub errant: GtidSet,
+    /// Details of the errant transactions. `None` until the binary log has been searched.
+    pub examined: Option<Examined>,
+    /// Errant heartbeats that have been copied to a primary.
+    pub given: GtidSet,
+    /// Transactions that change no data and that the primary is not yet known to have. Never part of `errant`.
+    pub no_ops: GtidSet,
+    /// A binary log scan is running, which may move transactions from `errant` to `no_ops`.
+    pub scanning_no_ops: bool,
+    /// Space on the disk that the server writes to, if known.
+    pub room: Option<Room>,
+    /// Why the server refuses new logins from the agent. Existing connections may still work.
+    pub login_refused: Option<String>,
+    /// The last probe attempt failed while mysqld was alive. `health` has the verdict.
+    pub wavering: bool,
+    /// `health` is still failed, but the server has started to pass its probes again.
+    pub recovering: bool,
+    /// Why this agent cannot manage the server (MariaDB, Group Replication, `gtid_mode` not ON).
+    pub unsupported: Option<String>,
+    /// This process, its predecessor or the guard made the server read-only, and the statement has returned. Otherwise
+    /// a read-only primary is attributed to an operator (`docs/hazards.md#13-last-writer-lockout`). See
+    /// [`crate::core::fencing::tracking`].
+    pub fenced: Option<Reason>,
+    /// When the agent or the guard began a fence, if writes have not been enabled since. A read-only state is then
+    /// attributed to that fence, but does not prove that it finished.
+    pub fence_begun: Option<Moment>,
+    /// The cause of that fence, if any. If the fence kills mysqld, the exit is not a crash.
+    pub fence_for: Option<Reason>,
+    /// When a fence was last known to have returned. Earlier probes lack the commits that it waited for.
+    pub fenced_at: Option<Moment>,
+    /// When a fence was last lifted: the server was made writable, made a replica, or seen to be writable.
+    pub lifted: Option<Moment>,
+    /// The last heartbeat that returned, acknowledged or not.
+    pub heartbeat: Option<Heartbeat>,
+    /// The heartbeats before it, newest first and without GTID sets. The failsafe relies on them while the ack count
+    /// is being raised for an unmanaged replica.
+    pub earlier_heartbeats: Vec<Heartbeat>,
+    /// The send time of the heartbeat that still awaits its acknowledgement, if any.
+    pub unacknowledged: Option<Moment>,
+    /// The `fence` subcommand has left its marker in `state_dir`.
+    pub fenced_by_hand: bool,
+    /// The last action on MySQL that succeeded, and when.
+    pub done: Option<(MysqlKind, Moment)>,
+    /// When the agent last enabled writes.
+    pub opened: Option<Moment>,
+    /// Until when a pending statement that enables writes may take effect. `None` once it has been answered.
+    pub opening: Option<Moment>,
+    /// When the agent last started the applier.
+    pub applier_started: Option<Moment>,
+    /// The last failed MySQL action other than a remote fence. Cleared when an action succeeds.
+    pub failure: Option<Failure>,
+    /// The last failed remote fence. Cleared when an action succeeds. It is retried for as long as the host is down. If
+    /// it shared `failure` with another failing action, each would reset the other's backoff.
+    pub remote_failure: Option<Failure>,
+    /// The last successful remote fence: the UUID of the server proven read-only, and when the action *started*.
+    pub fenced_remote: Option<(String, Moment)>,
+    /// The last local change to a member's accounts ([`Server::action_succeeds`]). Cleared when another starts.
+    pub accounts: Option<AccountChange>,
+    /// The members whose accounts are locked locally, from the last `MysqlAction::FindLocked`.
+    pub locked: Option<LockedFor>,
+    /// Whether an action may currently be enabling semi-sync acknowledgements.
+    pub enabling: Enabling,
+    /// The pending `rejoin` request on this host.
+    pub rejoin: Option<Wish>,
+    /// A clone that has started. While it is set, the local data must not be relied on.
+    pub copy: Option<Copy>,
+    /// The server's clone status. Read only while `copy` is set.
+    pub copying: Option<CopySeen>,
+    /// The result of the last `rejoin` request.
+    pub rejoined: Option<Ended>,
+    /// The mysqld that we last terminated. Cleared when another one is seen.
+    pub own_end: Option<OwnEnd>,
+    /// The state of `mysql.service_unit`. Queried only while the mysqld in `own_end` is down.
+    pub unit: Option<UnitSeen>,
+    /// The result of the last attempt to start the unit.
+    pub start: Start,
+    /// The last invocation of the `pre_promote` hook.
+    pub asked: Option<Asked>,
+}
+
+impl Server {
+    /// Records a heartbeat that has returned.
+    pub fn record_heartbeat(&mut self, beat: Heartbeat) {
+        const EARLIER: usize = 4;
+        if let Some(previous) = self.heartbeat.replace(beat) {
+            self.earlier_heartbeats.insert(0, Heartbeat { executed: GtidSet::new(), ..previous });
+            self.earlier_heartbeats.truncate(EARLIER);
+        }
+    }
+
+    /// Records the start of an action. Whatever it enables may be in effect from now on. An eviction or readmission
+    /// discards the previous account change, so that a member being readmitted never counts as evicted.
+    pub fn action_begins(&mut self, action: &MysqlAction) {
+        if matches!(action.kind(), MysqlKind::ShutOut | MysqlKind::LetIn) {
+            self.accounts = None;
+        }
+        if action.enables() {
+            self.enabling = Enabling::UnderWay;
+        }
+        if let MysqlAction::Open { not_after, .. } = action {
+            self.opening = Some(*not_after);
+        }
+    }
+
+    /// Returns when a local action last failed. A failed remote fence says nothing about this server.
+    #[must_use]
+    pub fn failed_at(&self) -> Option<Moment> {
+        self.failure.as_ref().map(|failure| failure.at)
+    }
+
+    /// Returns the last failure of this kind, unless a later result has replaced it.
+    #[must_use]
+    pub fn failure_of(&self, kind: MysqlKind) -> Option<&Failure> {
+        let last = if kind == MysqlKind::FenceRemote { &self.remote_failure } else { &self.failure };
+        last.as_ref().filter(|failure| failure.kind == kind)
+    }
+
+    /// Returns when an action last returned, successfully or not.
+    #[must_use]
+    pub fn returned_at(&self) -> Option<Moment> {
+        let remote = self.remote_failure.as_ref().map(|failure| failure.at);
+        self.done.map(|(_, at)| at).max(self.failed_at()).max(remote)
+    }
+
+    /// Returns the result of an action requested at `since`: its time of success, or its failure. `None` means that no
+    /// result is recorded. A busy executor may have dropped the action.
+    #[must_use]
+    pub fn came_of(&self, kind: MysqlKind, since: Moment) -> Option<Result<Moment, &Failure>> {
+        // A success clears the previous failure, so if both are set the failure is newer.
+        let failed = self.failure_of(kind).filter(|failure| failure.at >= since).map(Err);
+        let done = || self.done.filter(|(done, at)| *done == kind && *at >= since).map(|(_, at)| Ok(at));
+        failed.or_else(done)
+    }
+
+    /// Records that an action has returned or was abandoned.
+    pub fn action_returns(&mut self, now: Moment) {
+        if self.enabling == Enabling::UnderWay {
+            self.enabling = Enabling::Returned(now);
+        }
+    }
+
+    /// Records a failed action.
+    pub fn action_fails(&mut self, failure: Failure) {
+        let last = if failure.kind == MysqlKind::FenceRemote { &mut self.remote_failure } else { &mut self.failure };
+        *last = Some(failure);
+    }
+
+    /// Records a successful action that started at `begun`. `extra` holds any errant GTIDs that it found instead of
+    /// making its change.
+    pub fn action_succeeds(&mut self, action: &MysqlAction, extra: Option<GtidSet>, begun: Moment, now: Moment) {
+        let kind = action.kind();
+        (self.failure, self.remote_failure) = (None, None);
+        self.done = Some((kind, now));
+        match kind {
+            MysqlKind::Open => (self.opened, self.opening) = (Some(now), None),
+            MysqlKind::StartApplier => self.applier_started = Some(now),
+            _ => {}
+        }
+        if matches!(kind, MysqlKind::ShutOut | MysqlKind::LetIn) {
+            self.accounts = Some(AccountChange { action: action.clone(), begun, ended: now });
+        }
+        if let (MysqlAction::LetIn { member }, Some(locked)) = (action, &mut self.locked) {
+            locked.members.remove(member);
+        }
+        if let MysqlAction::FenceRemote { server_uuid, .. } = action {
+            self.fenced_remote = Some((server_uuid.clone(), begun));
+        }
+        if let MysqlAction::GiveHeartbeats { set, .. } = action {
+            self.errant = self.errant.subtract(set);
+            self.given = self.given.union(set);
+        }
+        match (extra, kind) {
+            (Some(extra), _) => self.errant = extra.subtract(&self.no_ops),
+            // A writable server's data is authoritative. GTIDs found errant against an earlier, unfinished promotion
+            // would otherwise exclude it from the next election (found by simulation, seed 505313).
+            (None, MysqlKind::Follow | MysqlKind::FollowTarget | MysqlKind::Open) => self.errant = GtidSet::new(),
+            (None, _) => {}
+        }
+    }
+}
+
+/// The local server's health, as determined by [`crate::core::health::detector`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Health {
+    /// No probe has finished yet.
+    #[default]
+    Unknown,
+    /// The server passes its probes.
+    Healthy,
+    /// Answers, but the probe does not finish in time. The server keeps its role.
+    Slow {
+        /// What does not finish.
+        why: String,
+    },
+    /// The server is alive, but an external cause blocks writes.
+    Blocked {
+        /// What blocks them.
+        by: String,
+    },
+    /// The server refuses the agent (wrong password, too many connections). This is reported but causes no failover.
+    Unreachable {
+        /// The error message.
+        why: String,
+    },
+    /// The retries are exhausted, and the server has not yet passed `recover_after` probes in a row.
+    Failed {
+        /// When it failed.
+        since: Moment,
+        /// The error message.
+        why: String,
+    },
+}
+
+impl Health {
+    /// Whether the server answers the agent and has not failed.
+    #[must_use]
+    pub fn is_up(&self) -> bool {
+        matches!(self, Self::Healthy | Self::Slow { .. } | Self::Blocked { .. })
+    }
+}
+
+/// The mysqld process behind the socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Process {
+    /// Not known (TCP to another host, or never connected).
+    #[default]
+    Unknown,
+    /// Alive as far as is known.
+    Alive,
+    /// A new process that has not answered yet. The last probe result describes its predecessor.
+    Started,
+    /// Certainly gone: the process has exited or closed all its sockets, and no other has answered since.
+    Exited {
+        /// When the exit was detected.
+        at: Moment,
+    },
+}
+
+/// A heartbeat whose commit has returned.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Heartbeat {
+    /// The time just before the commit was sent. The acknowledgement is evidence about this moment.
+    pub sent: Moment,
+    /// The set executed before the heartbeat, which its acknowledgement also covers
+    /// (`docs/hazards.md#17-inflated-watermark`).
+    pub executed: GtidSet,
+    /// The epoch it was written for.
+    pub epoch: u64,
+    /// The ack count that semi-sync strictly enforced both before the heartbeat was sent and after it returned
+    /// (`docs/hazards.md#9-semi-sync-fallback`). None if unknown.
+    pub acknowledged_by: Option<u32>,
+    /// The semi-sync replicas that were connected before it was sent or after it returned.
+    pub ack_senders: BTreeSet<String>,
+}
+
+/// An action on MySQL that failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// Its kind.
+    pub kind: MysqlKind,
+    /// The error message.
+    pub why: String,
+    /// When it failed.
+    pub at: Moment,
+    /// Whether anything may have been changed on the server before it failed.
+    pub touched: bool,
+}
+
+/// Tracks an action that enables semi-sync. On a stalled server it takes effect when the server resumes, whatever
+/// earlier probes showed. The member therefore counts as acknowledging until a probe starts after the action has
+/// returned (`docs/hazards.md#18-stale-membership`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Enabling {
+    /// No such action has run.
+    #[default]
+    No,
+    /// The action is running.
+    UnderWay,
+    /// The action returned at this time, with or without an answer.
+    Returned(Moment),
+}
+
+/// A completed eviction or readmission of a member.
+#[derive(Debug, Clone, PartialEq)]
+pub struct AccountChange {
+    /// The action, which identifies the member and its accounts.
+    pub action: MysqlAction,
+    /// When it started.
+    pub begun: Moment,
+    /// When it finished.
+    pub ended: Moment,
+}
+
+/// The members whose accounts are locked on this server, minus those readmitted since the query.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LockedFor {
+    /// The members.
+    pub members: BTreeSet<String>,
+    /// When the query started.
+    pub begun: Moment,
+}
+
+/// Disk space.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Room {
+    /// The server's path on that disk.
+    pub path: String,
+    /// Free space in bytes.
+    pub free: u64,
+    /// Total space in bytes.
+    pub total: u64,
+}
+
+impl Server {
+    /// Records that incarnation `life` is running, and forgets the termination of any other.
+    pub fn found_life(&mut self, life: &str) {
+        if self.own_end.as_ref().is_some_and(|end| end.life != life) {
+            (self.own_end, self.unit, self.start) = (None, None, Start::None);
+        }
+    }
+
+    /// Whether mysqld appears to be down: it was seen to exit, or has not answered since this agent started.
+    #[must_use]
+    pub fn is_down(&self) -> bool {
+        match self.process {
+            Process::Exited { .. } => true,
+            Process::Unknown => self.facts.is_none(),
+            Process::Alive | Process::Started => false,
+        }
+    }
+}
+
+/// One run of the hook.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Asked {
+    /// The switchover's operation id, or the epoch that the election would start.
+    pub occasion: String,
+    /// When the run was requested.
+    pub at: Moment,
+    /// The result and its time, or `None` while the hook runs.
+    pub answer: Option<(Answer, Moment)>,
+}
+
+/// The hook's result. The error is the reason for the veto.
+pub type Answer = Result<(), String>;
+
+/// The result of examining and saving errant transactions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Examined {
+    /// The errant GTIDs.
+    pub extra: GtidSet,
+    /// Whether clients may have seen them commit.
+    pub verdict: Verdict,
+    /// The directory of the saved copy.
+    pub copy: Option<String>,
+    /// Whether the copy contains all of the transactions.
+    pub whole: bool,
+    /// Why the copy is incomplete or missing, with a hint.
+    pub fault: Option<String>,
+    /// Whether all are agent heartbeats, which contain no client writes and need no copy ([`crate::core::replica::heartbeats`]).
+    pub heartbeats: bool,
+}
+
+impl Examined {
+    /// Returns whether this server's data can be dropped without destroying an acknowledged write.
+    #[must_use]
+    pub fn can_be_spared(&self) -> bool {
+        self.whole || self.verdict.unacknowledged == self.extra
+    }
+
+    /// Returns the record for `agents/<name>`.
+    #[must_use]
+    pub fn record(&self) -> DivergenceRecord {
+        let Self { verdict, copy, fault, .. } = self.clone();
+        DivergenceRecord { unacknowledged: verdict.unacknowledged, why: verdict.why, copy, fault }
+    }
+
+    /// Returns a summary for the operator.
+    #[must_use]
+    pub fn text(&self) -> String {
+        if self.heartbeats {
+            return "the transactions are agent heartbeats and contain no client writes".to_owned();
+        }
+        let Verdict { unacknowledged, why } = &self.verdict;
+        let class = if unacknowledged == &self.extra {
+            "the transactions were never acknowledged to a client".to_owned()
+        } else if unacknowledged.is_empty() {
+            format!("the transactions may have been acknowledged to clients ({why})")
+        } else {
+            format!("{unacknowledged} was never acknowledged to a client, but the rest may have been ({why})")
+        };
+        let copy = match &self.copy {
+            Some(path) => format!("a copy is saved in {path}"),
+            None => "no copy was saved".to_owned(),
+        };
+        let separator = if self.copy.is_some() { " but" } else { ":" };
+        let fault = self.fault.as_ref().map(|fault| format!("{separator} {fault}")).unwrap_or_default();
+        format!("{class}; {copy}{fault}")
+    }
+}
+
+/// The classification of a set of errant transactions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Verdict {
+    /// The GTIDs that cannot have been acknowledged to a client.
+    pub unacknowledged: GtidSet,
+    /// Why the others may have been acknowledged. Empty if there are no others.
+    pub why: String,
+}

@@ -1,0 +1,140 @@
+//! The cluster's ZooKeeper nodes, as last read.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::records::{AgentRecord, Lease, Master, Pause, SwitchoverRequest, Topology, Vote};
+use super::time::Moment;
+
+/// ZooKeeper as last seen.
+#[derive(Debug, Clone, Default)]
+pub struct Ensemble {
+    /// The session state.
+    pub session: Session,
+    /// All nodes below were read on the current connection. Do not act on them otherwise.
+    pub complete: bool,
+    /// `topology`.
+    pub topology: Node<Topology>,
+    /// `master`.
+    pub master: Node<Master>,
+    /// `lease`.
+    pub lease: Node<Lease>,
+    /// `agents/*` by name.
+    pub agents: BTreeMap<String, Seen<AgentRecord>>,
+    /// `election/lock-*` by sequence.
+    pub locks: BTreeMap<i64, Seen<Vote>>,
+    /// `control/switchover`.
+    pub switchover: Node<SwitchoverRequest>,
+    /// `control/pause`.
+    pub pause: Node<Pause>,
+}
+
+impl Ensemble {
+    /// Whether the snapshot is current: the session is connected, and all nodes were read on this connection.
+    #[must_use]
+    pub fn is_usable(&self) -> bool {
+        self.complete && matches!(self.session, Session::Connected { .. })
+    }
+
+    /// Returns how long the session has been disconnected, or `None` if it is connected.
+    #[must_use]
+    pub fn lost_for(&self, now: Moment) -> Option<Duration> {
+        match self.session {
+            Session::Lost { since } => Some(now.since(since)),
+            Session::Connected { .. } => None,
+        }
+    }
+
+    /// Returns the last server that was allowed to enable writes.
+    ///
+    /// A holder records `opened` in the lease before it enables writes, and updates `topology` afterwards. If it dies
+    /// in between, it may have accepted writes while `topology` still names its predecessor (found by simulation).
+    #[must_use]
+    pub fn last_writer(&self) -> Option<&str> {
+        let topology = &self.topology.here()?.record;
+        let lease = self.lease.here().map(|lease| &lease.record);
+        let opened = lease.filter(|lease| lease.opened && lease.epoch == topology.epoch);
+        opened.map(|lease| lease.name.as_str()).or(topology.last_writer.as_deref())
+    }
+
+    /// Returns the node of agent `name` if session `id` owns it.
+    #[must_use]
+    pub fn agent_in(&self, name: &str, id: i64) -> Option<&Seen<AgentRecord>> {
+        self.agents.get(name).filter(|agent| agent.owner == id)
+    }
+}
+
+/// The state of the ZooKeeper session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Session {
+    /// Connected.
+    Connected {
+        /// When the current connection was established.
+        since: Moment,
+        /// The session timeout that ZooKeeper granted, which is the lease TTL.
+        granted: Duration,
+        /// The session's id: the owner of our ephemeral nodes.
+        id: i64,
+    },
+    /// Disconnected.
+    Lost {
+        /// When the connection was lost.
+        since: Moment,
+    },
+}
+
+impl Default for Session {
+    fn default() -> Self {
+        Session::Lost { since: Moment(0) }
+    }
+}
+
+/// A znode that may be absent or unparsable.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub enum Node<T> {
+    /// No such node (or not read yet: see [`Ensemble::complete`]).
+    #[default]
+    Absent,
+    /// The node holds a valid record.
+    Here(Seen<T>),
+    /// The node exists but holds no valid record.
+    Unreadable {
+        /// What is wrong with it.
+        why: String,
+        /// Its version.
+        version: i32,
+    },
+}
+
+impl<T> Node<T> {
+    /// Returns the record and its metadata, if valid.
+    #[must_use]
+    pub fn here(&self) -> Option<&Seen<T>> {
+        match self {
+            Node::Here(seen) => Some(seen),
+            _ => None,
+        }
+    }
+
+    /// Returns the record without metadata.
+    #[must_use]
+    pub fn record(&self) -> Option<&T> {
+        self.here().map(|seen| &seen.record)
+    }
+}
+
+/// A record with its znode metadata.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Seen<T> {
+    /// The record.
+    pub record: T,
+    /// The node's data version, for versioned writes.
+    pub version: i32,
+    /// The session that owns an ephemeral node; 0 for a persistent one.
+    pub owner: i64,
+    /// The zxid that created the node. Distinguishes a recreated node from its predecessor.
+    pub created: i64,
+    /// When this version was first seen locally. The wait for a lease starts here. It may be backdated for a lease
+    /// renewed while we were disconnected (`timing::sent_by`).
+    pub first_seen: Moment,
+}

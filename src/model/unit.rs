@@ -1,0 +1,192 @@
+//! The state of mysqld's systemd unit (`mysql.service_unit`): which process we terminated, what systemd reports, and
+//! the result of a start. [`crate::core::recovery::restart`] has the rules and race conditions. `agent::unit` does the I/O.
+
+use super::time::Moment;
+
+/// Which of our operations terminated mysqld.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hand {
+    /// A fence by the agent or the guard, using `fencing.command` or SIGKILL.
+    Fence,
+    /// A completed clone. mysqld then exits if no supervisor restarts it (error 3707).
+    Copy,
+}
+
+/// A mysqld process that we terminated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OwnEnd {
+    /// What terminated it.
+    pub hand: Hand,
+    /// Its `ServerFacts::incarnation`.
+    pub life: String,
+}
+
+impl OwnEnd {
+    /// Serializes it for the next agent process.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let hand = match self.hand {
+            Hand::Fence => "fence",
+            Hand::Copy => "copy",
+        };
+        format!("{hand} {}", self.life)
+    }
+
+    /// Parses the persisted form. Returns `None` if it is malformed.
+    #[must_use]
+    pub fn of(text: &str) -> Option<Self> {
+        let (hand, life) = text.split_once(' ')?;
+        let hand = match hand {
+            "fence" => Hand::Fence,
+            "copy" => Hand::Copy,
+            _ => return None,
+        };
+        Some(Self { hand, life: life.to_owned() })
+    }
+
+    /// Returns whether the incarnation ran in this boot.
+    #[must_use]
+    pub fn is_from(&self, boot_id: &str) -> bool {
+        self.life.strip_prefix(boot_id).is_some_and(|process| process.starts_with('/'))
+    }
+}
+
+/// The value of `key` in the lines that `systemctl show` prints.
+#[must_use]
+pub fn property<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    let line = text.lines().find_map(|line| line.split_once('=').filter(|(name, _)| *name == key));
+    line.map(|(_, value)| value.trim())
+}
+
+/// A unit's state as systemd reports it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Unit {
+    /// systemd did not answer. Holds the reason.
+    Silent(String),
+    /// The unit is unknown, masked or invalid. Holds its `LoadState`.
+    Unusable(String),
+    /// The unit is starting, stopping, awaiting a restart, or has a pending job. Holds its state.
+    Busy(String),
+    /// The unit is running.
+    Active,
+    /// The unit was killed, failed to start, or hit its start limit.
+    Failed,
+    /// The unit exited cleanly or was stopped.
+    Inactive,
+}
+
+impl Unit {
+    /// Parses the output of `systemctl show -p LoadState,ActiveState,SubState,Job`.
+    #[must_use]
+    pub fn of(text: &str) -> Self {
+        let value = |key| property(text, key).unwrap_or_default();
+        let (load, active, sub, job) = (value("LoadState"), value("ActiveState"), value("SubState"), value("Job"));
+        // Do not override a pending job, especially a stop.
+        let waits = !matches!(job, "" | "0");
+        match active {
+            "" => Self::Silent(format!("no ActiveState in '{}'", text.trim().replace('\n', " "))),
+            _ if load != "loaded" => Self::Unusable(load.to_owned()),
+            _ if waits => Self::Busy(format!("{active}, job pending")),
+            "active" => Self::Active,
+            "failed" => Self::Failed,
+            "inactive" => Self::Inactive,
+            _ => Self::Busy(if sub.is_empty() { active.to_owned() } else { format!("{active}, {sub}") }),
+        }
+    }
+
+    /// Whether the agent may start the unit after `hand` terminated mysqld. A killed unit ends as failed, so one that
+    /// is inactive after a fence was stopped deliberately.
+    #[must_use]
+    pub fn may_start(&self, hand: Hand) -> bool {
+        match self {
+            Self::Failed => true,
+            Self::Inactive => hand == Hand::Copy,
+            _ => false,
+        }
+    }
+}
+
+impl std::fmt::Display for Unit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Silent(text) | Self::Unusable(text) | Self::Busy(text) => text,
+            Self::Active => "active",
+            Self::Failed => "failed",
+            Self::Inactive => "inactive",
+        })
+    }
+}
+
+/// An observation of the unit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnitSeen {
+    /// The reported state.
+    pub unit: Unit,
+    /// When it was queried.
+    pub at: Moment,
+}
+
+/// The result of the last attempt to start the unit.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Start {
+    /// No start was requested.
+    #[default]
+    None,
+    /// `systemctl` is still running.
+    UnderWay,
+    /// `systemctl` has returned.
+    Answered {
+        /// When it returned.
+        at: Moment,
+        /// Success, or the error message.
+        answer: Result<(), String>,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::server::Server;
+
+    #[test]
+    fn what_systemd_says_is_understood() {
+        let of = |load: &str, active: &str, sub: &str, job: &str| {
+            Unit::of(&format!("LoadState={load}\nActiveState={active}\nSubState={sub}\n{job}"))
+        };
+        assert_eq!(of("loaded", "failed", "failed", ""), Unit::Failed);
+        assert_eq!(of("loaded", "failed", "failed", "Job=0\n"), Unit::Failed);
+        assert_eq!(of("loaded", "inactive", "dead", ""), Unit::Inactive);
+        assert_eq!(of("loaded", "active", "running", ""), Unit::Active);
+        assert_eq!(of("loaded", "activating", "auto-restart", ""), Unit::Busy("activating, auto-restart".into()));
+        assert_eq!(of("loaded", "deactivating", "stop", "Job=7\n"), Unit::Busy("deactivating, job pending".into()));
+        assert_eq!(of("loaded", "failed", "failed", "Job=7\n"), Unit::Busy("failed, job pending".into()));
+        assert_eq!(of("not-found", "inactive", "dead", ""), Unit::Unusable("not-found".into()));
+        assert_eq!(of("masked", "failed", "failed", ""), Unit::Unusable("masked".into()));
+        assert!(matches!(Unit::of(""), Unit::Silent(_)));
+        assert!(matches!(Unit::of("System has not been booted with systemd\n"), Unit::Silent(_)));
+    }
+
+    #[test]
+    fn a_note_counts_in_its_boot_alone() {
+        let of = |text: &str, boot_id| OwnEnd::of(text).filter(|end| end.is_from(boot_id));
+        for hand in [Hand::Fence, Hand::Copy] {
+            let end = OwnEnd { hand, life: "boot/7/9".into() };
+            assert_eq!(of(&end.text(), "boot"), Some(end.clone()));
+            assert_eq!(of(&end.text(), "boo"), None);
+            assert_eq!(of(&end.text(), "another"), None);
+        }
+        for text in ["", "fence", "hand boot/7/9", "fence boot"] {
+            assert_eq!(of(text, "boot"), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_end_of_a_life_is_over_when_another_is_there() {
+        let end = OwnEnd { hand: Hand::Fence, life: "boot/7/9".into() };
+        let mut server = Server { own_end: Some(end.clone()), ..Server::default() };
+        server.found_life("boot/7/9");
+        assert_eq!(server.own_end, Some(end));
+        server.found_life("boot/8/10");
+        assert_eq!(server.own_end, None);
+    }
+}

@@ -1,0 +1,38 @@
+//! The agent's timestamped observations. The I/O layer fills them in, and decisions read them.
+
+use std::time::Duration;
+
+use super::node_config::Own;
+use super::server::Server;
+use super::snapshot::Ensemble;
+use super::time::{Moment, Wall};
+
+/// The input to one decision.
+#[derive(Debug, Clone)]
+pub struct View {
+    /// This node's identity and configuration.
+    pub own: Own,
+    /// ZooKeeper as last seen.
+    pub ensemble: Ensemble,
+    /// Our server as last seen.
+    pub server: Server,
+    /// The local lease state after the last renewal.
+    pub held: Option<Held>,
+    /// The wall-clock time, for display only.
+    pub wall: Wall,
+}
+
+/// The local lease state after the last renewal.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Held {
+    /// The epoch it was taken for.
+    pub epoch: u64,
+    /// sent(last acknowledged renewal) + T − drift. The server must be read-only by then.
+    pub until: Moment,
+    /// ZooKeeper has confirmed `opened` in the lease record.
+    pub opened: bool,
+    /// Read from the previous agent's lease file, and not yet confirmed in ZooKeeper by this process.
+    pub inherited: bool,
+    /// The failsafe window that ZooKeeper has confirmed in our lease record. Zero disables the failsafe.
+    pub proof: Duration,
+}
