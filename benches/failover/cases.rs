@@ -6,9 +6,9 @@ use std::time::{Duration, Instant, SystemTime};
 use clap::ValueEnum;
 use serde_json::Value;
 use support::applications::Applications;
-use support::scene::{LIMIT, at_rest, epoch, lossless};
+use support::test_bed::{LIMIT, at_rest, epoch, lossless};
 use support::{
-    Cluster, ClusterOptions, Gap, Kind, Outcome, ReadOnlyProbe, Stage, Writer, WriterOptions, Written, missing,
+    Cluster, ClusterOptions, Gap, Kind, Outcome, ReadOnlyProbe, Sandbox, Writer, WriterOptions, Written, missing,
     wait_for,
 };
 
@@ -115,7 +115,7 @@ pub(crate) struct Bench {
 
 impl Bench {
     /// Starts the cluster and waits until it is stable.
-    pub(crate) async fn start(stage: &Stage, hosts: u8, timeline: bool) -> Self {
+    pub(crate) async fn start(stage: &Sandbox, hosts: u8, timeline: bool) -> Self {
         let options = ClusterOptions { name: "bench".into(), hosts, ..lossless() };
         let options = if hosts < 3 { options.standalone() } else { options };
         // Step durations are logged at `debug`.
@@ -182,7 +182,7 @@ impl Bench {
             _ => return,
         };
         if wanted != self.primary {
-            self.cluster.verb(&wanted, &["promote", &wanted]).await.expect_code(0);
+            self.cluster.subcommand(&wanted, &["promote", &wanted]).await.expect_code(0);
             at_rest(&self.cluster, &wanted).await;
             self.primary = wanted;
         }
@@ -203,7 +203,7 @@ impl Bench {
             Case::Switch => {
                 let from = self.cluster.hosts.iter().find(|host| host.name != self.primary);
                 let from = from.map(|host| host.name.clone()).expect("there is a replica");
-                self.cluster.verb(&from, &["promote"]).await.expect_code(0);
+                self.cluster.subcommand(&from, &["promote"]).await.expect_code(0);
             }
         }
     }

@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use mysql_ha_agent::host::limits::raise_open_files;
-use support::manual_topology::{Hand, LIMIT};
+use support::manual_topology::{LIMIT, ManualTopology};
 use support::statistics::percentile;
 use support::{resident_kb, wait_for};
 use tokio::task::JoinSet;
@@ -46,7 +46,7 @@ fn main() {
     let _ = raise_open_files(2 * CONNECTIONS as u64);
     support::run("router", async |stage| {
         let mysqld = [format!("--max-connections={CONNECTIONS}"), "--open-files-limit=20000".into()];
-        let hand = Hand::with(&stage, mysqld.to_vec()).await;
+        let hand = ManualTopology::with(&stage, mysqld.to_vec()).await;
         let ways = Way::all(&hand, stage.folder(), CONNECTIONS).await;
         let mut all = ways.each_ref().map(|_| Found::default());
         for _ in 0..ROUNDS {
@@ -92,7 +92,7 @@ async fn idle_mb(way: &Way, pid: u32) -> f64 {
 }
 
 /// Waits until mysqld has closed the previous sample's connections.
-async fn all_gone(hand: &Hand) {
+async fn all_gone(hand: &ManualTopology) {
     wait_for("idle connections are closed", LIMIT, async || {
         let count =
             hand.cluster.host("db1").try_query::<(u64,)>("SELECT COUNT(*) FROM performance_schema.processlist").await?;

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use mysql_async::Conn;
 use serde_json::json;
-use support::manual_topology::{Hand, LIMIT, app};
+use support::manual_topology::{LIMIT, ManualTopology, app};
 use support::{MYSQL_PORT, Program, Router, free, repository, wait_for};
 
 /// A direct or proxied route.
@@ -24,7 +24,7 @@ enum Through {
 
 impl Way {
     /// Starts all routes and waits until they accept connections.
-    pub(crate) async fn all(hand: &Hand, folder: &Path, connections: usize) -> [Self; 4] {
+    pub(crate) async fn all(hand: &ManualTopology, folder: &Path, connections: usize) -> [Self; 4] {
         let fetched = Command::new(repository().join("tests/servers")).args(["tools", "mysqlrouter"]).status();
         assert!(fetched.is_ok_and(|status| status.success()), "tests/servers failed");
         let db1 = format!("{}:{MYSQL_PORT}", hand.cluster.host("db1").address);
@@ -71,7 +71,7 @@ impl Way {
     }
 }
 
-fn haproxy(hand: &Hand, folder: &Path, server: &str, connections: usize) -> Way {
+fn haproxy(hand: &ManualTopology, folder: &Path, server: &str, connections: usize) -> Way {
     let port = free();
     let text = format!(
         "global\n maxconn {connections}\ndefaults\n mode tcp\n timeout connect 5s\n timeout client 1h\n timeout server 1h\n\
@@ -81,7 +81,7 @@ fn haproxy(hand: &Hand, folder: &Path, server: &str, connections: usize) -> Way 
 }
 
 /// Starts MySQL Router. Like the other proxies, it passes TLS and authentication through.
-fn mysqlrouter(hand: &Hand, folder: &Path, server: &str, connections: usize) -> Way {
+fn mysqlrouter(hand: &ManualTopology, folder: &Path, server: &str, connections: usize) -> Way {
     let port = free();
     let plugins = repository().join("target/servers/mysqlrouter/usr/lib/mysqlrouter/plugin");
     let (plugins, folder_name) = (plugins.display(), folder.display());
@@ -94,7 +94,7 @@ fn mysqlrouter(hand: &Hand, folder: &Path, server: &str, connections: usize) -> 
 }
 
 /// Writes `text` to a configuration file and starts the program with that file as its last argument.
-fn start(hand: &Hand, folder: &Path, name: &str, words: &[&str], text: &str) -> Through {
+fn start(hand: &ManualTopology, folder: &Path, name: &str, words: &[&str], text: &str) -> Through {
     let file = folder.join(name).with_extension("conf").display().to_string();
     std::fs::write(&file, text).expect("its configuration can be written");
     let program = repository().join("target/servers/bin").join(name);

@@ -20,7 +20,7 @@ const STILL: Duration = Duration::from_secs(10);
 const WRITE: Duration = Duration::from_secs(2);
 
 /// Returns the leader if the ensemble is stalled. Tries a write, so that idle agents are not mistaken for a stall.
-pub(crate) async fn stands_still(cluster: &Cluster) -> Option<Arc<Host>> {
+pub(crate) async fn is_stalled(cluster: &Cluster) -> Option<Arc<Host>> {
     let (leader, before) = last_applied(cluster).await?;
     if tokio::time::timeout(STILL, commit(cluster)).await.is_ok() {
         return None;

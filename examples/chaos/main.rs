@@ -4,11 +4,11 @@
 //! command to repeat it. `MYSQL_HA_AGENT` overrides the agent binary (default: the one in the same Cargo profile).
 
 mod ensemble;
+mod injection;
 mod password;
 mod plan;
 mod report;
 mod run;
-mod strike;
 mod workload;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,7 +16,7 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use clap::Parser;
-use run::{Order, Story, run};
+use run::{EventLog, Order, run};
 use support::interrupt::Interrupt;
 
 /// Injects random faults into real servers under load, and checks every guarantee after each round.
@@ -41,7 +41,7 @@ fn main() {
     let options = Options::parse();
     let Options { minutes, seed, hosts, no_faults } = options;
     let interrupt = Interrupt::listen();
-    let (story, mut places) = (Story::default(), Vec::new());
+    let (story, mut places) = (EventLog::default(), Vec::new());
     println!("chaos: seed {seed}, {hosts} hosts, {minutes} min");
     let order = Order { length: Duration::from_secs(60 * minutes), seed, hosts, no_faults };
     let outcome = catch_unwind(AssertUnwindSafe(|| {

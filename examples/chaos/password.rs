@@ -16,8 +16,8 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error, OptsBuilder};
 use support::{Cluster, Host};
 
+use super::injection::{FaultState, host_of};
 use super::plan::Place;
-use super::strike::{Struck, host_of};
 
 /// The password at the start and end of each round. [`Cluster::rebuild`] requires it.
 const FIRST: &str = "agent-secret";
@@ -31,11 +31,11 @@ pub(crate) async fn change(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// Configures each agent with its server's password. Fails while a server rejects the first one or does not respond.
-pub(crate) async fn hand_out(cluster: &Cluster, struck: &Struck) -> Result<(), String> {
+pub(crate) async fn hand_out(cluster: &Cluster, struck: &FaultState) -> Result<(), String> {
     join_all(cluster.hosts.iter().map(|host| hand_out_to(host, struck))).await.into_iter().collect()
 }
 
-async fn hand_out_to(host: &Host, struck: &Struck) -> Result<(), String> {
+async fn hand_out_to(host: &Host, struck: &FaultState) -> Result<(), String> {
     let known = if lets_in(host, FIRST).await? { FIRST } else { SECOND };
     let file = std::fs::read_to_string(host.config()).expect("the configuration can be read");
     if !file.contains(known) {
@@ -46,7 +46,7 @@ async fn hand_out_to(host: &Host, struck: &Struck) -> Result<(), String> {
 }
 
 /// Makes the primary accept both passwords, and moves the agents back to the first. Fails until that is complete.
-pub(crate) async fn put_back(cluster: &Cluster, struck: &Struck) -> Result<(), String> {
+pub(crate) async fn put_back(cluster: &Cluster, struck: &FaultState) -> Result<(), String> {
     if !struck.rotated.load(Ordering::Relaxed) {
         return Ok(());
     }
@@ -61,7 +61,7 @@ pub(crate) async fn put_back(cluster: &Cluster, struck: &Struck) -> Result<(), S
 }
 
 /// Discards the second password. All servers must be replicating, and all agents must use the first.
-pub(crate) async fn forget_second(cluster: &Cluster, struck: &Struck) -> Result<(), String> {
+pub(crate) async fn forget_second(cluster: &Cluster, struck: &FaultState) -> Result<(), String> {
     if struck.rotated.load(Ordering::Relaxed) {
         let primary = host_of(cluster, Place::Primary).await;
         // This order keeps the first password valid throughout, whichever is the older one.

@@ -6,14 +6,14 @@
 use std::fmt;
 use std::time::Duration;
 
-use support::rng::Chance;
-use support::{Kind, Way};
+use support::rng::Rng;
+use support::{Direction, Kind};
 
 use super::workload::Job;
 
 /// The kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum FaultKind {
     /// SIGKILL, and started again afterwards.
     Kill(Kind),
     /// SIGSTOP, and SIGCONT afterwards.
@@ -25,7 +25,7 @@ pub(crate) enum What {
     /// Powers off the host.
     KillHost,
     /// Powers off the host's zone.
-    KillRoom,
+    KillZone,
     /// Suspends the whole host, like a paused VM.
     FreezeHost,
     /// Disconnects the host from the network.
@@ -33,11 +33,11 @@ pub(crate) enum What {
     /// Blocks traffic between the agent and ZooKeeper.
     CutZookeeper,
     /// Blocks ZooKeeper traffic in one direction.
-    CutZookeeperOneWay(Way),
+    CutZookeeperOneWay(Direction),
     /// Blocks MySQL traffic between the host and one peer.
     CutMysql,
     /// Blocks MySQL traffic with one peer in one direction.
-    CutMysqlOneWay(Way),
+    CutMysqlOneWay(Direction),
     /// Blocks MySQL traffic between the host and all others.
     CutMysqlAll,
     /// `FLUSH TABLES WITH READ LOCK`.
@@ -64,7 +64,7 @@ pub(crate) enum What {
     FreezeEnsemble,
 }
 
-impl What {
+impl FaultKind {
     /// Returns the name used in the report.
     pub(crate) fn name(self) -> String {
         match self {
@@ -73,7 +73,7 @@ impl What {
             Self::Stop(kind) => format!("stop {kind:?}").to_lowercase(),
             Self::FreezeWatchers => "freeze agent and guard".into(),
             Self::KillHost => "kill host".into(),
-            Self::KillRoom => "kill zone".into(),
+            Self::KillZone => "kill zone".into(),
             Self::FreezeHost => "freeze host".into(),
             Self::CutHost => "cut host".into(),
             Self::CutZookeeper => "cut zookeeper".into(),
@@ -125,7 +125,7 @@ pub(crate) enum Place {
 #[derive(Clone, Debug)]
 pub(crate) struct Fault {
     /// The kind of fault.
-    pub(crate) what: What,
+    pub(crate) what: FaultKind,
     /// The target.
     pub(crate) place: Place,
     /// The other end of a partial partition, as an offset from the target host.
@@ -139,7 +139,10 @@ pub(crate) struct Fault {
 impl Fault {
     /// Returns whether the primary is down for much longer than the lease TTL (10 s), so a failover is expected.
     pub(crate) fn outlasts_the_lease(&self) -> bool {
-        let away = matches!(self.what, What::Kill(Kind::Mysqld) | What::KillHost | What::FreezeHost | What::CutHost);
+        let away = matches!(
+            self.what,
+            FaultKind::Kill(Kind::Mysqld) | FaultKind::KillHost | FaultKind::FreezeHost | FaultKind::CutHost
+        );
         away && self.place == Place::Primary && self.length > Duration::from_secs(16)
     }
 }
@@ -160,7 +163,7 @@ pub(crate) type Round = Vec<Fault>;
 
 /// Returns whether these faults may change a role. Losing several ZooKeeper servers at once also counts.
 pub(crate) fn may_change_a_role(faults: &[Fault]) -> bool {
-    let members = [What::Kill(Kind::Zookeeper), What::Freeze(Kind::Zookeeper)];
+    let members = [FaultKind::Kill(Kind::Zookeeper), FaultKind::Freeze(Kind::Zookeeper)];
     let of_members = faults.iter().filter(|fault| members.contains(&fault.what)).count();
     of_members > 1 || faults.iter().any(|fault| !fault.what.changes_no_role())
 }
@@ -170,14 +173,14 @@ const IN_FORCE: Duration = Duration::from_secs(3);
 
 /// The plan of a seed, round by round.
 pub(crate) struct Plan {
-    chance: Chance,
+    chance: Rng,
     hosts: u8,
 }
 
 impl Plan {
     /// Creates the plan for a cluster of `hosts` hosts.
     pub(crate) fn new(seed: u64, hosts: u8) -> Self {
-        Self { chance: Chance::new(seed), hosts }
+        Self { chance: Rng::new(seed), hosts }
     }
 
     /// Returns the next round of one to three faults. A pause tests nothing alone, so it always gets another fault.
@@ -188,15 +191,15 @@ impl Plan {
             _ => 3,
         };
         let mut round: Round = Vec::new();
-        while round.len() < count || round.iter().all(|fault| fault.what == What::Pause) {
+        while round.len() < count || round.iter().all(|fault| fault.what == FaultKind::Pause) {
             let fault = self.fault(round.is_empty());
             // Skip duplicates.
             if !round.iter().any(|other| other.what == fault.what && other.place == fault.place) {
                 round.push(fault);
             }
         }
-        if round.iter().any(|fault| fault.what == What::Pause) {
-            let others = round.iter_mut().filter(|fault| fault.what != What::Pause);
+        if round.iter().any(|fault| fault.what == FaultKind::Pause) {
+            let others = round.iter_mut().filter(|fault| fault.what != FaultKind::Pause);
             others.for_each(|fault| fault.after += IN_FORCE);
         }
         round
@@ -211,22 +214,22 @@ impl Plan {
         let what = self.what();
         let at_primary = match what {
             // Only the primary accepts `ALTER USER`.
-            What::RotatePassword => true,
+            FaultKind::RotatePassword => true,
             // A fixed target allows one pause per round. A second would replace the first.
-            What::Pause => true,
+            FaultKind::Pause => true,
             // These have no effect on a primary.
-            What::StopApplier | What::StopReceiver => false,
+            FaultKind::StopApplier | FaultKind::StopReceiver => false,
             _ => self.chance.percent(60),
         };
         let place = match at_primary {
             true => Place::Primary,
             false => Place::Host(1 + self.small(self.hosts)),
         };
-        let after = if first || what == What::Pause { 0 } else { self.chance.between(0, 4000) };
+        let after = if first || what == FaultKind::Pause { 0 } else { self.chance.between(0, 4000) };
         // Shorter than, close to, or much longer than the 10 s session timeout.
         let length = match self.chance.between(0, 3) {
             // Long enough that an unpaused cluster would fail over.
-            _ if what == What::Pause => self.chance.between(20_000, 30_000),
+            _ if what == FaultKind::Pause => self.chance.between(20_000, 30_000),
             0 => self.chance.between(100, 6000),
             1 => self.chance.between(6000, 14_000),
             _ => self.chance.between(14_000, 25_000),
@@ -239,8 +242,8 @@ impl Plan {
         u8::try_from(self.chance.between(0, u64::from(below))).expect("below 256")
     }
 
-    fn what(&mut self) -> What {
-        let way = if self.chance.percent(50) { Way::In } else { Way::Out };
+    fn what(&mut self) -> FaultKind {
+        let way = if self.chance.percent(50) { Direction::In } else { Direction::Out };
         let program = match self.chance.between(0, 10) {
             0..=3 => Kind::Mysqld,
             4..=6 => Kind::Agent,
@@ -248,30 +251,30 @@ impl Plan {
             _ => Kind::Zookeeper,
         };
         match self.chance.between(0, 104) {
-            0..=17 => What::Kill(program),
-            18..=30 => What::Freeze(program),
-            31..=32 => What::FreezeWatchers,
-            33..=37 => What::Stop(Kind::Agent),
-            38..=41 => What::KillHost,
-            42..=43 => What::KillRoom,
-            44..=50 => What::FreezeHost,
-            51..=55 => What::CutHost,
-            56..=61 => What::CutZookeeper,
-            62..=65 => What::CutZookeeperOneWay(way),
-            66..=69 => What::CutMysql,
-            70..=72 => What::CutMysqlOneWay(way),
-            73..=75 => What::CutMysqlAll,
-            76..=78 => What::ReadLock,
-            79..=80 => What::InstanceLock,
-            81..=82 => What::KillConnections,
-            83..=84 => What::TakeConnections,
-            85 => What::StopApplier,
-            86 => What::StopReceiver,
-            87..=88 => What::RotatePassword,
-            89..=90 => What::FillDisk,
-            91..=97 => What::Promote,
-            98..=99 => What::FreezeEnsemble,
-            _ => What::Pause,
+            0..=17 => FaultKind::Kill(program),
+            18..=30 => FaultKind::Freeze(program),
+            31..=32 => FaultKind::FreezeWatchers,
+            33..=37 => FaultKind::Stop(Kind::Agent),
+            38..=41 => FaultKind::KillHost,
+            42..=43 => FaultKind::KillZone,
+            44..=50 => FaultKind::FreezeHost,
+            51..=55 => FaultKind::CutHost,
+            56..=61 => FaultKind::CutZookeeper,
+            62..=65 => FaultKind::CutZookeeperOneWay(way),
+            66..=69 => FaultKind::CutMysql,
+            70..=72 => FaultKind::CutMysqlOneWay(way),
+            73..=75 => FaultKind::CutMysqlAll,
+            76..=78 => FaultKind::ReadLock,
+            79..=80 => FaultKind::InstanceLock,
+            81..=82 => FaultKind::KillConnections,
+            83..=84 => FaultKind::TakeConnections,
+            85 => FaultKind::StopApplier,
+            86 => FaultKind::StopReceiver,
+            87..=88 => FaultKind::RotatePassword,
+            89..=90 => FaultKind::FillDisk,
+            91..=97 => FaultKind::Promote,
+            98..=99 => FaultKind::FreezeEnsemble,
+            _ => FaultKind::Pause,
         }
     }
 }

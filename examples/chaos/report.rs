@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// Counters for the final report.
 #[derive(Debug, Default)]
-pub(crate) struct Figures {
+pub(crate) struct Counters {
     /// Completed rounds.
     pub(crate) rounds: u32,
     /// Faults by kind.
@@ -49,14 +49,14 @@ pub(crate) struct Figures {
     pub(crate) longest_healing: Duration,
 }
 
-impl Figures {
+impl Counters {
     /// Returns whether every guarantee held.
     pub(crate) fn all_kept(&self) -> bool {
         self.lost == 0 && self.two_writers.is_zero() && self.unhealed == 0
     }
 }
 
-impl fmt::Display for Figures {
+impl fmt::Display for Counters {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kinds: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
         let ms = |length: Duration| length.as_millis();

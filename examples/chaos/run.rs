@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde_json::Value;
-use support::scene::{at_rest, in_sync_set, lossless};
-use support::{Cluster, ClusterOptions, Host, Kind, Probed, ReadOnlyProbe, Stage, Writer, WriterOptions, missing};
+use support::test_bed::{at_rest, in_sync_set, lossless};
+use support::{Cluster, ClusterOptions, Host, Kind, Probed, ReadOnlyProbe, Sandbox, Writer, WriterOptions, missing};
 
-use super::plan::{Fault, Plan, Round, What, may_change_a_role};
-use super::report::Figures;
-use super::strike::{Strike, Struck, Why, host_of, room, supervise};
+use super::injection::{FaultState, Injection, Why, host_of, room, supervise};
+use super::plan::{Fault, FaultKind, Plan, Round, may_change_a_role};
+use super::report::Counters;
 use super::workload::{self, Job, Sysbench};
 use super::{ensemble, password};
 
@@ -50,14 +50,14 @@ pub(crate) struct Order {
 }
 
 /// The event log. It is shared so that it can be printed after a panic.
-pub(crate) type Story = Arc<Mutex<Vec<String>>>;
+pub(crate) type EventLog = Arc<Mutex<Vec<String>>>;
 
 struct Run<'a> {
     cluster: &'a Cluster,
-    struck: &'a Struck,
-    story: &'a Story,
+    struck: &'a FaultState,
+    story: &'a EventLog,
     sysbench_paused: &'a AtomicBool,
-    figures: Figures,
+    figures: Counters,
     acknowledged: BTreeSet<u64>,
     epoch: u64,
     started: Instant,
@@ -65,14 +65,14 @@ struct Run<'a> {
 
 /// The state of a healthy cluster.
 #[derive(Clone, Debug)]
-struct Rest {
+struct SteadyState {
     primary: String,
     epoch: u64,
     renewals: u64,
 }
 
 /// Runs rounds until time is up and returns the statistics. Panics on a violation, which keeps the hosts' files.
-pub(crate) async fn run(stage: &Stage, order: Order, story: &Story) -> Figures {
+pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Counters {
     let options = ClusterOptions {
         name: "chaos".into(),
         hosts: order.hosts,
@@ -92,14 +92,14 @@ pub(crate) async fn run(stage: &Stage, order: Order, story: &Story) -> Figures {
     at_rest(&cluster, "db1").await;
     cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
     let mut plan = Plan::new(order.seed, order.hosts);
-    let struck = Struck::default();
+    let struck = FaultState::default();
     let sysbench_paused = AtomicBool::new(false);
     let mut run = Run {
         cluster: &cluster,
         struck: &struck,
         story,
         sysbench_paused: &sysbench_paused,
-        figures: Figures::default(),
+        figures: Counters::default(),
         acknowledged: BTreeSet::new(),
         epoch: 1,
         started: Instant::now(),
@@ -192,12 +192,12 @@ impl Run<'_> {
             assert!(!faults.is_empty(), "the job failed without a fault: {error}");
             self.tell(format!("  the job was interrupted: {error}"));
         }
-        let paused = faults.iter().any(|fault| fault.what == What::Pause);
+        let paused = faults.iter().any(|fault| fault.what == FaultKind::Pause);
         for fault in faults {
             *self.figures.faults.entry(fault.what.name()).or_default() += 1;
             self.figures.outlasting += u32::from(fault.outlasts_the_lease() && !paused);
         }
-        let was_full = faults.iter().any(|fault| fault.what == What::FillDisk);
+        let was_full = faults.iter().any(|fault| fault.what == FaultKind::FillDisk);
         let primary = self.heal(if was_full { HEALED + ROOM } else { HEALED }).await;
         // Every client must make progress again.
         join_all(writers.iter().map(|writer| writer.wait_for_acknowledged(10))).await;
@@ -219,7 +219,7 @@ impl Run<'_> {
         tokio::time::sleep(fault.after).await;
         let host = host_of(self.cluster, fault.place).await;
         self.tell(format!("  {fault} (on {})", host.name));
-        Strike { cluster: self.cluster, struck: self.struck, host, fault }.run().await;
+        Injection { cluster: self.cluster, struck: self.struck, host, fault }.run().await;
     }
 
     /// Waits for recovery and returns the primary. Intervenes only where an operator would have to.
@@ -230,7 +230,7 @@ impl Run<'_> {
         const RENEWALS: u64 = 10;
         let mut over = Instant::now();
         let mut looked_at_ensemble = false;
-        let mut well: Option<(Instant, Rest)> = None;
+        let mut well: Option<(Instant, SteadyState)> = None;
         loop {
             let seen = match self.look(over).await {
                 Ok(now) => {
@@ -260,7 +260,7 @@ impl Run<'_> {
             };
             if !looked_at_ensemble && over.elapsed() > HEALED / 3 {
                 looked_at_ensemble = true;
-                if self.mend_ensemble(&seen).await {
+                if self.repair_ensemble(&seen).await {
                     over = Instant::now();
                 }
             }
@@ -274,8 +274,8 @@ impl Run<'_> {
     }
 
     /// Repairs a stalled or inconsistent ensemble. Returns whether a repair was needed.
-    async fn mend_ensemble(&mut self, seen: &str) -> bool {
-        if let Some(leader) = ensemble::stands_still(self.cluster).await {
+    async fn repair_ensemble(&mut self, seen: &str) -> bool {
+        if let Some(leader) = ensemble::is_stalled(self.cluster).await {
             self.tell(format!("  ZooKeeper is stalled; restarting its leader on {} ({seen})", leader.name));
             self.figures.stood_still += 1;
             leader.kill(Kind::Zookeeper);
@@ -291,7 +291,7 @@ impl Run<'_> {
     }
 
     /// Returns the cluster's state if it is healthy, or else the first problem.
-    async fn look(&mut self, faults_ended: Instant) -> Result<Rest, String> {
+    async fn look(&mut self, faults_ended: Instant) -> Result<SteadyState, String> {
         // Do this first, because a wrong password can block all other recovery.
         let put_back = password::put_back(self.cluster, self.struck).await;
         let tree = &self.cluster.tree;
@@ -337,7 +337,7 @@ impl Run<'_> {
         password::forget_second(self.cluster, self.struck).await?;
         let lease = tree.get("lease").await?.ok_or("there is no lease")?;
         let number = |value: &Value| value.as_u64().unwrap_or_default();
-        Ok(Rest { primary, epoch: number(&topology["epoch"]), renewals: number(&lease["sequence"]) })
+        Ok(SteadyState { primary, epoch: number(&topology["epoch"]), renewals: number(&lease["sequence"]) })
     }
 
     /// Checks directly in MySQL that each replica catches up with the primary and has no errant transactions.
@@ -410,7 +410,7 @@ impl Run<'_> {
 
     /// Asserts that failovers and switchovers do happen. A cluster that never changed primary would also recover.
     fn roles_passed_on(&self) {
-        let Figures { outlasting, taken_over, switches, refused, .. } = self.figures;
+        let Counters { outlasting, taken_over, switches, refused, .. } = self.figures;
         if (outlasting >= 3 && taken_over == 0) || (refused >= 10 && switches == 0) {
             self.tell(self.figures.to_string());
             panic!("no server ever took over from another, or none when asked to");

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
-use support::rng::Chance;
+use support::rng::Rng;
 use support::{Cluster, Host, MYSQL_PORT, Program, wait_for};
 
+use super::injection::host_of;
 use super::plan::Place;
-use super::strike::host_of;
 
 const TABLES: &str = "app.t, app.big, app.sbtest1, app.sbtest2";
 /// The longest that one statement may take, including the wait for a throttled replica.
@@ -30,7 +30,7 @@ pub(crate) enum Job {
 
 impl Job {
     /// Picks the job of one round.
-    pub(crate) fn random(chance: &mut Chance) -> Self {
+    pub(crate) fn random(chance: &mut Rng) -> Self {
         match chance.between(0, 20) {
             0 => Self::LargeTransaction { megabytes: 500 },
             1..=6 => Self::LargeTransaction { megabytes: chance.between(10, 100) },

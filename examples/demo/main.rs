@@ -3,9 +3,9 @@
 //! Exits with 0 if all guarantees held, 1 if not, 2 on a usage error, and the conventional code after a signal.
 //! `MYSQL_HA_AGENT` overrides the agent binary (default: the one in the same Cargo profile).
 
-mod kept;
 mod live;
 mod report;
+mod saved;
 mod screen;
 mod story;
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use support::interrupt::Interrupt;
-use support::{Cluster, Stage};
+use support::{Cluster, Sandbox};
 
 use screen::Screen;
 
@@ -31,12 +31,12 @@ fn main() {
     };
     let interrupt = Interrupt::listen();
     let terminal = std::io::stdout().is_terminal();
-    let keeper = std::env::var(kept::KEEPER).ok();
+    let keeper = std::env::var(saved::KEEPER).ok();
     let code = match keeper {
-        None if keep => kept::front(&interrupt, terminal),
+        None if keep => saved::front(&interrupt, terminal),
         None => perform(&interrupt, Screen::new(terminal), None),
         Some(output) => {
-            let staying = kept::end_with_front(&interrupt);
+            let staying = saved::end_with_front(&interrupt);
             perform(&interrupt, Screen::new(output == "terminal"), Some(staying))
         }
     };
@@ -49,7 +49,7 @@ fn perform(interrupt: &Interrupt, screen: Screen, staying: Option<Arc<AtomicBool
     let mut places = Vec::new();
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let (places, screen, staying) = (&mut places, &screen, staying.as_deref());
-        support::run("demo", async move |stage: Stage| {
+        support::run("demo", async move |stage: Sandbox| {
             places.extend([stage.folder().to_owned(), stage.sockets().to_owned()]);
             tokio::select! {
                 code = demo(screen, &stage, staying) => code,
@@ -67,7 +67,7 @@ fn perform(interrupt: &Interrupt, screen: Screen, staying: Option<Arc<AtomicBool
     outcome.unwrap_or(1)
 }
 
-async fn demo(screen: &Screen, stage: &Stage, staying: Option<&AtomicBool>) -> i32 {
+async fn demo(screen: &Screen, stage: &Sandbox, staying: Option<&AtomicBool>) -> i32 {
     screen.print(INTRODUCTION);
     let cluster: Cluster = story::set_up(screen, stage).await;
     let verdicts = story::play(screen, &cluster).await;
@@ -78,7 +78,7 @@ async fn demo(screen: &Screen, stage: &Stage, staying: Option<&AtomicBool>) -> i
     }
     if let Some(staying) = staying {
         staying.store(true, Ordering::SeqCst);
-        kept::stay(screen, &cluster, stage).await;
+        saved::stay(screen, &cluster, stage).await;
     }
     0
 }

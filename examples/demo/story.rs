@@ -5,9 +5,10 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::scene::{LIMIT, at_rest};
+use support::test_bed::{LIMIT, at_rest};
 use support::{
-    Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Stage, Writer, WriterOptions, missing, next_heartbeat, wait_for,
+    Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Sandbox, Writer, WriterOptions, missing, next_heartbeat,
+    wait_for,
 };
 
 use super::live;
@@ -46,7 +47,7 @@ impl Verdicts {
 }
 
 /// Starts three hosts with db1 as the primary. Does not start the agents.
-pub(crate) async fn set_up(screen: &Screen, stage: &Stage) -> Cluster {
+pub(crate) async fn set_up(screen: &Screen, stage: &Sandbox) -> Cluster {
     let kind = if stage.can_partition() { "network namespaces" } else { "loopback addresses" };
     screen.say(&format!("starting three hosts ({kind}), each with mysqld and a ZooKeeper server"));
     let options = ClusterOptions { name: "demo".into(), ..ClusterOptions::default() };
@@ -146,7 +147,7 @@ async fn switch_back(screen: &Screen, cluster: &Cluster, writer: &Writer, primar
     writer.wait_for_acknowledged(20).await;
     screen.say("switchover: mysql-ha-agent promote db1");
     let begin = Mark::now();
-    let answer = cluster.verb(primary, &["promote", "db1"]).await;
+    let answer = cluster.subcommand(primary, &["promote", "db1"]).await;
     let words = format!("{}{}", answer.stdout, answer.stderr);
     screen.say(&format!("exit code {}: {}", answer.code, words.trim()));
     verdicts.add("promote exited with code 0", answer.code == 0);

@@ -9,7 +9,7 @@ mod records;
 use std::io::Cursor;
 use std::sync::LazyLock;
 
-use mysql_ha_agent::core::report::health_checks::Sight;
+use mysql_ha_agent::core::report::health_checks::LoopSnapshot;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::{binlog, config};
 use support::world;
@@ -90,7 +90,7 @@ fn gtid_sets(data: &[u8]) {
 
 /// The input is `METHOD TARGET`. Parsing the rest of a request is left to hyper.
 fn http_request(data: &[u8]) {
-    static REPLICA: LazyLock<Sight> = LazyLock::new(|| records::step(world::replica()));
+    static REPLICA: LazyLock<LoopSnapshot> = LazyLock::new(|| records::step(world::replica()));
     let text = String::from_utf8_lossy(data);
     let Some((method, target)) = text.trim_end().split_once(' ') else { return };
     if let (Ok(method), Ok(uri)) = (method.parse(), target.parse()) {

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use hyper::{Method, StatusCode, Uri};
 use mysql_ha_agent::core::readiness::Ages;
-use mysql_ha_agent::core::report::health_checks::Sight;
+use mysql_ha_agent::core::report::health_checks::LoopSnapshot;
 use mysql_ha_agent::http::metrics::Metrics;
 use mysql_ha_agent::http::routes::{AgentState, route};
 use mysql_ha_agent::model::records::{HistoryRecord, Incident};
-use mysql_ha_agent::model::snapshot::{Node, Seen};
+use mysql_ha_agent::model::snapshot::{Node, Versioned};
 use mysql_ha_agent::model::time::Wall;
 use mysql_ha_agent::zookeeper::tree::{Tree, decode};
 use serde::Serialize;
@@ -35,7 +35,7 @@ pub(crate) fn fuzz(data: &[u8]) {
     let mut world = WORLDS[data.len() % WORLDS.len()]();
     let mut history = Vec::new();
     for (node, patch) in patches {
-        let tree = &mut world.view.ensemble;
+        let tree = &mut world.view.snapshot;
         match node {
             "topology" => patch_node(&mut tree.topology, patch),
             "master" => patch_node(&mut tree.master, patch),
@@ -50,38 +50,38 @@ pub(crate) fn fuzz(data: &[u8]) {
     }
     world.step();
     world.now = world.now + Duration::from_millis(500);
-    let sight = step(world);
+    let last_cycle = step(world);
     for target in ["/status", "/metrics", "/replica?lag=5s"] {
-        request(&sight, &history, &Method::GET, &Uri::from_static(target));
+        request(&last_cycle, &history, &Method::GET, &Uri::from_static(target));
     }
 }
 
-pub(crate) fn step(mut world: World) -> Sight {
+pub(crate) fn step(mut world: World) -> LoopSnapshot {
     let decision = world.step();
-    Sight { view: world.view, decision, at: world.now, cooldown: None }
+    LoopSnapshot { view: world.view, decision, at: world.now, cooldown: None }
 }
 
-pub(crate) fn request(sight: &Sight, history: &[HistoryRecord], method: &Method, uri: &Uri) {
+pub(crate) fn request(last_cycle: &LoopSnapshot, history: &[HistoryRecord], method: &Method, uri: &Uri) {
     let state = AgentState {
-        sight: Some(sight),
-        server: &sight.view.server,
+        last_cycle: Some(last_cycle),
+        server: &last_cycle.view.server,
         history: Some(history),
         guard: Some(true),
         metrics: &Metrics::default(),
-        ages: &Ages { now: Wall::default(), between: |_, _| None, lives_within: Duration::ZERO },
-        now: sight.at,
+        ages: &Ages { now: Wall::default(), between: |_, _| None, fresh_within: Duration::ZERO },
+        now: last_cycle.at,
     };
     assert_ne!(route(method, uri, &state).status(), StatusCode::INTERNAL_SERVER_ERROR);
 }
 
 fn patch_node<T: Serialize + DeserializeOwned>(node: &mut Node<T>, patch: Value) {
     *node = match patched(node.record(), patch) {
-        Ok(record) => Node::Here(world::seen(record, node.here().map_or(0, |seen| seen.owner), Duration::ZERO)),
+        Ok(record) => Node::Present(world::seen(record, node.present().map_or(0, |seen| seen.owner), Duration::ZERO)),
         Err(why) => Node::Unreadable { why, version: world::VERSION },
     };
 }
 
-fn patch_child<T: Serialize + DeserializeOwned>(child: Option<&mut Seen<T>>, patch: Value) {
+fn patch_child<T: Serialize + DeserializeOwned>(child: Option<&mut Versioned<T>>, patch: Value) {
     if let Some(child) = child
         && let Ok(record) = patched(Some(&child.record), patch)
     {

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::zookeeper::writer::Writer;
 
 /// Interval between audits while the ACLs are correct.
@@ -17,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Repairs ACLs while the agent `name` runs the primary. Only one agent repairs, so hosts whose
 /// `zookeeper.auth.readers` differ during a rolling change do not undo each other's work.
-pub(super) async fn maintain(name: String, writer: Writer, view: watch::Receiver<Arc<Ensemble>>) {
+pub(super) async fn maintain(name: String, writer: Writer, view: watch::Receiver<Arc<ClusterSnapshot>>) {
     let mut last_problem = None;
     loop {
         sleep(RETRY_INTERVAL).await;
@@ -36,7 +36,7 @@ pub(super) async fn maintain(name: String, writer: Writer, view: watch::Receiver
     }
 }
 
-async fn repair(name: &str, writer: &Writer, view: &Ensemble) -> Result<usize, String> {
+async fn repair(name: &str, writer: &Writer, view: &ClusterSnapshot) -> Result<usize, String> {
     let blockers = writer.acl_blockers(name, view).await?;
     if !blockers.is_empty() {
         return Err(format!("waiting for {} to run with the same zookeeper.auth", blockers.join(", ")));

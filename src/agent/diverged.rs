@@ -15,42 +15,42 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::shared::{ServerCell, Shared};
-use crate::binlog::event::Fault;
-use crate::binlog::extract::{self, Beginning, Found};
-use crate::core::recovery::divergence::{Trace, judge};
-use crate::core::recovery::rewind::Former;
+use crate::binlog::event::BinlogError;
+use crate::binlog::extract::{self, Preamble, ScanResult};
+use crate::core::recovery::divergence::{Trace, classify};
+use crate::core::recovery::rewind::FormerIncarnation;
 use crate::host::decrypted::{self, Client, Decrypted};
-use crate::host::diverged::{self, About, MOST_BYTES, Part, TOOL};
+use crate::host::diverged::{self, About, MAX_DECODE_BYTES, Part, TOOL};
 use crate::host::{clock, datadir};
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Topology;
 use crate::model::server::{Examined, Server, Verdict};
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::store;
 
 /// Maximum number of transactions in one copy.
-const MOST: usize = 100_000;
+const MAX_TRANSACTIONS: usize = 100_000;
 /// Retry interval after a failure.
-const AGAIN: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Read buffer size in bytes.
 const BUFFER: usize = 1 << 18;
 
 /// The task that examines and saves errant transactions.
-pub struct Examining {
+pub struct ErrantExaminer {
     /// `state_dir`.
     pub state_dir: PathBuf,
     /// State shared with the other tasks.
     pub shared: Shared,
     /// The latest ZooKeeper snapshot.
-    pub ensemble: watch::Receiver<Arc<Ensemble>>,
+    pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
     /// `heartbeat.schema`.
     pub schema: String,
     /// Option file contents with which `mysqlbinlog` logs in to the local server.
     pub login: String,
 }
 
-impl Examining {
+impl ErrantExaminer {
     /// Runs until the program ends.
     pub async fn run(self) {
         let mut changes = self.shared.server.changes();
@@ -63,13 +63,13 @@ impl Examining {
                 let known = server.examined.as_ref().filter(|examined| examined.extra == server.errant);
                 // Retry a failure: the disk may have space now, or the binlog may be readable.
                 let again = known.is_some_and(|known| known.copy.is_none() && !known.heartbeats)
-                    && tried.is_none_or(|tried| tried.elapsed() >= AGAIN);
+                    && tried.is_none_or(|tried| tried.elapsed() >= RETRY_INTERVAL);
                 let asked = wanted(&server, &self.schema);
                 let stale = asked.is_none() && server.examined.is_some();
                 (asked.filter(|_| known.is_none() || again), stale)
             };
             if stale {
-                self.shared.server.change(|server| server.examined = None);
+                self.shared.server.update(|server| server.examined = None);
             }
             if let Some(asked) = asked {
                 self.examine(asked).await;
@@ -87,8 +87,8 @@ impl Examining {
         }
     }
 
-    async fn examine(&self, asked: Asked) {
-        let topology = self.ensemble.borrow().topology.record().cloned();
+    async fn examine(&self, asked: ExamineRequest) {
+        let topology = self.snapshot.borrow().topology.record().cloned();
         let (state_dir, extra, login) = (self.state_dir.clone(), asked.extra.clone(), self.login.clone());
         let examined = spawn_blocking(move || {
             let client = Client { tool: TOOL.as_ref(), login: &login };
@@ -108,16 +108,16 @@ impl Examining {
 
 /// Stores the result and returns whether it changed, so that repeated failures are logged once.
 fn keep(server: &ServerCell, examined: &Examined) -> bool {
-    let news = server.look(|server| server.examined.as_ref() != Some(examined));
+    let news = server.inspect(|server| server.examined.as_ref() != Some(examined));
     if news {
-        server.change(|server| server.examined = Some(examined.clone()));
+        server.update(|server| server.examined = Some(examined.clone()));
     }
     news
 }
 
 /// The inputs of an examination.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct ExamineRequest {
     /// The errant GTIDs.
     pub extra: GtidSet,
     /// `@@server_uuid`.
@@ -128,28 +128,35 @@ pub struct Asked {
     pub schema: String,
 }
 
-fn wanted(server: &Server, schema: &str) -> Option<Asked> {
+fn wanted(server: &Server, schema: &str) -> Option<ExamineRequest> {
     let (facts, _) = server.facts.as_ref().filter(|_| !server.errant.is_empty())?;
     let (server_uuid, files) = (facts.server_uuid.clone(), facts.files.clone());
-    Some(Asked { extra: server.errant.clone(), server_uuid, files, schema: schema.to_owned() })
+    Some(ExamineRequest { extra: server.errant.clone(), server_uuid, files, schema: schema.to_owned() })
 }
 
 /// Classifies and saves the errant transactions, unless a copy of this set exists. Blocks on disk I/O. `client` decodes
 /// the copy and reads encrypted binlogs.
 #[must_use]
-pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, client: Client<'_>) -> Examined {
-    let Asked { extra, server_uuid, files, schema } = asked;
+pub fn examine(state_dir: &Path, asked: &ExamineRequest, topology: Option<&Topology>, client: Client<'_>) -> Examined {
+    let ExamineRequest { extra, server_uuid, files, schema } = asked;
     if let Some((path, about)) = diverged::existing(state_dir, server_uuid, extra) {
         return kept(extra, &path, about);
     }
-    let budget = datadir::copy_budget(state_dir).max(MOST_BYTES);
+    let budget = datadir::copy_budget(state_dir).max(MAX_DECODE_BYTES);
     // Must live until the copy is made, which reads the decrypted files.
     let decrypted = Decrypted::new(state_dir, client);
     let scene =
         match files.as_ref().ok_or_else(|| "cannot locate the data files from the server's variables".to_owned()) {
             Ok(files) => {
                 let owner = store::last_seen(state_dir).read().and_then(|seen| seen.files.owner);
-                Scene::read(&ServerFiles { owner, ..files.clone() }, server_uuid, extra, schema, &decrypted, budget)
+                BinlogFindings::read(
+                    &ServerFiles { owner, ..files.clone() },
+                    server_uuid,
+                    extra,
+                    schema,
+                    &decrypted,
+                    budget,
+                )
             }
             Err(why) => Err(why),
         };
@@ -171,7 +178,7 @@ pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, cli
         let verdict = Verdict { unacknowledged: extra.clone(), why: String::new() };
         return Examined { extra: extra.clone(), verdict, copy: None, whole: false, fault: None, heartbeats: true };
     }
-    let verdict = judge(extra, server_uuid, topology, &formers(state_dir), &scene.traces);
+    let verdict = classify(extra, server_uuid, topology, &former_incarnations(state_dir), &scene.traces);
     let about = About {
         server_uuid: server_uuid.clone(),
         extra: extra.clone(),
@@ -183,13 +190,13 @@ pub fn examine(state_dir: &Path, asked: &Asked, topology: Option<&Topology>, cli
         not_decoded: None,
     };
     let at = clock::wall().0.replace([':', '-'], "");
-    match diverged::keep(state_dir, &at, about, &scene.parts, client.tool) {
+    match diverged::save(state_dir, &at, about, &scene.parts, client.tool) {
         Ok((path, about)) => kept(extra, &path, about),
         Err(error) => {
             let fault = format!(
                 "cannot write to {}: {error} (retrying every {} s); hint: free disk space there",
                 state_dir.join("diverged").display(),
-                AGAIN.as_secs()
+                RETRY_INTERVAL.as_secs()
             );
             Examined { extra: extra.clone(), verdict, copy: None, whole: false, fault: Some(fault), heartbeats: false }
         }
@@ -210,25 +217,25 @@ fn kept(extra: &GtidSet, path: &Path, about: About) -> Examined {
 }
 
 /// Returns the earlier incarnations in the state file, which may not describe the current one yet.
-fn formers(state_dir: &Path) -> Vec<Former> {
+fn former_incarnations(state_dir: &Path) -> Vec<FormerIncarnation> {
     let Some(seen) = store::last_seen(state_dir).read() else { return Vec::new() };
     seen.as_former().into_iter().chain(seen.former).collect()
 }
 
 /// A binary log file.
-struct Log {
+struct BinlogFile {
     path: PathBuf,
     name: String,
     /// Only mysqld can read the file at `path`.
     encrypted: bool,
-    beginning: Beginning,
-    found: Option<Found>,
+    beginning: Preamble,
+    found: Option<ScanResult>,
     /// The descriptor that `found` was read from.
     source: Option<Arc<File>>,
 }
 
 /// What the binlogs contain of the errant transactions.
-struct Scene {
+struct BinlogFindings {
     parts: Vec<Part>,
     traces: Vec<Trace>,
     /// What is not copied, and why.
@@ -237,7 +244,7 @@ struct Scene {
     heartbeats: bool,
 }
 
-impl Scene {
+impl BinlogFindings {
     fn read(
         files: &ServerFiles,
         server_uuid: &str,
@@ -267,13 +274,13 @@ impl Scene {
             }
             let opened = if logs[at].encrypted {
                 let whole = decrypted.file(&logs[at].path);
-                File::open(whole.map_err(|why| by_hand(&logs[0].path, extra, &why))?)
+                File::open(whole.map_err(|why| manual_decryption_hint(&logs[0].path, extra, &why))?)
             } else {
                 datadir::open_binary_log(files, &logs[at].path)
             };
             let log = &mut logs[at];
             let (mut file, length) = buffered(&log.path, opened)?;
-            let read = extract::read(&mut file, length, extra, schema, MOST, || false);
+            let read = extract::read(&mut file, length, extra, schema, MAX_TRANSACTIONS, || false);
             log.source = Some(Arc::new(file.into_inner()));
             log.found = Some(read.map_err(|fault| unreadable(&log.path, &fault))?);
         }
@@ -283,22 +290,22 @@ impl Scene {
 }
 
 /// Returns the binlogs that may contain `extra`, oldest first, going back to a start of mysqld.
-fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Result<Vec<Log>, String> {
+fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Result<Vec<BinlogFile>, String> {
     let index = Path::new(&files.index);
     let paths = datadir::binary_logs(index, Path::new(&files.datadir)).map_err(|error| readable(index, &error))?;
     let mut logs = Vec::new();
     for path in paths.iter().rev() {
         let (beginning, encrypted) = match begin(path, datadir::open_binary_log(files, path))? {
-            Err(Fault::Encrypted) => {
+            Err(BinlogError::Encrypted) => {
                 let head = |path: &Path| begin(path, File::open(path))?.map_err(|fault| fault.to_string());
                 let read = decrypted.head(path, head);
-                (read.map_err(|why| by_hand(&paths[0], extra, &why))?, true)
+                (read.map_err(|why| manual_decryption_hint(&paths[0], extra, &why))?, true)
             }
             found => (found.map_err(|fault| unreadable(path, &fault))?, false),
         };
         let done = beginning.at_start && extra.subtract(&beginning.previous) == *extra;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        logs.push(Log { path: path.clone(), name, encrypted, beginning, found: None, source: None });
+        logs.push(BinlogFile { path: path.clone(), name, encrypted, beginning, found: None, source: None });
         if done {
             break;
         }
@@ -307,7 +314,7 @@ fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Resu
     Ok(logs)
 }
 
-fn begin(path: &Path, opened: io::Result<File>) -> Result<Result<Beginning, Fault>, String> {
+fn begin(path: &Path, opened: io::Result<File>) -> Result<Result<Preamble, BinlogError>, String> {
     let (file, length) = buffered(path, opened)?;
     Ok(extract::beginning(file, length))
 }
@@ -331,7 +338,7 @@ fn unreadable(path: &Path, fault: &dyn std::fmt::Display) -> String {
 }
 
 /// Explains how to read encrypted binlogs manually. Only mysqld has the key.
-fn by_hand(oldest: &Path, extra: &GtidSet, why: &str) -> String {
+fn manual_decryption_hint(oldest: &Path, extra: &GtidSet, why: &str) -> String {
     let oldest = oldest.file_name().unwrap_or_default().to_string_lossy();
     format!(
         "cannot read the encrypted binlog (binlog_encryption) through the server: {why}; \
@@ -341,14 +348,14 @@ fn by_hand(oldest: &Path, extra: &GtidSet, why: &str) -> String {
 }
 
 /// Returns the ranges to copy and a description of anything omitted. `budget` is the size limit in bytes.
-fn parts(logs: &[Log], extra: &GtidSet, budget: u64) -> (Vec<Part>, Option<String>) {
+fn parts(logs: &[BinlogFile], extra: &GtidSet, budget: u64) -> (Vec<Part>, Option<String>) {
     let (mut parts, mut copied, mut bytes) = (Vec::new(), GtidSet::new(), 0);
     let (mut count, mut full) = (0, false);
     for log in logs {
         let (Some(found), Some(source)) = (&log.found, &log.source) else { continue };
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         for one in &found.wanted {
-            full |= count >= MOST || bytes + (one.end - one.at) > budget;
+            full |= count >= MAX_TRANSACTIONS || bytes + (one.end - one.at) > budget;
             if full {
                 break;
             }
@@ -368,7 +375,7 @@ fn parts(logs: &[Log], extra: &GtidSet, budget: u64) -> (Vec<Part>, Option<Strin
     let missing = extra.subtract(&copied);
     let cut = (!missing.is_empty()).then(|| match full {
         true => format!(
-            "the copy is truncated after {copied_count} transactions (limit: {MOST} transactions or {} MiB) and \
+            "the copy is truncated after {copied_count} transactions (limit: {MAX_TRANSACTIONS} transactions or {} MiB) and \
              lacks {missing}",
             budget >> 20,
             copied_count = copied.count()
@@ -379,14 +386,14 @@ fn parts(logs: &[Log], extra: &GtidSet, budget: u64) -> (Vec<Part>, Option<Strin
 }
 
 /// Returns whether every transaction in `extra` is a heartbeat.
-fn heartbeats(logs: &[Log], extra: &GtidSet) -> bool {
+fn heartbeats(logs: &[BinlogFile], extra: &GtidSet) -> bool {
     let found = logs.iter().filter_map(|log| log.found.as_ref()).flat_map(|found| &found.wanted);
     let beats = found.filter(|one| one.heartbeat).fold(GtidSet::new(), |all, one| all.union(&one.gtid));
     beats == *extra
 }
 
 /// Returns a trace for each past incarnation whose binlog ends with errant transactions.
-fn traces(logs: &[Log]) -> Vec<Trace> {
+fn traces(logs: &[BinlogFile]) -> Vec<Trace> {
     let mut traces = Vec::new();
     let mut files: Vec<String> = Vec::new();
     for (log, next) in logs.iter().zip(logs.iter().skip(1)) {
@@ -409,12 +416,12 @@ mod tests {
 
     use super::*;
     use crate::agent::run;
-    use crate::agent::shared::GuardsFile;
-    use crate::model::high_water_mark::Holdings;
+    use crate::agent::shared::GuardFile;
+    use crate::model::high_water_mark::HighWaterMark;
 
     /// Covers a host without `mysqlbinlog`.
     #[test]
-    fn of_an_encrypted_binary_log_it_is_said_once_how_to_read_it() {
+    fn encrypted_binlog_hint_is_given_once() {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         fs::write(at("auto.cnf"), "[auto]\nserver-uuid=u\n").unwrap();
@@ -428,17 +435,21 @@ mod tests {
             ..ServerFiles::default()
         };
         let extra: GtidSet = "3e11fa47-71ca-11e1-9e33-c80aa9429562:5".parse().unwrap();
-        let asked =
-            Asked { extra: extra.clone(), server_uuid: "u".into(), files: Some(files), schema: "mysql_ha".into() };
+        let asked = ExamineRequest {
+            extra: extra.clone(),
+            server_uuid: "u".into(),
+            files: Some(files),
+            schema: "mysql_ha".into(),
+        };
         let tried = || examine(&at("state"), &asked, None, Client { tool: "no-such-tool".as_ref(), login: "" });
         let fault = tried().fault.unwrap();
         assert!(fault.ends_with(&format!("--include-gtids='{extra}' --to-last-log binlog.000007")), "{fault}");
-        let server = ServerCell::new(None, Holdings::default(), None);
+        let server = ServerCell::new(None, HighWaterMark::default(), None);
         assert_eq!([(); 3].map(|()| keep(&server, &tried())), [true, false, false]);
     }
 
     #[tokio::test]
-    async fn what_a_killed_process_has_decrypted_goes_at_the_start() {
+    async fn leftover_decrypted_files_are_removed_at_startup() {
         let folder = tempfile::tempdir().unwrap();
         let left = folder.path().join("decrypted");
         fs::create_dir(&left).unwrap();
@@ -446,21 +457,21 @@ mod tests {
                     {socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {user: r, password: s}}\n";
         let config = crate::config::parse(text, "agent.yaml", &|_| None).unwrap();
         let shared = Shared {
-            own: watch::channel(Arc::new(run::own(&config, "instance", true).unwrap())).1,
-            server: ServerCell::new(None, Holdings::default(), None),
+            own: watch::channel(Arc::new(run::node_config(&config, "instance", true).unwrap())).1,
+            server: ServerCell::new(None, HighWaterMark::default(), None),
             decision: watch::channel(None).1,
             watermark: watch::channel(GtidSet::new()).1,
-            guard: GuardsFile::new("/nowhere".into(), "boot"),
-            tally: Arc::default(),
+            guard: GuardFile::new("/nowhere".into(), "boot"),
+            metrics: Arc::default(),
         };
-        let (state_dir, ensemble) = (folder.path().to_owned(), watch::channel(Arc::new(Ensemble::default())).1);
+        let (state_dir, snapshot) = (folder.path().to_owned(), watch::channel(Arc::new(ClusterSnapshot::default())).1);
         let (schema, login) = (String::new(), String::new());
-        tokio::spawn(Examining { state_dir, shared, ensemble, schema, login }.run());
+        tokio::spawn(ErrantExaminer { state_dir, shared, snapshot, schema, login }.run());
         let gone = async {
             while left.exists() {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(AGAIN, gone).await.expect("it stays");
+        timeout(RETRY_INTERVAL, gone).await.expect("it stays");
     }
 }

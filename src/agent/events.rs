@@ -7,44 +7,44 @@ use tokio::time::sleep;
 use tracing::debug;
 
 use super::shared::Shared;
-use crate::mysql::connect::{Line, Target};
-use crate::mysql::events::{enable, note_disabled};
+use crate::mysql::connect::{LazyConnection, Target};
+use crate::mysql::events::{enable, record_disabled};
 
 /// Polling interval.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for one poll.
-const LIMIT: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Retry delay. A failure usually means that the commit is waiting for an acknowledgement.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Runs until the program ends. This is a separate task because its writes can block like any commit.
-pub async fn note_events(shared: Shared, target: Target, schema: String) {
-    let mut line = Line::new(target.clone());
+pub async fn record_disabled_events(shared: Shared, target: Target, schema: String) {
+    let mut conn = LazyConnection::new(target.clone());
     let (mut left, mut refused) = (false, false);
     loop {
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
         let writes = shared.decision.borrow().as_ref().filter(|it| it.heartbeat_write).map(|it| it.epoch);
         let Some(epoch) = writes else {
             (left, refused) = (false, false);
             continue;
         };
-        match note_disabled(&mut line, &schema, LIMIT).await {
+        match record_disabled(&mut conn, &schema, POLL_TIMEOUT).await {
             // The promotion may still be enabling them.
             Ok(true) if !left => {
                 left = true;
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
             // Skip an adopted cluster (epoch 1): its events were already disabled, and nobody missed them.
             Ok(true) if !refused && epoch > 1 => {
                 // Report a refusal once. An operator must resolve it.
                 refused = !enable(target.clone(), schema.clone()).await;
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
             Ok(true) => {}
             Ok(false) => (left, refused) = (false, false),
             Err(fault) => {
                 debug!(error = %fault, "cannot record which scheduled events are disabled");
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }

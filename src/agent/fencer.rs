@@ -11,25 +11,25 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 use tracing::{debug, error, info, warn};
 
-use super::hooks::Order;
+use super::hooks::HookRequest;
 use super::http::HTTP_THREAD;
 use super::shared::{Deadline, Shared, now};
-use crate::core::fencing::escalation::{Rung, time_for};
-use crate::http::metrics::NO_RUNG;
+use crate::core::fencing::escalation::{FenceStep, time_for};
+use crate::http::metrics::NO_STEP;
 use crate::model::reason::Reason;
 use crate::model::records::Mode;
 use crate::model::time::{Moment, in_ms};
-use crate::model::unit::{Hand, OwnEnd};
-use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, limit_of_use};
+use crate::model::unit::{Termination, Terminator};
+use crate::mysql::fence::{Fence, Fenced, KEEPALIVE, keepalive_timeout};
 use crate::store::ExitRecord;
 
 /// Maximum sleep between deadline checks. Renewals only postpone the deadline, so they need not wake this task. A new
 /// lease is noticed within this time, long before it expires (see [`crate::model::timing`]).
-const LOOK: Duration = Duration::from_millis(250);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Polling interval while fencing is due, but the server is read-only or was just fenced.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the deadline is ignored after a fence, so that an expired lease does not cause a tight loop.
-const REST: Duration = Duration::from_millis(500);
+const REFENCE_DELAY: Duration = Duration::from_millis(500);
 
 /// Set by the panic hook.
 #[derive(Debug, Clone, Default)]
@@ -75,7 +75,7 @@ pub struct Fencer {
     /// Records that a fence killed mysqld.
     pub killed: ExitRecord,
     /// Events for the hooks.
-    pub hooks: mpsc::Sender<Order>,
+    pub hooks: mpsc::Sender<HookRequest>,
     /// When the last fence ended.
     pub last: Option<Moment>,
 }
@@ -113,17 +113,17 @@ impl Fencer {
         let budget = time_for(self.shared.own.borrow().fencing_budget, until, started);
         warn!(event = "fencing", %reason, "fencing: making the server read-only");
         // Record the start: the first steps take effect even if the fence is cancelled.
-        self.shared.server.change(|server| server.fence_begins_for(reason, started));
+        self.shared.server.update(|server| server.fence_begins_for(reason, started));
         // A renewal cancels a fence for lease expiry, but no other fence.
         let deadline = self.deadline.clone();
         let needed = || reason != Reason::LeaseLost || deadline.get() <= until;
-        self.fence.heed(self.shared.own.borrow().kill_connections);
-        let report = self.fence.climb(budget, needed).await;
-        let rung = report.rung.map_or(NO_RUNG, Rung::code);
+        self.fence.set_kill_connections(self.shared.own.borrow().kill_connections);
+        let report = self.fence.escalate(budget, needed).await;
+        let fence_step = report.fence_step.map_or(NO_STEP, FenceStep::code);
         if !report.trouble.is_empty() {
             warn!(
                 event = "fence_slow",
-                step = rung,
+                step = fence_step,
                 details = report.trouble.join("; "),
                 "the server did not become read-only immediately"
             );
@@ -131,7 +131,7 @@ impl Fencer {
         self.last = Some(now());
         let ms = in_ms(now().since(started));
         match &report.fenced {
-            Fenced::ReadOnly => info!(event = "fenced", %reason, ms, step = rung, "the server is read-only"),
+            Fenced::ReadOnly => info!(event = "fenced", %reason, ms, step = fence_step, "the server is read-only"),
             Fenced::Dead if report.killed.is_none() => info!(event = "fenced", %reason, ms, "mysqld is down"),
             Fenced::Dead => {
                 warn!(event = "fenced", %reason, ms, "mysqld did not become read-only in time and was killed")
@@ -144,24 +144,26 @@ impl Fencer {
                 "fencing cancelled: the lease was renewed"
             ),
         }
-        if let Some(life) = &report.killed {
+        if let Some(incarnation) = &report.killed {
             self.killed.write_in_background(now());
-            let life = life.in_boot(&self.shared.own.borrow().boot_id);
-            self.shared.server.change(|server| server.own_end = Some(OwnEnd { hand: Hand::Fence, life }));
+            let incarnation = incarnation.in_boot(&self.shared.own.borrow().boot_id);
+            self.shared
+                .server
+                .update(|server| server.termination = Some(Termination { hand: Terminator::Fence, incarnation }));
         }
         if matches!(report.fenced, Fenced::ReadOnly | Fenced::Dead) {
             // The `fence` subcommand may have disabled writes first, but leaves the hook to the agent. Run it once,
             // even if the request repeats.
-            let by_verb = reason == Reason::FencedByHand && !self.shared.server.is_fenced();
-            self.shared.tally.fences.with_label_values(&[rung]).inc();
-            self.shared.server.change(|server| server.fence_returned(reason, now()));
+            let by_subcommand = reason == Reason::FencedByHand && !self.shared.server.is_fenced();
+            self.shared.metrics.fences.with_label_values(&[fence_step]).inc();
+            self.shared.server.update(|server| server.fence_returned(reason, now()));
             // Without a record, a restarted agent would attribute read-only to an operator.
-            if report.unmarked && !self.shared.server.fence_is_noted().await {
+            if report.unmarked && !self.shared.server.fence_is_persisted().await {
                 self.fence.mark().await;
             }
             // Skip the hook if something else had disabled writes. The hook task logs the hooks that it drops.
-            if report.rung.is_some() || by_verb {
-                let _ = self.hooks.try_send(Order::Fenced(reason));
+            if report.fence_step.is_some() || by_subcommand {
+                let _ = self.hooks.try_send(HookRequest::Fenced(reason));
             }
         }
     }
@@ -169,9 +171,9 @@ impl Fencer {
 
 /// Sleeps, then pings the fencing connections. Reconnecting would take longer than the fence itself.
 async fn keep_open(shared: &Shared, fence: &mut Fence, deadline: &Deadline) {
-    sleep(KEEP_OPEN).await;
+    sleep(KEEPALIVE).await;
     // Split the time between the two connections.
-    if let Some(limit) = limit_of_use(time_before_fence(shared, deadline), 2)
+    if let Some(limit) = keepalive_timeout(time_before_fence(shared, deadline), 2)
         && let Err(fault) = fence.keep_open(limit).await
     {
         debug!(error = %fault, "cannot open the fencing connections");
@@ -191,23 +193,23 @@ async fn lease_ends(shared: &Shared, deadline: &Deadline, last: Option<Moment>) 
     loop {
         let at = now();
         let start = deadline.get().map(|until| until - shared.own.borrow().fencing_budget);
-        let rested = last.is_none_or(|last| at.since(last) > REST);
+        let rested = last.is_none_or(|last| at.since(last) > REFENCE_DELAY);
         let writable = shared.server.may_be_writable();
         // The control loop handles a removed deadline, because it knows who the primary is now.
         if start.is_some_and(|start| at >= start) && rested && writable {
             return;
         }
-        sleep(until_next_look(start, at)).await;
+        sleep(until_next_check(start, at)).await;
     }
 }
 
 /// `start` is when fencing for lease expiry begins.
-fn until_next_look(start: Option<Moment>, now: Moment) -> Duration {
+fn until_next_check(start: Option<Moment>, now: Moment) -> Duration {
     match start {
-        Some(start) if now >= start => LOOK_AGAIN,
+        Some(start) if now >= start => RECHECK_INTERVAL,
         // The timer resolution is 1 ms.
-        Some(start) => start.until(now).clamp(Duration::from_millis(1), LOOK),
-        None => LOOK,
+        Some(start) => start.until(now).clamp(Duration::from_millis(1), MAX_CHECK_INTERVAL),
+        None => MAX_CHECK_INTERVAL,
     }
 }
 
@@ -217,22 +219,22 @@ mod tests {
 
     /// A ZooKeeper outage can last hours, so the task must not spin.
     #[test]
-    fn a_closed_server_is_not_looked_at_without_a_pause() {
+    fn read_only_server_is_not_polled_in_a_busy_loop() {
         let (start, ms) = (Moment(9_000_000_000), Duration::from_millis);
         for (start, now, expected) in [
-            (None, start, LOOK),
-            (Some(start), start - ms(600), LOOK),
+            (None, start, MAX_CHECK_INTERVAL),
+            (Some(start), start - ms(600), MAX_CHECK_INTERVAL),
             (Some(start), start - ms(100), ms(100)),
             (Some(start), Moment(start.0 - 1), ms(1)),
-            (Some(start), start, LOOK_AGAIN),
-            (Some(start), start + ms(600), LOOK_AGAIN),
+            (Some(start), start, RECHECK_INTERVAL),
+            (Some(start), start + ms(600), RECHECK_INTERVAL),
         ] {
-            assert_eq!(until_next_look(start, now), expected, "{start:?} {now:?}");
+            assert_eq!(until_next_check(start, now), expected, "{start:?} {now:?}");
         }
     }
 
     #[test]
-    fn a_panic_fences_unless_it_came_in_an_answer_over_http() {
+    fn panic_fences_unless_it_is_in_an_http_handler() {
         let flag = on_panic();
         let panics = |name: &str| {
             let thread = std::thread::Builder::new().name(name.to_owned()).spawn(|| panic!("on purpose"));

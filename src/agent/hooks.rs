@@ -11,31 +11,31 @@ use tracing::warn;
 use super::shared::{ServerCell, Shared, now};
 use crate::config::Config;
 use crate::config::sections::{CommandLine, Hooks};
-use crate::core::context::Case;
-use crate::core::hooks::events::{Call, Event, Story};
-use crate::core::report::health_checks::Sight;
+use crate::core::context::Context;
+use crate::core::hooks::events::{Call, Event, HookTracker};
+use crate::core::report::health_checks::LoopSnapshot;
 use crate::host::clock;
 use crate::host::hook::Hook;
 use crate::model::action::{Op, Path, Purpose, Record, Write};
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
-use crate::model::server::Asked;
+use crate::model::server::HookRun;
 use crate::store::{self, InBoot, Persisted};
 
 /// A request from another task.
 #[derive(Debug)]
-pub enum Order {
+pub enum HookRequest {
     /// Run `pre_promote`.
-    Ask(Asked),
+    Ask(HookRun),
     /// A fence made the server read-only or killed it.
     Fenced(Reason),
 }
 
 /// Queue capacity.
-const WAITING: usize = 32;
+const QUEUE_CAPACITY: usize = 32;
 
 /// A queued hook and the `pre_promote` request that it answers, if any.
-type Job = (Call, Option<Asked>);
+type Job = (Call, Option<HookRun>);
 
 /// Returns the command configured for `event`.
 #[must_use]
@@ -56,18 +56,19 @@ pub fn start(
     config: &Config,
     hooks: watch::Receiver<Hooks>,
     shared: &Shared,
-    sights: watch::Receiver<Option<Arc<Sight>>>,
+    snapshots: watch::Receiver<Option<Arc<LoopSnapshot>>>,
     notes: mpsc::Sender<Write>,
-) -> mpsc::Sender<Order> {
-    let (orders, ordered) = mpsc::channel(WAITING);
+) -> mpsc::Sender<HookRequest> {
+    let (orders, ordered) = mpsc::channel(QUEUE_CAPACITY);
     if config.failover.mode == Mode::Observe {
         return orders;
     }
-    let (jobs, waiting) = mpsc::channel(WAITING);
+    let (jobs, waiting) = mpsc::channel(QUEUE_CAPACITY);
     let boot_id = shared.own.borrow().boot_id.clone();
     let file = store::term(config);
     let term = file.read().filter(|term| term.boot_id == boot_id).map(|term| term.value);
-    let follower = Follower { story: Story::new(term), sights, orders: ordered, jobs, shared: shared.clone() };
+    let follower =
+        HookScheduler { story: HookTracker::new(term), snapshots, orders: ordered, jobs, shared: shared.clone() };
     let runner =
         Runner { config: config.clone(), hooks, shared: shared.clone(), notes, term: Persisted::start(file), boot_id };
     tokio::spawn(follower.run());
@@ -76,28 +77,28 @@ pub fn start(
 }
 
 /// Requests `pre_promote` and records the request for the next step. If the queue is full, that step asks again.
-pub fn ask(orders: &mpsc::Sender<Order>, server: &ServerCell, occasion: String) {
+pub fn ask(orders: &mpsc::Sender<HookRequest>, server: &ServerCell, occasion: String) {
     let Ok(room) = orders.try_reserve() else { return };
-    let asked = Asked { occasion, at: now(), answer: None };
+    let asked = HookRun { occasion, at: now(), answer: None };
     // Record before sending. Otherwise a fast hook's result would find no request and be lost.
-    server.change(|server| server.asked = Some(asked.clone()));
-    room.send(Order::Ask(asked));
+    server.update(|server| server.asked = Some(asked.clone()));
+    room.send(HookRequest::Ask(asked));
 }
 
-struct Follower {
-    story: Story,
-    sights: watch::Receiver<Option<Arc<Sight>>>,
-    orders: mpsc::Receiver<Order>,
+struct HookScheduler {
+    story: HookTracker,
+    snapshots: watch::Receiver<Option<Arc<LoopSnapshot>>>,
+    orders: mpsc::Receiver<HookRequest>,
     jobs: mpsc::Sender<Job>,
     shared: Shared,
 }
 
-impl Follower {
+impl HookScheduler {
     async fn run(mut self) {
         loop {
             let job = tokio::select! {
                 Some(order) = self.orders.recv() => Some(self.ordered(order)),
-                changed = self.sights.changed() => match changed {
+                changed = self.snapshots.changed() => match changed {
                     Ok(()) => self.seen(),
                     Err(_) => return,
                 },
@@ -108,23 +109,23 @@ impl Follower {
         }
     }
 
-    fn ordered(&self, order: Order) -> Job {
+    fn ordered(&self, order: HookRequest) -> Job {
         let (event, reason, asked) = match order {
-            Order::Ask(asked) => (Event::PrePromote, None, Some(asked)),
-            Order::Fenced(reason) => (Event::Fenced, Some(reason), None),
+            HookRequest::Ask(asked) => (Event::PrePromote, None, Some(asked)),
+            HookRequest::Fenced(reason) => (Event::Fenced, Some(reason), None),
         };
-        let sight = self.sights.borrow();
-        let call = sight.as_ref().map(|sight| {
-            let case = Case { view: &sight.view, now: sight.at };
-            self.story.call(&case, event, reason.unwrap_or_else(|| Story::cause(&case)))
+        let last_cycle = self.snapshots.borrow();
+        let call = last_cycle.as_ref().map(|last_cycle| {
+            let ctx = Context { view: &last_cycle.view, now: last_cycle.at };
+            self.story.call(&ctx, event, reason.unwrap_or_else(|| HookTracker::cause(&ctx)))
         });
         (call.unwrap_or_else(|| Call::blind(event, reason.unwrap_or(Reason::Unknown))), asked)
     }
 
     fn seen(&mut self) -> Option<Job> {
-        let sight = self.sights.borrow_and_update().clone()?;
-        let case = Case { view: &sight.view, now: sight.at };
-        Some((self.story.note(&case, &sight.decision)?, None))
+        let last_cycle = self.snapshots.borrow_and_update().clone()?;
+        let ctx = Context { view: &last_cycle.view, now: last_cycle.at };
+        Some((self.story.observe(&ctx, &last_cycle.decision)?, None))
     }
 
     fn queue(&self, job: Job) {
@@ -136,9 +137,9 @@ impl Follower {
     }
 }
 
-fn answer(shared: &Shared, asked: Option<Asked>, said: Result<(), String>) {
+fn answer(shared: &Shared, asked: Option<HookRun>, said: Result<(), String>) {
     let Some(question) = asked else { return };
-    shared.server.change(|server| {
+    shared.server.update(|server| {
         // Ignore the result of a superseded request.
         if let Some(asked) = server.asked.as_mut().filter(|asked| **asked == question) {
             asked.answer = Some((said, now()));
@@ -202,7 +203,7 @@ mod tests {
     use std::task::{Context, Wake, Waker};
 
     use super::*;
-    use crate::model::high_water_mark::Holdings;
+    use crate::model::high_water_mark::HighWaterMark;
 
     /// Simulates the fastest possible hook by checking for the request as it is sent.
     struct Quick {
@@ -212,13 +213,13 @@ mod tests {
 
     impl Wake for Quick {
         fn wake(self: Arc<Self>) {
-            self.found.store(self.server.look(|server| server.asked.is_some()), Ordering::Relaxed);
+            self.found.store(self.server.inspect(|server| server.asked.is_some()), Ordering::Relaxed);
         }
     }
 
     #[test]
-    fn a_question_is_noted_before_anybody_can_answer_it() {
-        let server = ServerCell::new(None, Holdings::default(), None);
+    fn hook_request_is_recorded_before_it_is_queued() {
+        let server = ServerCell::new(None, HighWaterMark::default(), None);
         let (orders, mut ordered) = mpsc::channel(1);
         let quick = Arc::new(Quick { server: server.clone(), found: AtomicBool::new(false) });
         let waker = Waker::from(quick.clone());

@@ -9,13 +9,13 @@ use tracing::{debug, error};
 
 use super::shared::{Shared, now};
 use crate::config::Config;
-use crate::core::report::health_checks::Sight;
+use crate::core::report::health_checks::LoopSnapshot;
 use crate::host::clock;
 use crate::host::limits::raise_open_files;
 use crate::http::routes::{AgentState, route};
 use crate::http::server::{Handler, Limits, serve};
 use crate::model::records::HistoryRecord;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::Writer;
 
@@ -24,11 +24,11 @@ pub const HTTP_THREAD: &str = "http";
 /// Maximum concurrent connections, if the open files limit allows.
 const CONNECTIONS: u64 = 1100;
 /// Timeout for receiving a request and for sending the response.
-const TIME: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of role changes served, as in `history`.
 const HISTORY: usize = 20;
 /// History refresh interval when nothing has changed.
-const READ_AGAIN: Duration = Duration::from_secs(60);
+const HISTORY_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 type History = watch::Receiver<Option<Arc<Vec<HistoryRecord>>>>;
 
@@ -36,20 +36,20 @@ type History = watch::Receiver<Option<Arc<Vec<HistoryRecord>>>>;
 pub fn start(
     config: &Config,
     shared: &Shared,
-    sight: watch::Receiver<Option<Arc<Sight>>>,
+    last_cycle: watch::Receiver<Option<Arc<LoopSnapshot>>>,
     guard: watch::Receiver<Option<bool>>,
     viewer: &Viewer,
     writer: &Writer,
 ) -> watch::Sender<Option<String>> {
     let (keep, history) = watch::channel(None);
     tokio::spawn(keep_history(writer.clone(), viewer.view(), keep));
-    let handler = handler(shared.clone(), sight, guard, history);
+    let handler = handler(shared.clone(), last_cycle, guard, history);
     let (listen, address) = watch::channel(None);
     listen_at(&listen, config);
     // Reserve half of the file descriptors for the rest of the agent.
     let most = (raise_open_files(2 * CONNECTIONS) / 2).min(CONNECTIONS);
-    let limits = Limits { connections: usize::try_from(most).unwrap_or(1), timeout: TIME };
-    let who = who(&config.cluster, &config.name);
+    let limits = Limits { connections: usize::try_from(most).unwrap_or(1), timeout: REQUEST_TIMEOUT };
+    let who = server_header(&config.cluster, &config.name);
     let thread = std::thread::Builder::new().name(HTTP_THREAD.to_owned()).spawn(move || {
         match tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build() {
             Ok(runtime) => runtime.block_on(serve(address, who, limits, handler)),
@@ -64,7 +64,7 @@ pub fn start(
 
 /// Returns the value of the `Server` header.
 #[must_use]
-pub fn who(cluster: &str, name: &str) -> String {
+pub fn server_header(cluster: &str, name: &str) -> String {
     format!("mysql-ha-agent/{} ({cluster}/{name})", env!("CARGO_PKG_VERSION"))
 }
 
@@ -77,12 +77,12 @@ pub fn listen_at(listen: &watch::Sender<Option<String>>, config: &Config) {
 /// The handler clones the state, so that building a response never blocks a writer.
 fn handler(
     shared: Shared,
-    sight: watch::Receiver<Option<Arc<Sight>>>,
+    last_cycle: watch::Receiver<Option<Arc<LoopSnapshot>>>,
     guard: watch::Receiver<Option<bool>>,
     history: History,
 ) -> Handler {
     Arc::new(move |method, uri| {
-        let sight = sight.borrow().clone();
+        let last_cycle = last_cycle.borrow().clone();
         let history = history.borrow().clone();
         let guard = *guard.borrow();
         let server = shared.server.get();
@@ -91,11 +91,11 @@ fn handler(
             clock::ages(own.renew_interval, own.op_timeout)
         };
         let state = AgentState {
-            sight: sight.as_deref(),
+            last_cycle: last_cycle.as_deref(),
             server: &server,
             history: history.as_ref().map(|records| records.as_slice()),
             guard,
-            metrics: &shared.tally,
+            metrics: &shared.metrics,
             ages: &ages,
             // Read the clock last, so that no cloned timestamp is in the future.
             now: now(),
@@ -107,15 +107,15 @@ fn handler(
 /// Caches the latest role changes. Refreshes after each promotion and periodically.
 async fn keep_history(
     writer: Writer,
-    mut ensemble: watch::Receiver<Arc<Ensemble>>,
+    mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
     keep: watch::Sender<Option<Arc<Vec<HistoryRecord>>>>,
 ) {
-    let opened = |ensemble: &Ensemble| {
-        let topology = ensemble.topology.record().filter(|topology| topology.primary.is_some())?;
+    let opened = |snapshot: &ClusterSnapshot| {
+        let topology = snapshot.topology.record().filter(|topology| topology.primary.is_some())?;
         Some(topology.epoch)
     };
     loop {
-        let epoch = opened(&ensemble.borrow_and_update());
+        let epoch = opened(&snapshot.borrow_and_update());
         match writer.history(HISTORY).await {
             Ok(records) => drop(keep.send_replace(Some(Arc::new(records)))),
             Err(why) => debug!(why, "cannot read the history"),
@@ -124,10 +124,10 @@ async fn keep_history(
         sleep(Duration::from_secs(1)).await;
         let newest = keep.borrow().as_ref().and_then(|records| records.last().map(|record| record.epoch));
         let behind = keep.borrow().is_none() || (epoch.is_some_and(|epoch| epoch > 1) && newest != epoch);
-        let pause = if behind { Duration::from_secs(1) } else { READ_AGAIN };
+        let pause = if behind { Duration::from_secs(1) } else { HISTORY_REFRESH_INTERVAL };
         let changes = async {
-            while opened(&ensemble.borrow_and_update()) == epoch {
-                if ensemble.changed().await.is_err() {
+            while opened(&snapshot.borrow_and_update()) == epoch {
+                if snapshot.changed().await.is_err() {
                     return std::future::pending().await;
                 }
             }

@@ -17,39 +17,39 @@ use tracing::warn;
 use super::shared::Shared;
 use crate::config::HostPort;
 use crate::config::sections::Endpoint;
-use crate::core::recovery::rewind::{FileId, LastSeen, Wrote};
+use crate::core::recovery::rewind::{FileId, LastSeen, WriteConditions};
 use crate::host::datadir::{self, DatadirError};
 use crate::host::process::{FindError, Mysqld};
-use crate::local::mysqld::Watched;
+use crate::local::mysqld::MysqldWatch;
 use crate::model::facts::{ServerFacts, ServerFiles};
 use crate::model::records::{DurabilityMode, Role, Topology};
 use crate::model::server::Server;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::store::{self, Persisted};
 
 /// The task that maintains the state file.
-pub struct Noting {
+pub struct LastSeenRecorder {
     /// `state_dir`.
     pub state_dir: PathBuf,
     /// State shared with the other tasks.
     pub shared: Shared,
     /// The mysqld process that the file describes.
-    pub mysqld: Watched,
+    pub mysqld: MysqldWatch,
     /// Where the server listens.
     pub endpoint: Endpoint,
     /// The latest ZooKeeper snapshot.
-    pub ensemble: watch::Receiver<Arc<Ensemble>>,
+    pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
 }
 
-impl Noting {
+impl LastSeenRecorder {
     /// Runs until the program ends.
     pub async fn run(self) {
         let file = store::last_seen(&self.state_dir);
-        let start = move || (file.read(), Persisted::start_with_warning(file, |error| not_noted(error)));
+        let start = move || (file.read(), Persisted::start_with_warning(file, |error| not_recorded(error)));
         let Ok((mut noted, writer)) = spawn_blocking(start).await else { return };
         let mut changes = self.shared.server.changes();
         // Cached: disk access on every reading would cost a tenth of an idle agent's work.
-        let mut known: Option<(String, Life)> = None;
+        let mut known: Option<(String, IncarnationInfo)> = None;
         let mut told = false;
         while changes.changed().await.is_ok() {
             let (answers, facts) = {
@@ -59,7 +59,7 @@ impl Noting {
             let Some(mysqld) = self.mysqld.borrow().clone() else { continue };
             if !answers {
                 // A killed process closes its connections shortly before its exit is visible.
-                sleep(END).await;
+                sleep(EXIT_GRACE).await;
             }
             // Failures after the exit do not show how mysqld ended.
             if mysqld.has_exited() {
@@ -70,21 +70,21 @@ impl Noting {
                 continue;
             };
             if known.as_ref().is_none_or(|(incarnation, _)| *incarnation != facts.incarnation) {
-                let found = life(&facts, mysqld.clone()).await.unwrap_or_else(|error| {
+                let found = read_info(&facts, mysqld.clone()).await.unwrap_or_else(|error| {
                     if !std::mem::replace(&mut told, true) {
-                        not_noted(&error);
+                        not_recorded(&error);
                     }
                     None
                 });
-                known = found.map(|life| (facts.incarnation.clone(), life));
+                known = found.map(|info| (facts.incarnation.clone(), info));
             }
-            let Some((_, life)) = &known else { continue };
+            let Some((_, info)) = &known else { continue };
             let ending = !answers && nobody_listens(&self.endpoint).await && !mysqld.has_exited();
-            let life = Life { answers, ending, ..life.clone() };
-            let topology = self.ensemble.borrow().topology.record().cloned();
+            let info = IncarnationInfo { answers, ending, ..info.clone() };
+            let topology = self.snapshot.borrow().topology.record().cloned();
             let primary =
                 self.shared.decision.borrow().as_ref().is_some_and(|decision| decision.outcome.role == Role::Primary);
-            let seen = last_seen(&own.name, &own.cluster, &facts, life, topology.as_ref(), primary, noted.as_ref());
+            let seen = last_seen(&own.name, &own.cluster, &facts, info, topology.as_ref(), primary, noted.as_ref());
             let Some(seen) = seen.filter(|seen| noted.as_ref() != Some(seen)) else { continue };
             writer.set(Some(seen.clone()));
             noted = Some(seen);
@@ -92,7 +92,7 @@ impl Noting {
     }
 }
 
-fn not_noted(error: &dyn std::fmt::Display) {
+fn not_recorded(error: &dyn std::fmt::Display) {
     warn!(event = "not_noted", %error, "cannot record the server's state; 'prestart' will not rewind after a crash");
 }
 
@@ -101,24 +101,24 @@ async fn nobody_listens(endpoint: &Endpoint) -> bool {
     match endpoint {
         Endpoint::Socket(socket) => matches!(Mysqld::behind(socket), Err(FindError::NobodyListens { .. })),
         Endpoint::Tcp(HostPort { host, port }) => {
-            let answer = timeout(END, TcpStream::connect((host.as_str(), *port))).await;
+            let answer = timeout(EXIT_GRACE, TcpStream::connect((host.as_str(), *port))).await;
             matches!(answer, Ok(Err(refused)) if refused.kind() == ErrorKind::ConnectionRefused)
         }
     }
 }
 
 /// How long a killed process may outlive its connections.
-const END: Duration = Duration::from_millis(300);
+const EXIT_GRACE: Duration = Duration::from_millis(300);
 
 /// Returns whether there is no sign of a clean shutdown, which releases commits that wait for an acknowledgement and
 /// closes connections.
 fn answers(server: &Server) -> bool {
-    server.health.is_up() && !server.is_down() && !server.wavering
+    server.health.is_up() && !server.is_down() && !server.probe_retrying
 }
 
 /// The identity and state of a mysqld incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Life {
+struct IncarnationInfo {
     /// The engine's temporary tablespace.
     file: FileId,
     /// The uid of the mysqld process.
@@ -132,14 +132,14 @@ struct Life {
 }
 
 /// Reads the files, then checks that the process is alive. After its exit they could belong to a later incarnation.
-async fn life(facts: &ServerFacts, mysqld: Arc<Mysqld>) -> Result<Option<Life>, DatadirError> {
+async fn read_info(facts: &ServerFacts, mysqld: Arc<Mysqld>) -> Result<Option<IncarnationInfo>, DatadirError> {
     let Some(files) = facts.files.clone() else { return Ok(None) };
     let Ok(owner) = mysqld.uid() else { return Ok(None) };
     let looked = spawn_blocking(move || {
         let newest = datadir::newest_binary_log(Path::new(&files.index), Path::new(&files.datadir)).ok();
         let log = newest.and_then(|path| Some(path.file_name()?.to_str()?.to_owned()));
         let file = datadir::file_id(Path::new(&files.temporary));
-        file.map(|file| Life { file, owner, log, answers: true, ending: false })
+        file.map(|file| IncarnationInfo { file, owner, log, answers: true, ending: false })
     });
     match looked.await {
         Ok(looked) if !mysqld.has_exited() => looked.map(Some),
@@ -153,23 +153,25 @@ fn last_seen(
     me: &str,
     cluster: &str,
     facts: &ServerFacts,
-    life: Life,
+    info: IncarnationInfo,
     topology: Option<&Topology>,
     primary: bool,
     noted: Option<&LastSeen>,
 ) -> Option<LastSeen> {
     let waited = facts.semi_sync.waits_for_any().is_some();
     let ours = noted.filter(|noted| noted.cluster == cluster && noted.server_uuid == facts.server_uuid);
-    let before = ours.filter(|noted| noted.life == life.file);
+    let before = ours.filter(|noted| noted.incarnation == info.file);
     let writes = topology.filter(|topology| primary && topology.primary.as_deref() == Some(me));
     let wrote = match writes {
         Some(topology) => {
             let durability = &topology.durability;
             let lossless = durability.mode == DurabilityMode::Lossless && !durability.degraded;
-            Some(Wrote { epoch: topology.epoch, lossless, waited })
+            Some(WriteConditions { epoch: topology.epoch, lossless, waited })
         }
         // Disabling semi-sync releases the waiting commits.
-        None => before.and_then(|before| before.wrote).map(|wrote| Wrote { waited: wrote.waited && waited, ..wrote }),
+        None => before
+            .and_then(|before| before.wrote)
+            .map(|wrote| WriteConditions { waited: wrote.waited && waited, ..wrote }),
     };
     let member = |uuid: &String| {
         topology.is_some_and(|topology| topology.members.values().any(|member| member.server_uuid == *uuid))
@@ -177,14 +179,14 @@ fn last_seen(
     Some(LastSeen {
         cluster: cluster.to_owned(),
         server_uuid: facts.server_uuid.clone(),
-        files: ServerFiles { owner: Some(life.owner), ..facts.files.clone()? },
-        life: life.file,
+        files: ServerFiles { owner: Some(info.owner), ..facts.files.clone()? },
+        incarnation: info.file,
         synced: facts.synced_commits,
         wrote,
-        strangers: facts.replicas.iter().filter(|uuid| !member(uuid)).cloned().collect(),
-        log: life.log,
-        answers: life.answers,
-        ending: life.ending || before.is_some_and(|before| before.ending),
+        unmanaged_replicas: facts.replicas.iter().filter(|uuid| !member(uuid)).cloned().collect(),
+        log: info.log,
+        answers: info.answers,
+        ending: info.ending || before.is_some_and(|before| before.ending),
         former: match before {
             Some(before) => before.former.clone(),
             None => ours.and_then(LastSeen::as_former),
@@ -195,7 +197,7 @@ fn last_seen(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::recovery::rewind::Former;
+    use crate::core::recovery::rewind::FormerIncarnation;
     use crate::model::facts::{SemiSync, SemiSyncSource};
 
     fn facts(waits: bool) -> ServerFacts {
@@ -210,8 +212,8 @@ mod tests {
 
     const FILE: FileId = FileId { inode: 1, born: 1 };
 
-    fn life(born: u64) -> Life {
-        Life {
+    fn incarnation(born: u64) -> IncarnationInfo {
+        IncarnationInfo {
             file: FileId { born, ..FILE },
             owner: 27,
             log: Some(format!("binlog.{born}")),
@@ -220,44 +222,47 @@ mod tests {
         }
     }
 
-    fn noted(wrote: Option<Wrote>) -> LastSeen {
-        LastSeen { wrote, ..last_seen("db1", "c", &facts(true), life(1), None, false, None).unwrap() }
+    fn noted(wrote: Option<WriteConditions>) -> LastSeen {
+        LastSeen { wrote, ..last_seen("db1", "c", &facts(true), incarnation(1), None, false, None).unwrap() }
     }
 
-    const WROTE: Wrote = Wrote { epoch: 7, lossless: true, waited: true };
+    const WROTE: WriteConditions = WriteConditions { epoch: 7, lossless: true, waited: true };
 
     #[test]
-    fn what_it_wrote_as_the_primary_stays_for_the_rest_of_its_life() {
+    fn write_conditions_persist_for_the_incarnation() {
         let before = noted(Some(WROTE));
-        let after = |waits, life| last_seen("db1", "c", &facts(waits), life, None, false, Some(&before)).unwrap().wrote;
-        assert_eq!(after(true, life(1)), Some(WROTE));
+        let after = |waits, incarnation| {
+            last_seen("db1", "c", &facts(waits), incarnation, None, false, Some(&before)).unwrap().wrote
+        };
+        assert_eq!(after(true, incarnation(1)), Some(WROTE));
         // Demotion released the waiting commits, which is irreversible.
-        assert_eq!(after(false, life(1)), Some(Wrote { waited: false, ..WROTE }));
-        assert_eq!(after(true, life(2)), None);
+        assert_eq!(after(false, incarnation(1)), Some(WriteConditions { waited: false, ..WROTE }));
+        assert_eq!(after(true, incarnation(2)), None);
     }
 
     #[test]
-    fn who_was_told_to_end_has_been_told_for_the_rest_of_its_life() {
+    fn shutdown_flag_persists_for_the_incarnation() {
         let seen =
-            |life, before: &LastSeen| last_seen("db1", "c", &facts(true), life, None, false, Some(before)).unwrap();
-        let told = seen(Life { ending: true, ..life(1) }, &noted(Some(WROTE)));
-        assert!(told.ending && seen(life(1), &told).ending);
-        assert!(!seen(life(2), &told).ending);
+            |info, before: &LastSeen| last_seen("db1", "c", &facts(true), info, None, false, Some(before)).unwrap();
+        let told = seen(IncarnationInfo { ending: true, ..incarnation(1) }, &noted(Some(WROTE)));
+        assert!(told.ending && seen(incarnation(1), &told).ending);
+        assert!(!seen(incarnation(2), &told).ending);
     }
 
     #[test]
-    fn replicas_that_no_topology_knows_are_strangers() {
+    fn replicas_outside_the_topology_are_unmanaged() {
         let facts = ServerFacts { replicas: vec!["r".into()], ..facts(true) };
-        assert_eq!(last_seen("db1", "c", &facts, life(1), None, false, None).unwrap().strangers, ["r"]);
+        assert_eq!(last_seen("db1", "c", &facts, incarnation(1), None, false, None).unwrap().unmanaged_replicas, ["r"]);
     }
 
     #[test]
-    fn the_life_in_which_it_wrote_is_kept_beyond_those_in_which_it_did_not() {
+    fn incarnation_that_wrote_outlives_read_only_ones() {
         let wrote = noted(Some(WROTE));
         let next = |before: &LastSeen, born| {
-            last_seen("db1", "c", &facts(true), life(born), None, false, Some(before)).unwrap()
+            last_seen("db1", "c", &facts(true), incarnation(born), None, false, Some(before)).unwrap()
         };
-        let former = Former { log: "binlog.1".into(), wrote: WROTE, answers: true, strangers: false };
+        let former =
+            FormerIncarnation { log: "binlog.1".into(), wrote: WROTE, answers: true, unmanaged_replicas: false };
         let second = next(&wrote, 2);
         assert_eq!((second.wrote, second.former.as_ref()), (None, Some(&former)));
         assert_eq!(next(&second, 2).former.as_ref(), Some(&former), "the same life once more");

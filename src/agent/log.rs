@@ -23,11 +23,11 @@ use crate::host::hint;
 use crate::host::queue::Queue;
 
 /// Queue capacity in lines. Further lines are dropped.
-const WAITING: usize = 1000;
+const QUEUE_CAPACITY: usize = 1000;
 /// The latest epoch known to the control loop, or 0 if unknown.
 static EPOCH: AtomicU64 = AtomicU64::new(0);
 /// Timeout for flushing the log at exit.
-const LAST_LINES: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The process's log. Logging never blocks on the reader ([`queue`](crate::host::queue)).
 #[derive(Debug)]
@@ -42,8 +42,8 @@ impl Log {
     /// Waits briefly for queued lines to be written. Call before exiting.
     pub fn settle(&self) {
         match self {
-            Self::Journal(entries) => entries.settle(LAST_LINES),
-            Self::Stderr(lines) => lines.settle(LAST_LINES),
+            Self::Journal(entries) => entries.settle(FLUSH_TIMEOUT),
+            Self::Stderr(lines) => lines.settle(FLUSH_TIMEOUT),
         }
     }
 }
@@ -55,7 +55,7 @@ pub fn in_epoch(epoch: u64) {
 
 /// Returns the filter for `level`. Other crates get a stricter one: during an outage the ZooKeeper client logs ten
 /// connection attempts per second, which [`crate::zookeeper::session`] summarizes once.
-fn heard(level: LevelFilter) -> Targets {
+fn level_filter(level: LevelFilter) -> Targets {
     let of_others = match level {
         LevelFilter::TRACE => LevelFilter::TRACE,
         LevelFilter::DEBUG => LevelFilter::INFO,
@@ -68,15 +68,15 @@ fn heard(level: LevelFilter) -> Targets {
 pub fn start(level: LevelFilter, cluster: &str, name: &str) -> Log {
     if connected_to_journal() {
         let fields = [("CLUSTER", cluster.to_owned()), ("NAME", name.to_owned())];
-        let entries = Queue::start("log", WAITING, move || to_journal(fields));
-        tracing_subscriber::registry().with(Journal(entries.clone()).with_filter(heard(level))).init();
+        let entries = Queue::start("log", QUEUE_CAPACITY, move || to_journal(fields));
+        tracing_subscriber::registry().with(Journal(entries.clone()).with_filter(level_filter(level))).init();
         return Log::Journal(entries);
     }
-    let lines = Queue::start("log", WAITING, || to_stderr);
+    let lines = Queue::start("log", QUEUE_CAPACITY, || to_stderr);
     let ansi = std::io::IsTerminal::is_terminal(&std::io::stderr());
     let writer = Lines(lines.clone());
     let layer = tracing_subscriber::fmt::layer().with_writer(move || writer.clone()).with_ansi(ansi).with_target(false);
-    tracing_subscriber::registry().with(layer.fmt_fields(HintsLast).with_filter(heard(level))).init();
+    tracing_subscriber::registry().with(layer.fmt_fields(HintsLast).with_filter(level_filter(level))).init();
     Log::Stderr(lines)
 }
 
@@ -269,11 +269,11 @@ mod tests {
     }
 
     #[test]
-    fn other_crates_are_heard_less() {
+    fn other_crates_log_at_a_higher_threshold() {
         let all = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
         let levels = [(Level::INFO, Level::ERROR), (Level::DEBUG, Level::INFO), (Level::TRACE, Level::TRACE)];
         for (level, of_others) in levels {
-            let filter = heard(LevelFilter::from_level(level));
+            let filter = level_filter(LevelFilter::from_level(level));
             for said in all {
                 assert_eq!(filter.would_enable(module_path!(), &said), said <= level, "{said} of ours at {level}");
                 assert_eq!(filter.would_enable("another", &said), said <= of_others, "{said} of others at {level}");

@@ -10,40 +10,40 @@ use tracing::{info, warn};
 
 use super::shared::ServerCell;
 use crate::mysql::connect::{Connection, Target};
-use crate::mysql::fault::Fault;
+use crate::mysql::error::MysqlError;
 
 /// Interval between logins.
-const LOOK: Duration = Duration::from_secs(30);
+const LOGIN_INTERVAL: Duration = Duration::from_secs(30);
 /// Timeout for one login.
-const LIMIT: Duration = Duration::from_secs(5);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tries to log in periodically, as the agent (`target`) and with the `replication` account.
 pub async fn watch_login(server: ServerCell, target: Target, replication: Option<Target>) {
     loop {
-        let refused = match Connection::open(&target, LIMIT).await {
+        let refused = match Connection::open(&target, LOGIN_TIMEOUT).await {
             Ok(_) => expired_password(replication.as_ref()).await,
-            Err(fault @ (Fault::RefusedPassword { .. } | Fault::Tls { .. })) => Some(fault.to_string()),
+            Err(fault @ (MysqlError::RefusedPassword { .. } | MysqlError::Tls { .. })) => Some(fault.to_string()),
             // Not an account problem. The probes report an unresponsive server.
-            Err(_) => server.look(|server| server.login_refused.clone()),
+            Err(_) => server.inspect(|server| server.login_refused.clone()),
         };
-        if server.look(|server| server.login_refused != refused) {
+        if server.inspect(|server| server.login_refused != refused) {
             match &refused {
                 Some(why) => {
                     warn!(event = "login_refused", %why, "MySQL rejects new logins")
                 }
                 None => info!(event = "login_accepted", "MySQL accepts logins again"),
             }
-            server.change(|server| server.login_refused = refused);
+            server.update(|server| server.login_refused = refused);
         }
-        sleep(LOOK).await;
+        sleep(LOGIN_INTERVAL).await;
     }
 }
 
 /// Reports an expired replication password. Other refusals are expected: the account may be limited to other hosts.
 async fn expired_password(replication: Option<&Target>) -> Option<String> {
     let target = replication?;
-    match Connection::open(target, LIMIT).await {
-        Err(Fault::RefusedPassword { message, .. }) if message.contains("expired") => Some(format!(
+    match Connection::open(target, LOGIN_TIMEOUT).await {
+        Err(MysqlError::RefusedPassword { message, .. }) if message.contains("expired") => Some(format!(
             "the password of the replication account '{}' has expired; \
              hint: on the primary, run ALTER USER … IDENTIFIED BY … PASSWORD EXPIRE NEVER",
             target.user()

@@ -3,15 +3,15 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`run`] | startup, task setup and shutdown |
-//! | [`turn`] | the control loop: builds a view, steps the core, dispatches actions |
-//! | [`lanes`] | executors for MySQL, ZooKeeper and background records |
+//! | [`control_loop`] | the control loop: builds a view, steps the core, dispatches actions |
+//! | [`executors`] | executors for MySQL, ZooKeeper and background records |
 //! | [`renewal`] | renews the lease and publishes the observation |
 //! | [`watcher`] | probes the local server |
 //! | [`fencer`] | fences the server, with dedicated connections and its own deadline |
-//! | [`acquaint`] | warms the other members' authentication caches |
+//! | [`auth_cache`] | warms the other members' authentication caches |
 //! | [`events`] | records disabled scheduled events for the next primary |
 //! | [`persistence`] | restores and persists state across restarts |
-//! | [`count`] | role change metrics |
+//! | [`role_changes`] | role change metrics |
 //! | [`hooks`] | runs the operator's hooks |
 //! | [`http`] | the HTTP server's thread |
 //! | [`rejoin`] | rejoin requests and clone progress |
@@ -19,7 +19,7 @@
 //! | [`diverged`] | examines and saves errant transactions |
 //! | [`no_ops`] | finds errant transactions that change no data |
 //! | [`last_seen`] | records what `prestart` needs after a crash |
-//! | [`room`] | free disk space |
+//! | [`disk_space`] | free disk space |
 //! | [`mod@unit`] | starts mysqld's systemd unit after a fence or clone |
 //! | [`login`] | checks that new logins succeed |
 //! | [`log`] | `tracing` output |
@@ -28,14 +28,15 @@
 //! hung ZooKeeper cannot block fencing. Decisions belong in [`crate::core`].
 
 mod acl;
-pub mod acquaint;
-pub mod count;
+pub mod auth_cache;
+pub mod control_loop;
+pub mod disk_space;
 pub mod diverged;
 pub mod events;
+pub mod executors;
 pub mod fencer;
 pub mod hooks;
 pub mod http;
-pub mod lanes;
 pub mod last_seen;
 pub mod log;
 pub mod login;
@@ -43,9 +44,8 @@ pub mod no_ops;
 pub mod persistence;
 pub mod rejoin;
 pub mod renewal;
-pub mod room;
+pub mod role_changes;
 pub mod run;
 pub mod shared;
-pub mod turn;
 pub mod unit;
 pub mod watcher;

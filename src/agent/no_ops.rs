@@ -11,7 +11,7 @@ use crate::core::eligibility::no_ops::{candidates, proofs_survive, proven_by_pee
 use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::server::Server;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connect::Target;
 use crate::mysql::no_ops::Scanner;
 
@@ -21,7 +21,7 @@ const MAX_TRANSACTIONS: u64 = 10_000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Classifies new errant transactions after each reading of the server. Runs until the program ends.
-pub async fn watch_no_ops(server: ServerCell, ensemble: watch::Receiver<Arc<Ensemble>>, target: Target) {
+pub async fn watch_no_ops(server: ServerCell, snapshot: watch::Receiver<Arc<ClusterSnapshot>>, target: Target) {
     let mut changes = server.changes();
     let mut classifier = Classifier {
         scanner: Scanner::new(target),
@@ -30,8 +30,8 @@ pub async fn watch_no_ops(server: ServerCell, ensemble: watch::Receiver<Arc<Ense
         failed_at: None,
     };
     while changes.changed().await.is_ok() {
-        let ensemble = ensemble.borrow().clone();
-        classifier.update(&server, &ensemble).await;
+        let snapshot = snapshot.borrow().clone();
+        classifier.update(&server, &snapshot).await;
     }
 }
 
@@ -45,26 +45,26 @@ struct Classifier {
 }
 
 impl Classifier {
-    async fn update(&mut self, cell: &ServerCell, ensemble: &Ensemble) {
-        let snapshot =
-            |server: &Server| Some((candidates(server, ensemble)?, server.facts.clone()?.0, server.no_ops.clone()));
-        let Some((candidates, facts, known)) = cell.look(snapshot) else { return };
+    async fn update(&mut self, cell: &ServerCell, snapshot: &ClusterSnapshot) {
+        let extract =
+            |server: &Server| Some((candidates(server, snapshot)?, server.facts.clone()?.0, server.no_ops.clone()));
+        let Some((candidates, facts, known)) = cell.inspect(extract) else { return };
         if !proofs_survive(&self.facts, &facts) {
             self.scanner.clear_checkpoints();
             (self.scanned, self.failed_at) = (GtidSet::new(), None);
         }
         self.facts = facts;
         self.scanned = intersection(&self.scanned, &candidates);
-        let mut proven = intersection(&candidates, &known.union(&proven_by_peers(ensemble, &self.facts.server_uuid)));
+        let mut proven = intersection(&candidates, &known.union(&proven_by_peers(snapshot, &self.facts.server_uuid)));
         let wanted = intersection(&candidates, &self.facts.executed).subtract(&proven).subtract(&self.scanned);
         let due = self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL);
         let scans = due && (1..=MAX_TRANSACTIONS).contains(&wanted.count());
         if scans {
-            cell.change(|server| server.scanning_no_ops = true);
-            proven = proven.union(&self.scan(cell, ensemble, &wanted).await);
+            cell.update(|server| server.scanning_no_ops = true);
+            proven = proven.union(&self.scan(cell, snapshot, &wanted).await);
         }
         if scans || proven != known {
-            cell.change(|server| {
+            cell.update(|server| {
                 server.scanning_no_ops = false;
                 if server.facts.as_ref().is_some_and(|(now, _)| proofs_survive(&self.facts, now)) {
                     server.errant = server.errant.subtract(&proven);
@@ -78,11 +78,11 @@ impl Classifier {
     }
 
     /// Returns the no-ops among `wanted`.
-    async fn scan(&mut self, cell: &ServerCell, ensemble: &Ensemble, wanted: &GtidSet) -> GtidSet {
+    async fn scan(&mut self, cell: &ServerCell, snapshot: &ClusterSnapshot, wanted: &GtidSet) -> GtidSet {
         match self.scanner.scan(wanted).await {
             Ok(scan) => {
                 self.scanned = self.scanned.union(wanted);
-                let gtids = cell.look(|server| scan.proven(server, ensemble));
+                let gtids = cell.inspect(|server| scan.proven(server, snapshot));
                 if !gtids.is_empty() {
                     info!(event = "errant_no_ops", %gtids, "errant transactions change no data and will be reconciled");
                 }

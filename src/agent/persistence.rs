@@ -9,10 +9,10 @@ use tracing::{info, warn};
 use super::shared::{ServerCell, ServerWriters};
 use crate::config::Config;
 use crate::core::policy::OpenedEpoch;
-use crate::model::filtered::LeftOut;
-use crate::model::high_water_mark::Holdings;
+use crate::model::filtered::FilteredData;
+use crate::model::high_water_mark::HighWaterMark;
 use crate::model::records::Mode;
-use crate::model::rejoin::Copy;
+use crate::model::rejoin::CloneRecord;
 use crate::model::time::Moment;
 use crate::store::{self, InBoot, Member, Persisted, StateFile};
 
@@ -22,13 +22,15 @@ use crate::store::{self, InBoot, Member, Persisted, StateFile};
 pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     let fence = store::fenced(config).read();
     // The time serves as a loss count that `topology` cannot contain yet.
-    let unknown_holdings = Holdings::unknown(jiff::Timestamp::now().as_millisecond().unsigned_abs());
-    let holdings = read_or(store::holdings(config), unknown_holdings, "not counting its vote until it has caught up");
-    let left_out = read_or(store::left_out(config), LeftOut::unknown(), "treating its data as filtered");
-    let copy = read_or(store::clone_state(&config.state_dir), Copy::unknown(), "treating its data as incomplete");
-    let own_end = store::ended(config).read().filter(|end| end.is_from(boot_id));
+    let unknown_holdings = HighWaterMark::unknown(jiff::Timestamp::now().as_millisecond().unsigned_abs());
+    let high_water =
+        read_or(store::high_water(config), unknown_holdings, "not counting its vote until it has caught up");
+    let filtered = read_or(store::filtered(config), FilteredData::unknown(), "treating its data as filtered");
+    let copy =
+        read_or(store::clone_state(&config.state_dir), CloneRecord::unknown(), "treating its data as incomplete");
+    let termination = store::ended(config).read().filter(|end| end.is_from(boot_id));
     let marker = store::manual_fence(&config.state_dir);
-    let fenced_by_hand = marker.path().try_exists().unwrap_or_else(|error| {
+    let manually_fenced = marker.path().try_exists().unwrap_or_else(|error| {
         warn!(
             event = "marker_unreadable", %error, marker = %marker.path().display(),
             "cannot check for a manual fence; assuming there is none"
@@ -37,12 +39,12 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     });
     // `observe` mode must persist nothing that a later run in another mode would rely on.
     let writers = (config.failover.mode != Mode::Observe).then(|| ServerWriters::start(config));
-    let cell = ServerCell::new(fence, holdings.unwrap_or_default(), writers);
-    cell.change(|server| {
-        server.left_out = left_out;
-        server.own_end = own_end;
-        server.fenced_by_hand = fenced_by_hand;
-        server.copy = copy;
+    let cell = ServerCell::new(fence, high_water.unwrap_or_default(), writers);
+    cell.update(|server| {
+        server.filtered = filtered;
+        server.termination = termination;
+        server.manually_fenced = manually_fenced;
+        server.clone_record = copy;
     });
     cell
 }
@@ -70,9 +72,9 @@ pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
                 complained = false;
                 // Compare with the view, so that each poll corrects a wrong value. Update only on a difference, because
                 // an update clones the view twice.
-                if server.is_fenced_by_hand() != there {
+                if server.is_manually_fenced() != there {
                     info!(event = "fence_marker", fenced = there, "the manual fence was set or cleared");
-                    server.change(|server| server.fenced_by_hand = there);
+                    server.update(|server| server.manually_fenced = there);
                 }
             }
             Err(error) if !complained => {
@@ -101,12 +103,12 @@ pub fn member_writer(config: &Config) -> Persisted<Member> {
 }
 
 /// Interval for persisting the GTID high-water mark. If the agent is killed, the loss of newer GTIDs goes unnoticed.
-const HOLDINGS: Duration = Duration::from_secs(10);
+const HIGH_WATER_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Periodically persists the GTID high-water mark.
-pub async fn keep_holdings(server: ServerCell) {
+pub async fn persist_high_water_mark(server: ServerCell) {
     loop {
-        sleep(HOLDINGS).await;
+        sleep(HIGH_WATER_INTERVAL).await;
         server.persist_holdings();
     }
 }
@@ -119,6 +121,6 @@ pub fn opened_epoch(file: &StateFile<InBoot<OpenedEpoch>>, boot_id: &str, now: M
 }
 
 /// Persists the epoch for the next process.
-pub fn keep_opened_epoch(writer: &Persisted<InBoot<OpenedEpoch>>, boot_id: &str, opened: &OpenedEpoch) {
+pub fn persist_opened_epoch(writer: &Persisted<InBoot<OpenedEpoch>>, boot_id: &str, opened: &OpenedEpoch) {
     writer.set(Some(InBoot { boot_id: boot_id.to_owned(), value: opened.clone() }));
 }

@@ -14,37 +14,37 @@ use crate::core::decision::Decision;
 use crate::core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
 use crate::core::report::agent_record::agent_record;
 use crate::host::clock;
-use crate::host::exit::{End, Exit};
+use crate::host::exit::{Exit, ExitMessage};
 use crate::host::lease_file::LeaseFile;
 use crate::host::presence;
 use crate::model::records::AgentRecord;
-use crate::model::snapshot::{Ensemble, Session};
+use crate::model::snapshot::{ClusterSnapshot, Session};
 use crate::model::time::{Moment, in_ms};
-use crate::model::view::Held;
+use crate::model::view::LocalLease;
 use crate::zookeeper::lease_keeper::LeaseKeeper;
-use crate::zookeeper::name::{Name, NameError};
+use crate::zookeeper::registration::{Registration, RegistrationError};
 use crate::zookeeper::writer::Writer;
 
 /// Interval between checks for a running guard.
-const GUARD: std::time::Duration = std::time::Duration::from_secs(1);
+const GUARD_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 /// The delay before a failed write of the lease file is retried.
 const LEASE_FILE_RETRY: std::time::Duration = std::time::Duration::from_millis(250);
 
 /// The renewal task.
 #[derive(Debug)]
-pub struct Renewals {
+pub struct RenewalTask {
     /// State shared with the other tasks.
     pub shared: Shared,
     /// Our lease.
     pub keeper: Arc<LeaseKeeper>,
     /// Our node below `agents`.
-    pub name: Arc<Name>,
+    pub name: Arc<Registration>,
     /// The latest ZooKeeper snapshot. The agent must register again in each new session.
-    pub ensemble: watch::Receiver<Arc<Ensemble>>,
+    pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
     /// Creates the directories.
     pub writer: Writer,
     /// Stops the agent if another agent has its name.
-    pub fatal: mpsc::Sender<End>,
+    pub fatal: mpsc::Sender<ExitMessage>,
     /// The session in which the agent last registered.
     pub session: i64,
     /// The last registration error that was logged.
@@ -57,7 +57,7 @@ pub struct Renewals {
     pub hurry: mpsc::Receiver<()>,
 }
 
-impl Renewals {
+impl RenewalTask {
     /// Runs until the program ends.
     pub async fn run(mut self) {
         let mut schedule = Schedule::new(self.shared.own.borrow().renew_interval, now());
@@ -66,12 +66,12 @@ impl Renewals {
                 let renewal = self.once().await;
                 schedule.finish(&renewal, now());
                 if trigger != Trigger::Retry {
-                    self.look_for_name();
+                    self.verify_registration();
                 }
                 continue;
             }
             tokio::select! {
-                id = new_session(self.ensemble.clone(), schedule.session()) => schedule.on_session(id),
+                id = new_session(self.snapshot.clone(), schedule.session()) => schedule.on_session(id),
                 () = sleep(schedule.deadline().until(now())) => {}
                 Some(()) = self.hurry.recv() => schedule.request(),
             }
@@ -91,26 +91,26 @@ impl Renewals {
     }
 
     /// Registers below `agents` in each new session, because the node is ephemeral.
-    async fn keep_name(&mut self, record: &AgentRecord) {
-        let Session::Connected { id, .. } = self.ensemble.borrow().session else { return };
+    async fn ensure_registered(&mut self, record: &AgentRecord) {
+        let Session::Connected { id, .. } = self.snapshot.borrow().session else { return };
         if id == self.session {
             return;
         }
         if let Err(why) = self.writer.prepare().await {
-            return self.tell_nameless(why);
+            return self.log_registration_failure(why);
         }
-        match self.name.claim(record, true, &mut self.ensemble).await {
+        match self.name.claim(record, true, &mut self.snapshot).await {
             Ok(()) => (self.session, self.nameless) = (id, None),
-            Err(error @ NameError::Taken { .. }) => {
+            Err(error @ RegistrationError::Taken { .. }) => {
                 let _ = self.fatal.send((Exit::Refused, error.to_string())).await;
             }
             // Retry. Exiting would leave a writable server to be fenced by the guard.
-            Err(error) => self.tell_nameless(error.to_string()),
+            Err(error) => self.log_registration_failure(error.to_string()),
         }
     }
 
     /// Logs why registration fails. An unregistered agent makes no decisions, and nothing else explains that.
-    fn tell_nameless(&mut self, why: String) {
+    fn log_registration_failure(&mut self, why: String) {
         if self.nameless.as_ref() != Some(&why) {
             warn!(event = "nameless", why, "cannot register this agent in ZooKeeper, retrying");
             self.nameless = Some(why);
@@ -118,19 +118,19 @@ impl Renewals {
     }
 
     /// Detects a stale ZooKeeper server: the leader accepts writes to our node, but reads do not show it. Decisions
-    /// could otherwise stall forever ([`crate::zookeeper::session::Link::doubt`]).
-    fn look_for_name(&mut self) {
+    /// could otherwise stall forever ([`crate::zookeeper::session::SessionHandle::doubt`]).
+    fn verify_registration(&mut self) {
         let (patience, own) = {
             let own = self.shared.own.borrow();
             (own.op_timeout + own.renew_interval, own.name.clone())
         };
-        let ensemble = self.ensemble.borrow().clone();
-        let Session::Connected { id, .. } = ensemble.session else {
+        let snapshot = self.snapshot.borrow().clone();
+        let Session::Connected { id, .. } = snapshot.session else {
             self.unseen = None;
             return;
         };
-        let shown = ensemble.agent_in(&own, id).is_some();
-        if shown || !ensemble.complete || id != self.session {
+        let shown = snapshot.agent_in(&own, id).is_some();
+        if shown || !snapshot.complete || id != self.session {
             self.unseen = None;
         } else if now() >= *self.unseen.get_or_insert_with(now) + patience {
             self.unseen = None;
@@ -141,14 +141,14 @@ impl Renewals {
     /// Renews the lease, or only publishes the observation if none is held.
     async fn once(&mut self) -> Renewal {
         let record = self.record();
-        self.keep_name(&record).await;
+        self.ensure_registered(&record).await;
         let decision = self.shared.decision.borrow().clone();
         let wanted = decision.as_deref().map_or_else(Wanted::default, Decision::wanted);
         let watermark = self.shared.watermark.borrow().clone();
         let renewal = self.keeper.renew(&record, &watermark, wanted).await;
         match &renewal {
             Renewal::Renewed { took } => {
-                self.shared.tally.renewals.observe(took.as_secs_f64());
+                self.shared.metrics.renewals.observe(took.as_secs_f64());
                 debug!(ms = in_ms(*took), "lease renewed");
             }
             Renewal::NotHeld => {
@@ -168,8 +168,8 @@ impl Renewals {
 }
 
 /// Waits for a session other than `known` and returns its id.
-async fn new_session(mut ensemble: watch::Receiver<Arc<Ensemble>>, known: i64) -> i64 {
-    let found = ensemble.wait_for(|seen| matches!(seen.session, Session::Connected { id, .. } if id != known)).await;
+async fn new_session(mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>, known: i64) -> i64 {
+    let found = snapshot.wait_for(|seen| matches!(seen.session, Session::Connected { id, .. } if id != known)).await;
     match found.map(|seen| seen.session) {
         Ok(Session::Connected { id, .. }) => id,
         // The sender is gone, so the program is exiting.
@@ -186,10 +186,10 @@ async fn new_session(mut ensemble: watch::Receiver<Arc<Ensemble>>, known: i64) -
 ///
 /// With the failsafe, the file holds the later of the lease deadline and the failsafe deadline.
 pub async fn mirror(
-    mut held: watch::Receiver<Option<Held>>,
+    mut held: watch::Receiver<Option<LocalLease>>,
     mut acknowledged: watch::Receiver<Option<Moment>>,
     mut file: Option<LeaseFile>,
-    on: watch::Sender<Option<Held>>,
+    on: watch::Sender<Option<LocalLease>>,
 ) {
     let mut complained = false;
     let mut written = None;
@@ -229,12 +229,12 @@ pub async fn mirror(
     }
 }
 
-fn allows_no_more(new: &Held, old: &Held) -> bool {
+fn allows_no_more(new: &LocalLease, old: &LocalLease) -> bool {
     new.epoch == old.epoch && new.opened == old.opened && new.inherited == old.inherited
 }
 
 /// Periodically checks whether the guard is running, for the agent's record and the log.
-pub async fn look_for_guard(path: std::path::PathBuf, guard: watch::Sender<Option<bool>>) {
+pub async fn watch_guard(path: std::path::PathBuf, guard: watch::Sender<Option<bool>>) {
     let (mut told, mut before) = (None, true);
     loop {
         let looked = path.clone();
@@ -245,13 +245,13 @@ pub async fn look_for_guard(path: std::path::PathBuf, guard: watch::Sender<Optio
         let certain = runs || !before;
         before = runs;
         if certain && told.replace(runs) != Some(runs) {
-            tell_of_guard(runs);
+            log_guard_state(runs);
         }
-        sleep(GUARD).await;
+        sleep(GUARD_CHECK_INTERVAL).await;
     }
 }
 
-fn tell_of_guard(runs: bool) {
+fn log_guard_state(runs: bool) {
     if runs {
         info!(event = "guard_present", "the guard is running");
     } else {
@@ -270,13 +270,13 @@ mod tests {
     use super::*;
     use crate::host::lease_file;
 
-    fn held(until: u64, opened: bool) -> Option<Held> {
-        Some(Held { epoch: 1, until: Moment(until), opened, inherited: false, proof: Duration::ZERO })
+    fn held(until: u64, opened: bool) -> Option<LocalLease> {
+        Some(LocalLease { epoch: 1, until: Moment(until), opened, inherited: false, proof: Duration::ZERO })
     }
 
     /// The lease is in the file before any task can see it (case 6 in `src/guard/mod.rs`).
     #[tokio::test]
-    async fn a_lease_is_in_the_file_before_anything_is_decided_by_it() {
+    async fn lease_is_written_to_the_file_before_it_is_used() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("lease");
         let file = LeaseFile::open(&path, "boot", "agent").unwrap();
@@ -294,7 +294,7 @@ mod tests {
 
     /// The guard must see the same deadline as the fencing task.
     #[tokio::test]
-    async fn the_file_holds_the_later_end_of_lease_and_acknowledgements() {
+    async fn lease_file_holds_the_later_of_lease_and_failsafe_deadline() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("lease");
         let file = LeaseFile::open(&path, "boot", "agent").unwrap();
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_that_cannot_be_written_holds_nothing_up() {
+    async fn unwritable_lease_file_does_not_block() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("run/lease");
         let file = LeaseFile::open(&path, "boot", "agent").unwrap();

@@ -8,47 +8,47 @@ use tokio::task::JoinError;
 use tokio::time::sleep;
 use tracing::{debug, error, info, warn};
 
-use super::acquaint::acquaint;
-use super::diverged::Examining;
-use super::events::note_events;
+use super::auth_cache::warm_auth_caches;
+use super::control_loop::ControlLoop;
+use super::disk_space::watch_disk_space;
+use super::diverged::ErrantExaminer;
+use super::events::record_disabled_events;
+use super::executors::{MysqlExecutor, ZookeeperExecutor, write_archive_records};
 use super::fencer::{Fencer, on_panic};
 use super::hooks;
 use super::http;
-use super::lanes::{MysqlLane, ZookeeperLane, write_notes};
-use super::last_seen::Noting;
+use super::last_seen::LastSeenRecorder;
 use super::login::watch_login;
 use super::no_ops::watch_no_ops;
-use super::persistence::{keep_holdings, member_writer, opened_epoch, restore_server, watch_fence_marker};
-use super::rejoin::Rejoins;
-use super::renewal::{Renewals, look_for_guard, mirror};
-use super::room::watch_room;
-use super::shared::{Busy, Deadline, GuardsFile, Shared, now};
-use super::turn::Turn;
-use super::unit::Units;
-use super::watcher::{Hands, Watcher};
+use super::persistence::{member_writer, opened_epoch, persist_high_water_mark, restore_server, watch_fence_marker};
+use super::rejoin::RejoinWatcher;
+use super::renewal::{RenewalTask, mirror, watch_guard};
+use super::shared::{Busy, Deadline, GuardFile, Shared, now};
+use super::unit::UnitWatcher;
+use super::watcher::{ServerHandle, Watcher};
 use crate::config::Config;
 use crate::config::sections::{Hooks, Readers};
 use crate::core::controller::Controller;
 use crate::core::local_state::DurableState;
 use crate::host::clock;
-use crate::host::exit::{End, Exit};
+use crate::host::exit::{Exit, ExitMessage};
 use crate::host::lease_file::{self, LeaseFile};
 use crate::host::notify::{self, Notifier};
-use crate::host::presence::{self, StopNote};
+use crate::host::presence::{self, StopFile};
 use crate::host::process::is_dying;
 use crate::host::systemctl::Systemctl;
 use crate::local::directories::trusted_directories;
-use crate::local::mysqld::{self, Watched};
+use crate::local::mysqld::{self, MysqldWatch};
 use crate::local::reload::reloads;
 use crate::local::target::{files, own_target, replication_target};
 use crate::model::gtid::GtidSet;
-use crate::model::node_config::{Own, Policy};
+use crate::model::node_config::{NodeConfig, Policy};
 use crate::model::records::{Mode, Role};
-use crate::model::view::Held;
+use crate::model::view::LocalLease;
 use crate::store::{self, ExitRecord, Persisted, StateDir, StoreError};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
-use crate::zookeeper::name::Name;
-use crate::zookeeper::session::{self, Auth, Link};
+use crate::zookeeper::registration::Registration;
+use crate::zookeeper::session::{self, Auth, SessionHandle};
 use crate::zookeeper::tree::Tree;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::Writer;
@@ -56,11 +56,11 @@ use crate::zookeeper::writer::Writer;
 /// Connects to the cluster's ZooKeeper tree. Set `leave_behind` if the session must outlive the process.
 #[must_use]
 pub fn open_tree(config: &Config, leave_behind: bool) -> (Viewer, Writer) {
-    let (_, viewer, writer) = open_link(config, leave_behind);
+    let (_, viewer, writer) = open_session(config, leave_behind);
     (viewer, writer)
 }
 
-fn open_link(config: &Config, leave_behind: bool) -> (Link, Viewer, Writer) {
+fn open_session(config: &Config, leave_behind: bool) -> (SessionHandle, Viewer, Writer) {
     let zookeeper = &config.zookeeper;
     let readers = match &zookeeper.readers {
         Readers::World => session::Readers::World,
@@ -71,7 +71,7 @@ fn open_link(config: &Config, leave_behind: bool) -> (Link, Viewer, Writer) {
         password: auth.password.reveal().to_owned(),
         readers: readers.clone(),
     });
-    let link = Link::open(
+    let session_handle = SessionHandle::open(
         session::Options {
             hosts: zookeeper.hosts.iter().map(ToString::to_string).collect(),
             session_timeout: zookeeper.session_timeout,
@@ -83,40 +83,44 @@ fn open_link(config: &Config, leave_behind: bool) -> (Link, Viewer, Writer) {
         clock::now,
     );
     let tree = Tree::new(&zookeeper.root, &config.cluster);
-    let viewer = Viewer::start(&link, tree.clone(), clock::now);
-    let writer = Writer::new(&link, tree);
-    (link, viewer, writer)
+    let viewer = Viewer::start(&session_handle, tree.clone(), clock::now);
+    let writer = Writer::new(&session_handle, tree);
+    (session_handle, viewer, writer)
 }
 
 /// Identity and policy for the core.
 ///
 /// # Errors
 /// The host's boot id cannot be read.
-pub fn own(config: &Config, instance: &str, managed: bool) -> std::io::Result<Own> {
-    let life =
-        Life { boot_id: clock::boot_id()?, home: home(&config.state_dir), instance: instance.to_owned(), managed };
-    Ok(configured(config, life))
+pub fn node_config(config: &Config, instance: &str, managed: bool) -> std::io::Result<NodeConfig> {
+    let incarnation = ProcessIdentity {
+        boot_id: clock::boot_id()?,
+        home: home(&config.state_dir),
+        instance: instance.to_owned(),
+        managed,
+    };
+    Ok(configured(config, incarnation))
 }
 
-/// The parts of [`Own`] that are not configured and are fixed for the process lifetime.
-struct Life {
+/// The parts of [`NodeConfig`] that are not configured and are fixed for the process lifetime.
+struct ProcessIdentity {
     boot_id: String,
     home: Option<String>,
     instance: String,
     managed: bool,
 }
 
-/// Builds [`Own`] from the configuration. Startup and reload both use this, so a reload cannot miss a key.
-fn configured(config: &Config, life: Life) -> Own {
-    Own {
+/// Builds [`NodeConfig`] from the configuration. Startup and reload both use this, so a reload cannot miss a key.
+fn configured(config: &Config, incarnation: ProcessIdentity) -> NodeConfig {
+    NodeConfig {
         cluster: config.cluster.clone(),
         name: config.name.clone(),
         address: config.mysql.advertise.to_string(),
         zone: config.zone.clone(),
         tags: config.tags.clone(),
-        boot_id: life.boot_id,
-        home: life.home,
-        instance: life.instance,
+        boot_id: incarnation.boot_id,
+        home: incarnation.home,
+        instance: incarnation.instance,
         agent_version: env!("CARGO_PKG_VERSION").to_owned(),
         mode: config.failover.mode,
         cooldown: config.failover.cooldown,
@@ -142,14 +146,14 @@ fn configured(config: &Config, life: Life) -> Own {
         rejoin: config.rejoin.policy,
         service_unit: config.mysql.service_unit.clone(),
         pre_promote: config.hooks.pre_promote.is_some(),
-        managed: life.managed,
+        managed: incarnation.managed,
     }
 }
 
 /// Rebuilds `own` from the configuration in effect after a reload ([`Config::reloaded`]).
-fn reconfigured(own: &Own, config: &Config) -> Own {
-    let Own { boot_id, home, instance, managed, .. } = own.clone();
-    configured(config, Life { boot_id, home, instance, managed })
+fn reconfigured(own: &NodeConfig, config: &Config) -> NodeConfig {
+    let NodeConfig { boot_id, home, instance, managed, .. } = own.clone();
+    configured(config, ProcessIdentity { boot_id, home, instance, managed })
 }
 
 /// Identifies the directory by device and inode, because two agents may spell its path differently.
@@ -160,13 +164,13 @@ fn home(state_dir: &std::path::Path) -> Option<String> {
 }
 
 /// Runs the agent until it is stopped, refuses to continue, or a task fails.
-pub async fn run(config: Config, path: &std::path::Path) -> End {
+pub async fn run(config: Config, path: &std::path::Path) -> ExitMessage {
     let panic = on_panic();
-    let start = match Start::new(config) {
+    let start = match Startup::new(config) {
         Ok(start) => start,
         Err(end) => return end,
     };
-    start.go(panic, path).await
+    start.run(panic, path).await
 }
 
 /// The error for `observe` mode on the primary, where the agent would let the lease expire without fencing.
@@ -174,17 +178,17 @@ pub const OBSERVED_PRIMARY: &str = "failover.mode is observe, but this server is
      hint: switch over first with 'mysql-ha-agent promote'";
 
 /// State prepared before any task runs.
-struct Start {
+struct Startup {
     config: Config,
-    own: Own,
+    own: NodeConfig,
     lease_file: Option<LeaseFile>,
-    inherited: Option<Held>,
+    inherited: Option<LocalLease>,
     /// See [`predecessor`].
     predecessor: Option<String>,
 }
 
-impl Start {
-    fn new(config: Config) -> Result<Self, End> {
+impl Startup {
+    fn new(config: Config) -> Result<Self, ExitMessage> {
         trusted_directories(&config)?;
         let state_dir = StateDir::take(&config.state_dir).map_err(|error| match error {
             // A killed predecessor stuck in disk I/O still holds the lock. Let systemd retry.
@@ -205,7 +209,7 @@ impl Start {
         let managed = marker.is_some_and(|marker| marker.adopted && marker.cluster == config.cluster);
         let host = |error: std::io::Error| (Exit::Usage, format!("cannot read host information: {error}"));
         let instance = clock::new_instance().map_err(host)?;
-        let mut own = own(&config, &instance, managed).map_err(host)?;
+        let mut own = node_config(&config, &instance, managed).map_err(host)?;
         let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
         let inherited = inherited_lease(&path, &own.boot_id);
         let predecessor = predecessor(&path, &own.boot_id);
@@ -227,23 +231,23 @@ impl Start {
         Ok(Self { config, own, lease_file, inherited, predecessor })
     }
 
-    async fn go(self, panic: super::fencer::PanicFlag, path: &std::path::Path) -> End {
-        let Start { config, own, lease_file, inherited, predecessor } = self;
-        let (link, viewer, writer) = open_link(&config, true);
+    async fn run(self, panic: super::fencer::PanicFlag, path: &std::path::Path) -> ExitMessage {
+        let Startup { config, own, lease_file, inherited, predecessor } = self;
+        let (session_handle, viewer, writer) = open_session(&config, true);
         let (own_sender, own_receiver) = watch::channel(Arc::new(own));
         let (decisions, decision) = watch::channel(None);
         let (watermarks, watermark) = watch::channel(GtidSet::new());
         // `observe` mode must persist nothing that a later run in another mode would rely on.
-        let notes_it = own_receiver.borrow().mode != Mode::Observe;
+        let persists_state = own_receiver.borrow().mode != Mode::Observe;
         let boot_id = own_receiver.borrow().boot_id.clone();
         let server = restore_server(&config, &boot_id);
-        tokio::spawn(keep_holdings(server.clone()));
+        tokio::spawn(persist_high_water_mark(server.clone()));
         tokio::spawn(watch_fence_marker(config.state_dir.clone(), server.clone()));
         let guard_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
-        let guard = GuardsFile::new(guard_path.clone(), &boot_id);
-        let tally = Arc::default();
-        let shared = Shared { own: own_receiver, server, decision, watermark, guard, tally };
-        let name = Arc::new(Name::new(writer.clone(), config.name.clone(), clock::now).after(predecessor));
+        let guard = GuardFile::new(guard_path.clone(), &boot_id);
+        let metrics = Arc::default();
+        let shared = Shared { own: own_receiver, server, decision, watermark, guard, metrics };
+        let name = Arc::new(Registration::new(writer.clone(), config.name.clone(), clock::now).after(predecessor));
         let instance = shared.own.borrow().instance.clone();
         let keeper = LeaseKeeper::new(writer.clone(), name.clone(), config.name.clone(), instance, clock::now);
         let keeper = Arc::new(keeper);
@@ -251,11 +255,11 @@ impl Start {
         let (hurry, hurried) = mpsc::channel(1);
         let (orders, ordered) = mpsc::channel(4);
         let (notes, noted) = mpsc::channel(64);
-        let (fatal, mut ended) = mpsc::channel::<End>(4);
+        let (fatal, mut ended) = mpsc::channel::<ExitMessage>(4);
 
-        let (sights, sight) = watch::channel(None);
+        let (snapshots, last_cycle) = watch::channel(None);
         let (in_force, hooks_in_force) = watch::channel(config.hooks.clone());
-        let hooks = hooks::start(&config, hooks_in_force, &shared, sight.clone(), notes.clone());
+        let hooks = hooks::start(&config, hooks_in_force, &shared, last_cycle.clone(), notes.clone());
         let deadline = Deadline::new(keeper.until());
         let mysqld = mysqld::watch_process(&config);
         let fencer = Fencer {
@@ -273,21 +277,21 @@ impl Start {
         let (acknowledged, acknowledgements) = watch::channel(None);
         tokio::spawn(mirror(keeper.held(), acknowledgements, lease_file, mirrored));
         let (guards, guard) = watch::channel(None);
-        tokio::spawn(look_for_guard(guard_path, guards));
-        if notes_it {
-            tokio::spawn(prune(link.clone(), writer.clone()));
+        tokio::spawn(watch_guard(guard_path, guards));
+        if persists_state {
+            tokio::spawn(prune(session_handle.clone(), writer.clone()));
             if config.zookeeper.auth.is_some() {
                 tokio::spawn(super::acl::maintain(config.name.clone(), writer.clone(), viewer.view()));
             }
         }
-        tokio::spawn(watch_timing(link, config.clone(), fatal.clone()));
+        tokio::spawn(watch_timing(session_handle, config.clone(), fatal.clone()));
         tokio::spawn(watch_socket(config.clone(), fatal.clone()));
-        let renewals = Renewals {
+        let renewals = RenewalTask {
             shared: shared.clone(),
             keeper: keeper.clone(),
             name,
             writer: writer.clone(),
-            ensemble: viewer.view(),
+            snapshot: viewer.view(),
             session: 0,
             nameless: None,
             unseen: None,
@@ -295,7 +299,7 @@ impl Start {
             hurry: hurried,
             fatal: fatal.clone(),
         };
-        let listen = http::start(&config, &shared, sight, renewals.guard.clone(), &viewer, &writer);
+        let listen = http::start(&config, &shared, last_cycle, renewals.guard.clone(), &viewer, &writer);
         if let Err(error) = crate::host::memory::lock() {
             warn!(
                 event = "memory", %error,
@@ -305,66 +309,70 @@ impl Start {
         }
         tokio::spawn(renewals.run());
         if config.failover.mode != Mode::Observe {
-            tokio::spawn(acquaint(config.clone(), viewer.view()));
-            tokio::spawn(note_events(shared.clone(), own_target(&config), config.heartbeat.schema.clone()));
+            tokio::spawn(warm_auth_caches(config.clone(), viewer.view()));
+            tokio::spawn(record_disabled_events(shared.clone(), own_target(&config), config.heartbeat.schema.clone()));
         }
-        tokio::spawn(write_notes(writer.clone(), noted));
-        tokio::spawn(watch_room(shared.server.clone()));
+        tokio::spawn(write_archive_records(writer.clone(), noted));
+        tokio::spawn(watch_disk_space(shared.server.clone()));
         tokio::spawn(watch_login(shared.server.clone(), own_target(&config), replication_target(&config)));
-        if notes_it {
+        if persists_state {
             let (state_dir, mysqld) = (config.state_dir.clone(), mysqld.clone());
             let endpoint = config.mysql.endpoint.clone();
-            tokio::spawn(Noting { state_dir, shared: shared.clone(), mysqld, endpoint, ensemble: viewer.view() }.run());
+            tokio::spawn(
+                LastSeenRecorder { state_dir, shared: shared.clone(), mysqld, endpoint, snapshot: viewer.view() }.run(),
+            );
             tokio::spawn(watch_no_ops(shared.server.clone(), viewer.view(), own_target(&config)));
             let (state_dir, schema) = (config.state_dir.clone(), config.heartbeat.schema.clone());
             let login = own_target(&config).option_file();
-            tokio::spawn(Examining { state_dir, shared: shared.clone(), ensemble: viewer.view(), schema, login }.run());
+            tokio::spawn(
+                ErrantExaminer { state_dir, shared: shared.clone(), snapshot: viewer.view(), schema, login }.run(),
+            );
         }
-        let hands = Hands::new(&config, &boot_id, mysqld.clone(), viewer.view());
+        let handle = ServerHandle::new(&config, &boot_id, mysqld.clone(), viewer.view());
         tokio::spawn(Watcher::new(&config, &shared, mysqld.clone(), watermarks).run());
-        let opened_note = store::opened(&config);
-        let opened_incarnation = opened_note.read();
-        let mysql = MysqlLane {
-            opened_note: Persisted::start(opened_note),
+        let opened_file = store::opened(&config);
+        let opened_incarnation = opened_file.read();
+        let mysql = MysqlExecutor {
+            opened_file: Persisted::start(opened_file),
             busy: Busy::default(),
-            hands,
+            handle,
             shared: shared.clone(),
             state_dir: Arc::new(config.state_dir.clone()),
-            stop_note: Arc::new(StopNote::at(presence::stop_path(&config.run_dir, &config.cluster, &config.name))),
+            stop_file: Arc::new(StopFile::at(presence::stop_path(&config.run_dir, &config.cluster, &config.name))),
         };
-        let (rejoined, ended_wishes) = mpsc::channel(1);
-        if notes_it {
-            let rejoins = Rejoins {
+        let (rejoined, rejoin_results) = mpsc::channel(1);
+        if persists_state {
+            let rejoins = RejoinWatcher {
                 state_dir: config.state_dir.clone(),
                 shared: shared.clone(),
                 target: own_target(&config),
                 mysqld: mysqld.clone(),
-                ended: ended_wishes,
+                ended: rejoin_results,
             };
             tokio::spawn(rejoins.run());
         }
         let (starts, started) = mpsc::channel(1);
-        if notes_it {
+        if persists_state {
             watch_unit(&config, &mysql, mysqld, started).await;
         }
         tokio::spawn(mysql.clone().keep_open());
-        let epoch_note = store::epoch(&config);
-        let unmanaged_note = store::unmanaged_replicas(&config);
+        let epoch_file = store::epoch(&config);
+        let unmanaged_file = store::unmanaged_replicas(&config);
         let controller = Controller::restore(DurableState {
             opened_incarnation,
-            opened_epoch: opened_epoch(&epoch_note, &boot_id, now()),
-            unmanaged: unmanaged_note.read(),
+            opened_epoch: opened_epoch(&epoch_file, &boot_id, now()),
+            unmanaged: unmanaged_file.read(),
         });
-        let turn = Turn {
+        let control_loop = ControlLoop {
             shared: shared.clone(),
-            ensemble: viewer.view(),
+            snapshot: viewer.view(),
             held,
             inherited,
             deadline,
             acknowledged,
             decisions,
-            sights,
-            zookeeper: ZookeeperLane { busy: Busy::default(), keeper, viewer, writer, refused: Arc::default() },
+            snapshots,
+            zookeeper: ZookeeperExecutor { busy: Busy::default(), keeper, viewer, writer, refused: Arc::default() },
             mysql,
             notes,
             starts,
@@ -374,23 +382,24 @@ impl Start {
             hurry,
             notifier: Notifier::default(),
             controller,
-            epoch_note: Persisted::start(epoch_note),
-            unmanaged_note: Persisted::start(unmanaged_note),
+            epoch_file: Persisted::start(epoch_file),
+            unmanaged_file: Persisted::start(unmanaged_file),
             marker: member_writer(&config),
-            said: Vec::new(),
-            untold: false,
+            logged: Vec::new(),
+            unlogged: false,
             reported: Default::default(),
         };
         tokio::spawn(async move {
-            let refusal = turn.run().await;
+            let refusal = control_loop.run().await;
             let _ = fatal.send((Exit::Refused, refusal)).await;
         });
-        let reload = reload_on_hangup(config, path.to_owned(), InForce { own: own_sender, hooks: in_force, listen });
+        let reload =
+            reload_on_hangup(config, path.to_owned(), ReloadChannels { own: own_sender, hooks: in_force, listen });
         tokio::select! {
             Some(end) = ended.recv() => end,
             outcome = fenced => failed(outcome),
             // Leave the lease in place for the next process.
-            () = notify::told_to_stop() => {
+            () = notify::stop_signal() => {
                 shared.server.settle().await;
                 stopped(&shared)
             }
@@ -402,7 +411,7 @@ impl Start {
 
 /// Returns the exit status after the fencing task has handled a panic or panicked itself. The latter is like a killed
 /// agent: the next process takes over the lease, or the guard fences when it expires.
-fn failed(fencing: Result<(), JoinError>) -> End {
+fn failed(fencing: Result<(), JoinError>) -> ExitMessage {
     let text = match fencing {
         Ok(()) => "an agent task panicked and triggered fencing; hint: see the log above",
         Err(_) => "the fencing task failed; the server may still be writable; hint: see the log above",
@@ -411,17 +420,17 @@ fn failed(fencing: Result<(), JoinError>) -> End {
 }
 
 /// Watches mysqld's unit, if one is configured.
-async fn watch_unit(config: &Config, mysql: &MysqlLane, mysqld: Watched, orders: mpsc::Receiver<()>) {
+async fn watch_unit(config: &Config, mysql: &MysqlExecutor, mysqld: MysqldWatch, orders: mpsc::Receiver<()>) {
     let Some(name) = config.mysql.service_unit.clone() else { return };
-    let stop_note = Arc::clone(&mysql.stop_note);
-    let copied = mysql.hands.lock().await.control().copied();
+    let stop_file = Arc::clone(&mysql.stop_file);
+    let copied = mysql.handle.lock().await.control().copied();
     let shared = mysql.shared.clone();
     let systemctl = Systemctl::default();
-    tokio::spawn(Units { name, systemctl, shared, orders, mysqld, copied, stop_note }.run());
+    tokio::spawn(UnitWatcher { name, systemctl, shared, orders, mysqld, copied, stop_file }.run());
 }
 
 /// Returns an unexpired lease left by the previous process in this boot. The server may stay writable under it.
-fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<Held> {
+fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<LocalLease> {
     let state = match lease_file::read(path) {
         Ok(Some(Ok(state))) => state,
         Ok(None) => return None,
@@ -436,11 +445,11 @@ fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<Held> {
     };
     let until = state.until.filter(|until| state.boot_id == boot_id && *until > now())?;
     // The file has no epoch. The core compares epochs only once `topology` is known, and then uses `master`.
-    Some(Held { epoch: 0, until, opened: true, inherited: true, proof: Duration::ZERO })
+    Some(LocalLease { epoch: 0, until, opened: true, inherited: true, proof: Duration::ZERO })
 }
 
 /// Exits if mysqld appears at a different socket. systemd starts a new process, which takes over.
-async fn watch_socket(config: Config, fatal: mpsc::Sender<End>) {
+async fn watch_socket(config: Config, fatal: mpsc::Sender<ExitMessage>) {
     let why = mysqld::socket_elsewhere(&config).await;
     let _ = fatal.send((Exit::No, why)).await;
 }
@@ -455,28 +464,28 @@ fn predecessor(path: &std::path::Path, boot_id: &str) -> Option<String> {
 }
 
 /// Interval for pruning `history` and `incidents`.
-const PRUNING: Duration = Duration::from_secs(3600);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 /// The interval while more may remain. Each pass removes a limited batch.
-const PRUNED_AGAIN: Duration = Duration::from_secs(10);
+const PRUNE_BATCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps `history` and `incidents` bounded. Every agent runs this, since an idle pass costs only two listings.
-async fn prune(link: Link, writer: Writer) {
+async fn prune(session_handle: SessionHandle, writer: Writer) {
     loop {
-        let pruned = match link.connected(PRUNING).await {
+        let pruned = match session_handle.connected(PRUNE_INTERVAL).await {
             Ok(_) => writer.prune().await,
             Err(why) => Err(why),
         };
         debug!(event = "pruned", ?pruned, "removed the oldest incidents and role changes");
-        sleep(if pruned == Ok(0) { PRUNING } else { PRUNED_AGAIN }).await;
+        sleep(if pruned == Ok(0) { PRUNE_INTERVAL } else { PRUNE_BATCH_INTERVAL }).await;
     }
 }
 
 /// Checks the lease timing against the granted session timeout, at startup and after each reconnection.
-async fn watch_timing(link: Link, config: Config, fatal: mpsc::Sender<End>) {
-    let mut changes = link.changes();
+async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc::Sender<ExitMessage>) {
+    let mut changes = session_handle.changes();
     let mut first = true;
     loop {
-        let live = link.live();
+        let live = session_handle.live();
         if let Ok(live) = live {
             let granted = live.granted;
             let timing = config.timing(granted);
@@ -507,7 +516,7 @@ async fn watch_timing(link: Link, config: Config, fatal: mpsc::Sender<End>) {
     }
 }
 
-fn stopped(shared: &Shared) -> End {
+fn stopped(shared: &Shared) -> ExitMessage {
     notify::stopping();
     let role = shared.decision.borrow().as_ref().map_or(Role::Unknown, |decision| decision.outcome.role);
     if role == Role::Primary {
@@ -523,15 +532,15 @@ fn stopped(shared: &Shared) -> End {
 }
 
 /// Channels that distribute reloadable settings.
-struct InForce {
-    own: watch::Sender<Arc<Own>>,
+struct ReloadChannels {
+    own: watch::Sender<Arc<NodeConfig>>,
     hooks: watch::Sender<Hooks>,
     /// The HTTP listen address.
     listen: watch::Sender<Option<String>>,
 }
 
 /// Applies each configuration reloaded on SIGHUP.
-async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force: InForce) {
+async fn reload_on_hangup(mut config: Config, path: std::path::PathBuf, in_force: ReloadChannels) {
     let mut reloads = reloads(path);
     while let Some(next) = reloads.recv().await {
         let changes = config.reload_differences(&next);
@@ -562,7 +571,7 @@ mod tests {
 
     /// Sets each key to a non-default value.
     #[test]
-    fn every_key_that_a_reload_applies_reaches_the_decisions() {
+    fn every_reloadable_key_reaches_the_controller() {
         let least = "cluster: orders\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nmysql: {user: agent, password: a, \
                      advertise: 'db1:3306', replication: {user: repl, password: b}}\n";
         let read = |more: &str| {
@@ -570,7 +579,7 @@ mod tests {
             crate::config::parse(&format!("{least}{failover}{more}"), "agent.yaml", &|_| None).unwrap()
         };
         let before = read("");
-        let running = own(&before, "instance", true).unwrap();
+        let running = node_config(&before, "instance", true).unwrap();
         for more in [
             "failover: {durability: async}",
             "failover: {durability: lossless, sync_replicas: 2}",
@@ -588,7 +597,7 @@ mod tests {
             let applied = reconfigured(&running, &before.reloaded(&next));
             assert_eq!(before.reload_differences(&next).needs_restart, Vec::<String>::new(), "{more}");
             assert_ne!(applied, running, "{more} is not applied");
-            assert_eq!(applied, own(&next, "instance", true).unwrap(), "{more}");
+            assert_eq!(applied, node_config(&next, "instance", true).unwrap(), "{more}");
         }
         // A key that needs a restart keeps its value, even if a reloadable key changes with it.
         let next = read("failover: {durability: lossless, mode: manual, priority: 7}");
@@ -598,7 +607,7 @@ mod tests {
 
     /// Aborts the task, because a panic would disturb the test of the global panic hook.
     #[tokio::test]
-    async fn a_fencing_task_that_fails_is_not_said_to_have_closed_the_server() {
+    async fn failed_fencing_task_is_not_reported_as_a_fence() {
         let task = tokio::spawn(std::future::pending::<()>());
         task.abort();
         for (fencing, closed) in [(Ok(()), true), (task.await, false)] {
@@ -608,7 +617,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_of_another_boot_or_of_the_past_is_not_inherited() {
+    fn expired_lease_or_one_from_another_boot_is_not_inherited() {
         let folder = tempfile::tempdir().unwrap();
         let path = LeaseFile::path_in(folder.path(), "orders", "db1");
         assert_eq!((inherited_lease(&path, "boot"), predecessor(&path, "boot")), (None, None));

@@ -9,18 +9,18 @@ use tracing::{info, warn};
 
 use crate::config::Config;
 use crate::core::decision::Decision;
-use crate::core::fencing::tracking::{Killed, Told, Word};
-use crate::host::beside::Beside;
+use crate::core::fencing::tracking::{FenceReport, GuardReport, Killed};
+use crate::host::background_io::BackgroundIo;
 use crate::host::{clock, presence};
 use crate::http::metrics::Metrics;
 use crate::model::facts::ServerFacts;
-use crate::model::filtered::LeftOut;
+use crate::model::filtered::FilteredData;
 use crate::model::gtid::GtidSet;
-use crate::model::high_water_mark::Holdings;
-use crate::model::node_config::Own;
+use crate::model::high_water_mark::HighWaterMark;
+use crate::model::node_config::NodeConfig;
 use crate::model::server::Server;
 use crate::model::time::Moment;
-use crate::model::unit::OwnEnd;
+use crate::model::unit::Termination;
 use crate::store::{self, FenceState, Persisted};
 
 /// Returns the fence state to persist.
@@ -40,9 +40,9 @@ pub struct ServerCell {
 #[derive(Debug, Clone)]
 pub struct ServerWriters {
     fence: Persisted<FenceState>,
-    holdings: Persisted<Holdings>,
-    own_end: Persisted<OwnEnd>,
-    left_out: Persisted<LeftOut>,
+    high_water: Persisted<HighWaterMark>,
+    termination: Persisted<Termination>,
+    filtered: Persisted<FilteredData>,
 }
 
 impl ServerWriters {
@@ -51,9 +51,9 @@ impl ServerWriters {
     pub fn start(config: &Config) -> Self {
         Self {
             fence: Persisted::start(store::fenced(config)),
-            holdings: Persisted::start(store::holdings(config)),
-            own_end: Persisted::start(store::ended(config)),
-            left_out: Persisted::start(store::left_out(config)),
+            high_water: Persisted::start(store::high_water(config)),
+            termination: Persisted::start(store::ended(config)),
+            filtered: Persisted::start(store::filtered(config)),
         }
     }
 }
@@ -61,8 +61,8 @@ impl ServerWriters {
 impl ServerCell {
     /// Creates the cell from the persisted fence state and GTID high-water mark. `writers` persists later changes.
     #[must_use]
-    pub fn new(fence: Option<FenceState>, holdings: Holdings, writers: Option<ServerWriters>) -> Self {
-        let mut server = Server { holdings, ..Server::default() };
+    pub fn new(fence: Option<FenceState>, high_water: HighWaterMark, writers: Option<ServerWriters>) -> Self {
+        let mut server = Server { high_water, ..Server::default() };
         match fence {
             Some(FenceState::Begun) => server.fence_begins(now()),
             Some(FenceState::Fenced(reason)) => server.fenced = Some(reason),
@@ -92,7 +92,7 @@ impl ServerCell {
     }
 
     /// Returns whether a restarted agent would read the current fence state.
-    pub async fn fence_is_noted(&self) -> bool {
+    pub async fn fence_is_persisted(&self) -> bool {
         match &self.writers {
             Some(writers) => writers.fence.settle().await,
             None => false,
@@ -101,13 +101,13 @@ impl ServerCell {
 
     /// Returns whether the manual fence marker existed at the last check.
     #[must_use]
-    pub fn is_fenced_by_hand(&self) -> bool {
-        self.sender.borrow().fenced_by_hand
+    pub fn is_manually_fenced(&self) -> bool {
+        self.sender.borrow().manually_fenced
     }
 
     /// Reads part of the state without cloning it.
     #[must_use]
-    pub fn look<T>(&self, at: impl FnOnce(&Server) -> T) -> T {
+    pub fn inspect<T>(&self, at: impl FnOnce(&Server) -> T) -> T {
         at(&self.sender.borrow())
     }
 
@@ -119,10 +119,10 @@ impl ServerCell {
 
     /// Persists the GTID high-water mark.
     pub fn persist_holdings(&self) {
-        let holdings = self.look(|server| server.holdings.clone());
+        let high_water = self.inspect(|server| server.high_water.clone());
         // Without a reading, keep an unreadable file: the next process must distrust the data too.
-        if let Some(writers) = self.writers.as_ref().filter(|_| holdings.is_known()) {
-            writers.holdings.set(Some(holdings));
+        if let Some(writers) = self.writers.as_ref().filter(|_| high_water.is_known()) {
+            writers.high_water.set(Some(high_water));
         }
     }
 
@@ -131,14 +131,14 @@ impl ServerCell {
         self.persist_holdings();
         if let Some(writers) = &self.writers {
             writers.fence.settle().await;
-            writers.own_end.settle().await;
-            writers.holdings.settle().await;
-            writers.left_out.settle().await;
+            writers.termination.settle().await;
+            writers.high_water.settle().await;
+            writers.filtered.settle().await;
         }
     }
 
     /// Applies `edit`, and wakes subscribers only if the state changed.
-    pub fn change(&self, edit: impl FnOnce(&mut Server)) {
+    pub fn update(&self, edit: impl FnOnce(&mut Server)) {
         self.sender.send_if_modified(|server| {
             let before = server.clone();
             edit(server);
@@ -146,23 +146,23 @@ impl ServerCell {
             if let Some(writers) = self.writers.as_ref().filter(|_| fence_state(server) != fence_state(&before)) {
                 writers.fence.set(fence_state(server));
             }
-            if let Some(writers) = self.writers.as_ref().filter(|_| server.own_end != before.own_end) {
-                writers.own_end.set(server.own_end.clone());
+            if let Some(writers) = self.writers.as_ref().filter(|_| server.termination != before.termination) {
+                writers.termination.set(server.termination.clone());
             }
             // Persist immediately, so that a restarted agent does not mistake this incarnation for the previous one.
-            if server.holdings.losses() != before.holdings.losses() {
+            if server.high_water.losses() != before.high_water.losses() {
                 let effect = "its vote does not count until it catches up with the primary";
-                if server.copy.is_some() {
+                if server.clone_record.is_some() {
                     tracing::info!(event = "data_replaced", "a clone is replacing the server's data; {effect}");
                 } else {
                     warn!(event = "data_replaced", "the server has lost transactions (restore or reset?); {effect}");
                 }
                 if let Some(writers) = &self.writers {
-                    writers.holdings.set(Some(server.holdings.clone()));
+                    writers.high_water.set(Some(server.high_water.clone()));
                 }
             }
-            if server.left_out != before.left_out {
-                persist_left_out(server.left_out.as_ref(), self.writers.as_ref());
+            if server.filtered != before.filtered {
+                persist_left_out(server.filtered.as_ref(), self.writers.as_ref());
             }
             *server != before
         });
@@ -170,16 +170,16 @@ impl ServerCell {
 }
 
 /// Persists immediately, because the filter may be gone by the time the agent restarts.
-fn persist_left_out(left_out: Option<&LeftOut>, writers: Option<&ServerWriters>) {
-    match left_out {
-        Some(LeftOut { filters, .. }) => warn!(
+fn persist_left_out(filtered: Option<&FilteredData>, writers: Option<&ServerWriters>) {
+    match filtered {
+        Some(FilteredData { filters, .. }) => warn!(
             event = "left_out",
             filters, "the server has replication filters: it can be promoted only if all members share them"
         ),
         None => info!(event = "left_out", "the server's data is considered complete again"),
     }
     if let Some(writers) = writers {
-        writers.left_out.set(left_out.cloned());
+        writers.filtered.set(filtered.cloned());
     }
 }
 
@@ -187,7 +187,7 @@ fn persist_left_out(left_out: Option<&LeftOut>, writers: Option<&ServerWriters>)
 #[derive(Debug, Clone)]
 pub struct Shared {
     /// The node configuration. A reload replaces it.
-    pub own: watch::Receiver<Arc<Own>>,
+    pub own: watch::Receiver<Arc<NodeConfig>>,
     /// The local server.
     pub server: ServerCell,
     /// The current decision. `None` before the first step.
@@ -196,9 +196,9 @@ pub struct Shared {
     /// (`docs/hazards.md#17-inflated-watermark`).
     pub watermark: watch::Receiver<GtidSet>,
     /// The guard's fence report.
-    pub guard: GuardsFile,
+    pub guard: GuardFile,
     /// The counters for `/metrics`.
-    pub tally: Arc<Metrics>,
+    pub metrics: Arc<Metrics>,
 }
 
 /// The time until which the server may be writable, readable without locks. It is the later of the lease deadline and
@@ -233,13 +233,13 @@ impl Deadline {
 
 /// Reads the guard's report file.
 #[derive(Debug, Clone)]
-pub struct GuardsFile {
+pub struct GuardFile {
     path: PathBuf,
     boot_id: String,
-    reading: Arc<Mutex<Beside<Option<String>>>>,
+    reading: Arc<Mutex<BackgroundIo<Option<String>>>>,
 }
 
-impl GuardsFile {
+impl GuardFile {
     /// Creates a reader that ignores reports from other boots.
     #[must_use]
     pub fn new(path: PathBuf, boot_id: &str) -> Self {
@@ -247,8 +247,8 @@ impl GuardsFile {
     }
 
     /// Returns the guard's last fence report.
-    async fn word(&self) -> Option<Word> {
-        self.told().await?.word
+    async fn fence_report(&self) -> Option<FenceReport> {
+        self.told().await?.fence_report
     }
 
     /// Returns the mysqld that the guard killed, if any.
@@ -256,19 +256,19 @@ impl GuardsFile {
         self.told().await?.killed
     }
 
-    async fn told(&self) -> Option<Told> {
+    async fn told(&self) -> Option<GuardReport> {
         let path = self.path.clone();
         let line = self.reading.lock().await.run(move || presence::line(&path)).await.flatten()?;
-        Some(Told::of(&line, &self.boot_id))
+        Some(GuardReport::parse(&line, &self.boot_id))
     }
 }
 
 impl Shared {
     /// Returns the guard's fence report if the server is read-only but the agent did not fence it. This reads a file,
     /// so call it before locking the view.
-    pub async fn guards_word(&self, facts: Option<&ServerFacts>) -> Option<Word> {
+    pub async fn guard_fence_report(&self, facts: Option<&ServerFacts>) -> Option<FenceReport> {
         let matters = facts.is_some_and(|facts| facts.super_read_only) && !self.server.is_fenced();
-        if matters { self.guard.word().await } else { None }
+        if matters { self.guard.fence_report().await } else { None }
     }
 }
 
@@ -282,8 +282,8 @@ pub struct Busy {
 impl Busy {
     /// Claims the executor, or returns `None` if it is busy.
     #[must_use]
-    pub fn take(&self) -> Option<Taken> {
-        (!self.flag.swap(true, Ordering::AcqRel)).then(|| Taken(self.clone()))
+    pub fn take(&self) -> Option<BusyGuard> {
+        (!self.flag.swap(true, Ordering::AcqRel)).then(|| BusyGuard(self.clone()))
     }
 
     /// Waits until the executor is released.
@@ -294,9 +294,9 @@ impl Busy {
 
 /// A claim on an executor. Released on drop, including after a panic or cancellation.
 #[derive(Debug)]
-pub struct Taken(Busy);
+pub struct BusyGuard(Busy);
 
-impl Drop for Taken {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.flag.store(false, Ordering::Release);
         self.0.freed.notify_one();
@@ -314,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_deadline_is_the_later_end_and_none_without_a_lease() {
+    fn deadline_is_the_later_one_and_none_without_a_lease() {
         let lease = Arc::new(AtomicU64::new(0));
         let deadline = Deadline::new(lease.clone());
         deadline.acknowledged(Some(Moment(9)));

@@ -11,18 +11,18 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::shared::{Shared, now};
-use crate::host::presence::StopNote;
+use crate::host::presence::StopFile;
 use crate::host::systemctl::Systemctl;
-use crate::local::mysqld::Watched;
+use crate::local::mysqld::MysqldWatch;
 use crate::model::server::Server;
-use crate::model::unit::{Hand, OwnEnd, Start, UnitSeen};
+use crate::model::unit::{Start, Termination, Terminator, UnitObservation};
 
 /// Polling interval.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that watches and starts mysqld's unit.
 #[derive(Debug)]
-pub struct Units {
+pub struct UnitWatcher {
     /// The unit's name.
     pub name: String,
     /// Runs `systemctl`.
@@ -32,14 +32,14 @@ pub struct Units {
     /// Requests to start the unit.
     pub orders: mpsc::Receiver<()>,
     /// The mysqld process.
-    pub mysqld: Watched,
+    pub mysqld: MysqldWatch,
     /// Changes when a clone completes and mysqld shuts itself down.
     pub copied: watch::Receiver<u32>,
     /// The file in which `prestop` records the incarnation that is being stopped.
-    pub stop_note: Arc<StopNote>,
+    pub stop_file: Arc<StopFile>,
 }
 
-impl Units {
+impl UnitWatcher {
     /// Runs until the program ends.
     pub async fn run(mut self) {
         loop {
@@ -48,55 +48,63 @@ impl Units {
                 // CLONE reported that no supervisor will restart mysqld.
                 Ok(()) = self.copied.changed() => self.copied(),
                 // The unit, the guard's report and the `prestop` file send no notifications.
-                () = sleep(LOOK) => self.look().await,
+                () = sleep(POLL_INTERVAL) => self.look().await,
             }
         }
     }
 
     fn copied(&self) {
-        self.shared.server.change(|server| {
-            let life = server.copy.as_ref().map(|copy| copy.life.clone());
-            server.own_end = life.map(|life| OwnEnd { hand: Hand::Copy, life }).or(server.own_end.take());
+        self.shared.server.update(|server| {
+            let incarnation = server.clone_record.as_ref().map(|copy| copy.incarnation.clone());
+            server.termination = incarnation
+                .map(|incarnation| Termination { hand: Terminator::Clone, incarnation })
+                .or(server.termination.take());
         });
     }
 
     async fn look(&mut self) {
-        if !self.shared.server.look(Server::is_down) {
+        if !self.shared.server.inspect(Server::is_down) {
             return;
         }
         let Some(end) = self.end().await else { return };
         let at = now();
         let unit = self.systemctl.look(&self.name).await;
-        self.shared.server.change(|server| {
-            if server.own_end.as_ref() == Some(&end) {
-                server.unit = Some(UnitSeen { unit, at });
+        self.shared.server.update(|server| {
+            if server.termination.as_ref() == Some(&end) {
+                server.unit = Some(UnitObservation { unit, at });
             }
         });
     }
 
     /// Returns the mysqld incarnation that we terminated, according to our fences, the guard's report and the `prestop`
     /// state file (cases 2 and 4 in [`crate::core::recovery::restart`]).
-    async fn end(&mut self) -> Option<OwnEnd> {
-        let known = self.shared.server.look(|server| server.own_end.clone());
+    async fn end(&mut self) -> Option<Termination> {
+        let known = self.shared.server.inspect(|server| server.termination.clone());
         let guards = match known {
             Some(_) => None,
-            None => self.shared.guard.killed().await.map(|killed| OwnEnd { hand: Hand::Fence, life: killed.life }),
+            None => self
+                .shared
+                .guard
+                .killed()
+                .await
+                .map(|killed| Termination { hand: Terminator::Fence, incarnation: killed.incarnation }),
         };
         let boot_id = self.shared.own.borrow().boot_id.clone();
-        let stopped = self.stop_note.read().await.map(|stopped| stopped.life);
+        let stopped = self.stop_file.read().await.map(|stopped| stopped.incarnation);
         let last = self.mysqld.borrow().as_ref().map(|mysqld| mysqld.incarnation(&boot_id));
-        let holds =
-            |end: &OwnEnd| last.as_ref().is_none_or(|last| *last == end.life) && stopped.as_ref() != Some(&end.life);
+        let holds = |end: &Termination| {
+            last.as_ref().is_none_or(|last| *last == end.incarnation) && stopped.as_ref() != Some(&end.incarnation)
+        };
         let end = known.clone().or(guards).filter(holds);
         if end != known {
             tracing::debug!(
                 event = "own_end",
-                process = end.as_ref().map(|end| end.life.as_str()),
+                process = end.as_ref().map(|end| end.incarnation.as_str()),
                 "updated the record of which mysqld process a fence or clone stopped"
             );
-            self.shared.server.change(|server| {
-                if server.own_end == known {
-                    server.own_end.clone_from(&end);
+            self.shared.server.update(|server| {
+                if server.termination == known {
+                    server.termination.clone_from(&end);
                 }
             });
         }
@@ -105,18 +113,18 @@ impl Units {
 
     async fn start(&mut self) {
         // Check again: mysqld may have started, or `prestop` may have run, since the request.
-        let Some(end) = self.end().await.filter(|_| self.shared.server.look(Server::is_down)) else { return };
+        let Some(end) = self.end().await.filter(|_| self.shared.server.inspect(Server::is_down)) else { return };
         warn!(event = "starting_unit", unit = self.name, "starting mysqld, which is still down after a fence or clone");
-        self.shared.server.change(|server| server.start = Start::UnderWay);
+        self.shared.server.update(|server| server.start = Start::UnderWay);
         let answer = self.systemctl.start(&self.name, |unit| unit.may_start(end.hand)).await;
         match &answer {
             Ok(()) => info!(event = "unit_started", unit = self.name, "started mysqld's unit"),
             Err(why) => warn!(event = "unit_not_started", unit = self.name, %why, "cannot start mysqld's unit"),
         }
         let at = now();
-        self.shared.server.change(|server| {
+        self.shared.server.update(|server| {
             // The result is irrelevant if mysqld is already back.
-            let open = server.own_end.is_some();
+            let open = server.termination.is_some();
             server.start = if open { Start::Answered { at, answer } } else { Start::None };
         });
     }

@@ -9,43 +9,43 @@ use tracing::{debug, info, warn};
 
 use super::shared::{Shared, now};
 use crate::config::Config;
-use crate::core::health::detector::{self, Judge, Next, Outcome};
+use crate::core::health::detector::{self, FailureDetector, Next, Outcome};
 use crate::host::process::Mysqld;
 use crate::host::shutdown::{self, Shutdown};
-use crate::local::mysqld::{Watched, incarnation};
+use crate::local::mysqld::{MysqldWatch, current_incarnation};
 use crate::local::target::{account, own_target, tcp};
 use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
-use crate::model::node_config::Own;
+use crate::model::node_config::NodeConfig;
 use crate::model::server::Health;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::control::{Control, Settings};
 use crate::mysql::facts::Reading;
 use crate::mysql::probe::{Beat, Prober};
 
 /// The shortest heartbeat interval that `degrade.check_period` can cause.
-const SHORTEST: Duration = Duration::from_millis(100);
+const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// A disk with fewer free bytes is full: InnoDB grows its files by extents of this size.
 const DISK_FULL: u64 = 1 << 20;
 /// Timeout for reading the server's state after an action.
-const READ: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Executes actions on the local server and reads its state afterwards.
 #[derive(Debug)]
-pub struct Hands {
+pub struct ServerHandle {
     control: Control,
     boot_id: String,
-    mysqld: Watched,
+    mysqld: MysqldWatch,
 }
 
-impl Hands {
+impl ServerHandle {
     /// Creates the executor.
     #[must_use]
     pub fn new(
         config: &Config,
         boot_id: &str,
-        mysqld: Watched,
-        cluster: watch::Receiver<Arc<Ensemble>>,
+        mysqld: MysqldWatch,
+        cluster: watch::Receiver<Arc<ClusterSnapshot>>,
     ) -> Arc<Mutex<Self>> {
         let replication = &config.mysql.replication;
         let settings = Settings {
@@ -62,13 +62,13 @@ impl Hands {
 
     /// Returns mysqld's incarnation.
     #[must_use]
-    pub fn life(&self) -> String {
-        incarnation(&self.mysqld, &self.boot_id)
+    pub fn incarnation(&self) -> String {
+        current_incarnation(&self.mysqld, &self.boot_id)
     }
 
     /// Whether the process is known and has not exited.
     #[must_use]
-    pub fn lives(&self) -> bool {
+    pub fn is_alive(&self) -> bool {
         self.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited())
     }
 
@@ -79,8 +79,8 @@ impl Hands {
 
     /// Reads the server's state. Returns `None` if it is unresponsive or unsupported, which the probes report.
     pub async fn facts(&mut self) -> Option<ServerFacts> {
-        let incarnation = incarnation(&self.mysqld, &self.boot_id);
-        let reading = self.control.read(&incarnation, READ).await;
+        let incarnation = current_incarnation(&self.mysqld, &self.boot_id);
+        let reading = self.control.read(&incarnation, READ_TIMEOUT).await;
         match reading {
             Ok(Reading::Facts(facts)) => Some(*facts),
             Ok(Reading::Unsupported(_)) => None,
@@ -95,31 +95,31 @@ impl Hands {
 /// The probe loop.
 pub struct Watcher {
     prober: Prober,
-    judge: Judge,
+    detector: FailureDetector,
     config: Config,
     shared: Shared,
-    mysqld: Watched,
+    mysqld: MysqldWatch,
     watermarks: watch::Sender<GtidSet>,
 }
 
 impl Watcher {
     /// Creates the probe loop. `watermarks` receives the GTIDs known to be acknowledged.
     #[must_use]
-    pub fn new(config: &Config, shared: &Shared, mysqld: Watched, watermarks: watch::Sender<GtidSet>) -> Self {
+    pub fn new(config: &Config, shared: &Shared, mysqld: MysqldWatch, watermarks: watch::Sender<GtidSet>) -> Self {
         let target = own_target(config);
         let admin = config
             .mysql
             .admin
             .as_ref()
             .map(|address| account(config, tcp(address), &config.mysql.user, &config.mysql.password));
-        let judge = Judge::new(detector::Config {
+        let detector = FailureDetector::new(detector::Config {
             retries: config.heartbeat.retries,
             recover_after: config.heartbeat.recover_after,
             exit_grace: config.heartbeat.exit_grace,
             stall_timeout: config.heartbeat.stall_timeout,
         });
         let prober = Prober::new(target, admin, config.heartbeat.schema.clone());
-        Self { prober, judge, config: config.clone(), shared: shared.clone(), mysqld, watermarks }
+        Self { prober, detector, config: config.clone(), shared: shared.clone(), mysqld, watermarks }
     }
 
     /// Runs until the program ends.
@@ -128,25 +128,25 @@ impl Watcher {
         let mut writes = false;
         loop {
             let started = Instant::now();
-            self.once().await;
+            self.probe_once().await;
             let due = self.next_probe(started, Instant::now());
             loop {
                 let exit = self.mysqld.borrow().clone();
-                let wake = self.judge.wake_at().map(|at| at.until(now()));
+                let wake = self.detector.wake_at().map(|at| at.until(now()));
                 tokio::select! {
                     () = sleep_until(due) => break,
                     // Detect an exit without waiting for the next probe.
-                    () = exits(exit), if !self.known_exited() => self.judged(Outcome::Exited),
+                    () = exits(exit), if !self.known_exited() => self.observe(Outcome::Exited),
                     // `exit_grace` has passed.
                     () = sleep(wake.unwrap_or(Duration::MAX)), if wake.is_some() => {
-                        self.judge.tick(now());
+                        self.detector.tick(now());
                         self.publish();
                     }
                     // Probe a new process immediately.
                     Ok(()) = self.mysqld.changed() => {
-                        let life = incarnation(&self.mysqld, &self.shared.own.borrow().boot_id);
-                        self.shared.server.change(|server| server.found_life(&life));
-                        self.judged(Outcome::NewProcess);
+                        let incarnation = current_incarnation(&self.mysqld, &self.shared.own.borrow().boot_id);
+                        self.shared.server.update(|server| server.found_incarnation(&incarnation));
+                        self.observe(Outcome::NewProcess);
                         break;
                     }
                     // A new primary writes its first heartbeat immediately.
@@ -163,8 +163,8 @@ impl Watcher {
 
     /// Regular probes keep a fixed rate. A retry waits from the end of the failed probe.
     fn next_probe(&self, started: Instant, ended: Instant) -> Instant {
-        match self.judge.next() {
-            Next::Interval if self.writes_heartbeats() => started + between_heartbeats(&self.shared.own.borrow()),
+        match self.detector.next() {
+            Next::Interval if self.writes_heartbeats() => started + heartbeat_interval(&self.shared.own.borrow()),
             Next::Interval => started + self.config.heartbeat.interval,
             Next::Retry => ended + self.config.heartbeat.retry_interval,
         }
@@ -175,54 +175,54 @@ impl Watcher {
     }
 
     fn known_exited(&self) -> bool {
-        matches!(self.judge.process(), crate::model::server::Process::Exited { .. })
+        matches!(self.detector.process(), crate::model::server::Process::Exited { .. })
     }
 
     /// Runs one probe, and cancels it if mysqld exits.
-    async fn once(&mut self) {
+    async fn probe_once(&mut self) {
         let own = self.shared.own.borrow().clone();
         let decision = self.shared.decision.borrow().clone();
         let beat = decision
             .filter(|decision| decision.heartbeat_write)
             .map(|decision| Beat { name: own.name.clone(), epoch: decision.epoch });
-        let incarnation = incarnation(&self.mysqld, &own.boot_id);
+        let incarnation = current_incarnation(&self.mysqld, &own.boot_id);
         let exit = self.mysqld.borrow().clone();
         let known_exited = self.known_exited();
         let began = now();
         let tried = tokio::select! {
             tried = self.prober.probe(beat.as_ref(), &incarnation, self.config.heartbeat.timeout) => tried,
             () = exits(exit), if !known_exited => {
-                self.judged(Outcome::Exited);
+                self.observe(Outcome::Exited);
                 return;
             }
         };
-        self.shared.tally.probes.observe(now().since(began).as_secs_f64());
+        self.shared.metrics.probes.observe(now().since(began).as_secs_f64());
         if let Some(heartbeat) = &tried.heartbeat {
             self.watermarks.send_replace(heartbeat.executed.clone());
         }
         // The guard may have fenced while the agent was paused or cut off. Without its report, read-only would be
         // attributed to an operator and never lifted.
-        let word = self.shared.guards_word(tried.facts.as_ref().map(|(facts, _)| facts)).await;
-        self.shared.server.change(|server| {
+        let fence_report = self.shared.guard_fence_report(tried.facts.as_ref().map(|(facts, _)| facts)).await;
+        self.shared.server.update(|server| {
             server.unacknowledged = tried.unacknowledged;
             if let Some(heartbeat) = tried.heartbeat {
                 server.record_heartbeat(heartbeat);
             }
             if let Some((facts, asked)) = tried.facts {
-                server.take_reading(facts, asked, word.as_ref(), now());
+                server.take_reading(facts, asked, fence_report.as_ref(), now());
             }
             if tried.unsupported.is_some() {
                 server.unsupported = tried.unsupported;
             }
         });
         let outcome = self.with_host_evidence(tried.outcome).await;
-        self.judged(outcome);
+        self.observe(outcome);
     }
 
     /// Refines an outcome with what only the host can see: a full disk or a clean shutdown.
     async fn with_host_evidence(&self, outcome: Outcome) -> Outcome {
         match &outcome {
-            Outcome::Stalled { why } => match self.shared.server.look(|server| server.room.clone()) {
+            Outcome::Stalled { why } => match self.shared.server.inspect(|server| server.disk_space.clone()) {
                 Some(disk) if disk.total > 0 && disk.free < DISK_FULL => {
                     Outcome::Failure { why: format!("the disk under {} is full: {why}", disk.path) }
                 }
@@ -243,11 +243,11 @@ impl Watcher {
         timeout(self.config.heartbeat.timeout, phase).await.ok()?.ok()?
     }
 
-    fn judged(&mut self, outcome: Outcome) {
-        let before = self.judge.health().clone();
-        self.judge.observe(outcome, now());
-        self.judge.tick(now());
-        let after = self.judge.health().clone();
+    fn observe(&mut self, outcome: Outcome) {
+        let before = self.detector.health().clone();
+        self.detector.observe(outcome, now());
+        self.detector.tick(now());
+        let after = self.detector.health().clone();
         if std::mem::discriminant(&before) != std::mem::discriminant(&after) {
             match &after {
                 Health::Healthy => info!(event = "healthy", "the server is healthy"),
@@ -258,7 +258,7 @@ impl Watcher {
                     event = "unreachable", %why,
                     "the server rejects the agent's connections"
                 ),
-                Health::Failed { why, .. } if self.shared.server.look(|server| server.copy.is_some()) => {
+                Health::Failed { why, .. } if self.shared.server.inspect(|server| server.clone_record.is_some()) => {
                     info!(event = "failed", %why, "the server is down during a clone");
                 }
                 Health::Failed { why, .. } => warn!(event = "failed", %why, "the server has failed"),
@@ -268,11 +268,11 @@ impl Watcher {
     }
 
     fn publish(&self) {
-        let (health, process) = (self.judge.health().clone(), self.judge.process());
-        let wavering = self.judge.next() == Next::Retry;
-        self.shared.server.change(|server| {
-            server.wavering = wavering;
-            server.recovering = self.judge.is_recovering();
+        let (health, process) = (self.detector.health().clone(), self.detector.process());
+        let probe_retrying = self.detector.next() == Next::Retry;
+        self.shared.server.update(|server| {
+            server.probe_retrying = probe_retrying;
+            server.recovering = self.detector.is_recovering();
             server.health = health;
             server.process = process;
         });
@@ -280,9 +280,9 @@ impl Watcher {
 }
 
 /// Returns the primary's heartbeat interval under the current configuration. Heartbeats also test semi-sync.
-fn between_heartbeats(own: &Own) -> Duration {
+fn heartbeat_interval(own: &NodeConfig) -> Duration {
     // With `degrade.check_period: 0`, `period` is two heartbeat intervals and has no effect here.
-    own.heartbeat_interval.min(own.degrade.period.max(SHORTEST))
+    own.heartbeat_interval.min(own.degrade.period.max(MIN_HEARTBEAT_INTERVAL))
 }
 
 /// Completes when the process exits. Never completes for an unknown process.
@@ -297,9 +297,9 @@ async fn exits(mysqld: Option<Arc<Mysqld>>) {
 mod tests {
     use super::*;
     use crate::agent::run;
-    use crate::agent::shared::{GuardsFile, ServerCell};
+    use crate::agent::shared::{GuardFile, ServerCell};
     use crate::core::decision::{self, Decision};
-    use crate::model::high_water_mark::Holdings;
+    use crate::model::high_water_mark::HighWaterMark;
     use crate::model::reason::Reason;
     use crate::model::records::Role;
 
@@ -314,7 +314,7 @@ mod tests {
 
     fn primary() -> Decision {
         Decision {
-            row: "",
+            rule: "",
             outcome: decision::Outcome::wait(Role::Primary, Reason::Primary, ""),
             epoch: 1,
             heartbeat_write: true,
@@ -323,8 +323,8 @@ mod tests {
             pause: None,
             read_in: None,
             led_in: None,
-            unfit: Vec::new(),
-            permission: None,
+            ineligible: Vec::new(),
+            pre_promote_result: None,
             unmanaged: None,
             proof: None,
             acknowledged_until: None,
@@ -332,17 +332,17 @@ mod tests {
     }
 
     #[test]
-    fn a_reload_changes_how_often_a_primary_writes_heartbeats() {
+    fn reload_changes_the_heartbeat_interval() {
         let start = with_period("2s");
-        let in_force = |config: &Config| Arc::new(run::own(config, "instance", true).unwrap());
+        let in_force = |config: &Config| Arc::new(run::node_config(config, "instance", true).unwrap());
         let (reload, own) = watch::channel(in_force(&start));
         let shared = Shared {
             own,
-            server: ServerCell::new(None, Holdings::default(), None),
+            server: ServerCell::new(None, HighWaterMark::default(), None),
             decision: watch::channel(Some(Arc::new(primary()))).1,
             watermark: watch::channel(GtidSet::new()).1,
-            guard: GuardsFile::new("/nowhere".into(), "boot"),
-            tally: Arc::default(),
+            guard: GuardFile::new("/nowhere".into(), "boot"),
+            metrics: Arc::default(),
         };
         let started = Instant::now();
         let ended = started + Duration::from_secs(1);
@@ -351,7 +351,7 @@ mod tests {
             reload.send_replace(in_force(&start.reloaded(&with_period(period))));
             assert_eq!(watcher.next_probe(started, ended), started + Duration::from_millis(ms), "{period}");
         }
-        watcher.judged(Outcome::Failure { why: "timeout".into() });
+        watcher.observe(Outcome::Failure { why: "timeout".into() });
         assert_eq!(watcher.next_probe(started, ended), ended + start.heartbeat.retry_interval);
     }
 }

@@ -9,10 +9,10 @@ pub const HEADER: usize = 19;
 /// Size in bytes of the checksum after each event.
 pub const CHECKSUM: usize = 4;
 /// Maximum body bytes kept in memory. The rest is only checksummed.
-pub const KEPT: usize = 1 << 20;
+pub const MAX_BODY_BYTES: usize = 1 << 20;
 
 /// Receives the events inside a compressed transaction.
-pub(super) type Visitor<'a> = &'a mut dyn FnMut(&Event) -> Result<(), Fault>;
+pub(super) type Visitor<'a> = &'a mut dyn FnMut(&Event) -> Result<(), BinlogError>;
 
 /// Event types that matter here.
 pub mod kind {
@@ -51,13 +51,13 @@ pub mod kind {
 
 /// An error reading or parsing a binlog.
 #[derive(Debug, thiserror::Error)]
-pub enum Fault {
+pub enum BinlogError {
     /// An I/O error.
     #[error("cannot read the binlog: {0}")]
     Io(#[from] io::Error),
     /// The file is not a binlog.
     #[error("not a binlog file")]
-    NoBinaryLog,
+    NotBinlog,
     /// `binlog_encryption`.
     #[error("the binlog is encrypted (binlog_encryption)")]
     Encrypted,
@@ -91,7 +91,7 @@ pub enum Fault {
     TooMany(usize),
     /// The caller cancelled the scan.
     #[error("the scan was cancelled")]
-    Late,
+    Cancelled,
 }
 
 /// A complete event. Its checksum, if any, has been verified.
@@ -105,7 +105,7 @@ pub struct Event {
     pub length: u64,
     /// The flags of its header.
     pub flags: u16,
-    /// The body without the checksum, normally truncated to [`KEPT`] bytes.
+    /// The body without the checksum, normally truncated to [`MAX_BODY_BYTES`] bytes.
     pub body: Vec<u8>,
     /// Whether `body` is truncated.
     pub long: bool,
@@ -130,6 +130,6 @@ pub(super) fn read_body(reader: &mut impl Read, length: u64, limit: usize) -> io
     Ok((body, rest > 0))
 }
 
-pub(super) fn number32(bytes: &[u8], at: usize) -> u32 {
+pub(super) fn read_u32(bytes: &[u8], at: usize) -> u32 {
     bytes.get(at..at + 4).and_then(|part| part.try_into().ok()).map_or(0, u32::from_le_bytes)
 }

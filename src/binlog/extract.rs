@@ -5,7 +5,7 @@
 
 use std::io::Read;
 
-use super::event::{Fault, kind};
+use super::event::{BinlogError, kind};
 use super::heartbeat::Touched;
 use super::reader::{Events, Next};
 use super::{head, origin};
@@ -13,7 +13,7 @@ use crate::model::gtid::GtidSet;
 
 /// Information from a file's first two events.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Beginning {
+pub struct Preamble {
     /// mysqld created the file at startup, not by rotation.
     pub at_start: bool,
     /// The GTIDs in earlier files.
@@ -39,7 +39,7 @@ pub struct Extent {
 
 /// What was found in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Found {
+pub struct ScanResult {
     /// The wanted transactions in the order of the file.
     pub wanted: Vec<Extent>,
     /// The unbroken run of wanted transactions at the end of the file.
@@ -54,19 +54,19 @@ pub struct Found {
 ///
 /// # Errors
 /// The file cannot be read or parsed.
-pub fn beginning(file: impl Read, length: u64) -> Result<Beginning, Fault> {
+pub fn beginning(file: impl Read, length: u64) -> Result<Preamble, BinlogError> {
     begin(&mut Events::open(file, length)?)
 }
 
-fn begin(events: &mut Events<impl Read>) -> Result<Beginning, Fault> {
+fn begin(events: &mut Events<impl Read>) -> Result<Preamble, BinlogError> {
     let head = head::any(events)?;
     match events.read_next()? {
         Next::Event(event) if event.kind == kind::PREVIOUS_GTIDS && !event.long => {
             let why = "cannot parse the Previous_gtids event";
-            let previous = origin::previous(&event.body).ok_or(Fault::Malformed { at: event.at, why })?;
-            Ok(Beginning { at_start: head.at_start, previous, head: event.end() })
+            let previous = origin::previous(&event.body).ok_or(BinlogError::Malformed { at: event.at, why })?;
+            Ok(Preamble { at_start: head.at_start, previous, head: event.end() })
         }
-        _ => Err(Fault::Malformed { at: head.end, why: "the Previous_gtids event is missing" }),
+        _ => Err(BinlogError::Malformed { at: head.end, why: "the Previous_gtids event is missing" }),
     }
 }
 
@@ -81,14 +81,14 @@ pub fn read(
     schema: &str,
     most: usize,
     mut late: impl FnMut() -> bool,
-) -> Result<Found, Fault> {
+) -> Result<ScanResult, BinlogError> {
     let mut events = Events::open(file, length)?;
     begin(&mut events)?;
-    let mut found = Found { wanted: Vec::new(), suffix: GtidSet::new(), closed: false, cut: false };
+    let mut found = ScanResult { wanted: Vec::new(), suffix: GtidSet::new(), closed: false, cut: false };
     let (mut open, mut touched): (Option<Extent>, _) = (None, Touched::Nothing);
     while let Next::Event(event) = events.read_next()? {
         if late() {
-            return Err(Fault::Late);
+            return Err(BinlogError::Cancelled);
         }
         match event.kind {
             kind::GTID | kind::GTID_TAGGED | kind::ANONYMOUS_GTID | kind::STOP | kind::ROTATE => {
@@ -100,7 +100,7 @@ pub fn read(
         match event.kind {
             kind::GTID | kind::GTID_TAGGED => {
                 let why = "invalid GTID";
-                let gtid = origin::of(&event).ok_or(Fault::Malformed { at: event.at, why })?;
+                let gtid = origin::of(&event).ok_or(BinlogError::Malformed { at: event.at, why })?;
                 let wanted = wanted.contains(&gtid);
                 touched = Touched::Nothing.and(&event, schema);
                 open = Some(Extent { at: event.at, end: event.end(), gtid, wanted, heartbeat: false });
@@ -120,7 +120,7 @@ pub fn read(
     Ok(found)
 }
 
-impl Found {
+impl ScanResult {
     fn take(&mut self, done: Option<Extent>, most: usize) {
         let Some(done) = done else { return };
         if !done.wanted {

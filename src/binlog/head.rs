@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use super::event::{Event, Fault, HEADER, kind};
+use super::event::{BinlogError, Event, HEADER, kind};
 use super::reader::{Events, Next};
 
 /// `LOG_EVENT_BINLOG_IN_USE_F`: set while the file is open, cleared on close or by crash recovery.
@@ -33,18 +33,18 @@ pub struct Head {
 ///
 /// # Errors
 /// The file is not a MySQL binlog with checksums, or the event is incomplete.
-pub fn read(file: impl Read, length: u64) -> Result<Head, Fault> {
+pub fn read(file: impl Read, length: u64) -> Result<Head, BinlogError> {
     of(&mut Events::open(file, length)?)
 }
 
 /// Like `read`, but leaves `events` at the second event.
-pub(super) fn of(events: &mut Events<impl Read>) -> Result<Head, Fault> {
+pub(super) fn of(events: &mut Events<impl Read>) -> Result<Head, BinlogError> {
     let head = any(events)?;
-    if head.checksums { Ok(head) } else { Err(Fault::NoChecksums) }
+    if head.checksums { Ok(head) } else { Err(BinlogError::NoChecksums) }
 }
 
 /// Like `of`, but accepts a file without checksums. For callers that only copy and never truncate.
-pub(super) fn any(events: &mut Events<impl Read>) -> Result<Head, Fault> {
+pub(super) fn any(events: &mut Events<impl Read>) -> Result<Head, BinlogError> {
     match events.read_next() {
         Ok(Next::Event(event)) if event.kind == kind::FORMAT_DESCRIPTION => {
             let head = described(&event)?;
@@ -54,14 +54,16 @@ pub(super) fn any(events: &mut Events<impl Read>) -> Result<Head, Fault> {
             Ok(head)
         }
         // This event has a checksum even with `binlog_checksum=NONE`.
-        Err(Fault::Checksum { .. }) => Err(Fault::Malformed { at: 4, why: "the format description event is corrupt" }),
+        Err(BinlogError::Checksum { .. }) => {
+            Err(BinlogError::Malformed { at: 4, why: "the format description event is corrupt" })
+        }
         Err(fault) => Err(fault),
-        Ok(_) => Err(Fault::Malformed { at: 4, why: "the format description event is missing" }),
+        Ok(_) => Err(BinlogError::Malformed { at: 4, why: "the format description event is missing" }),
     }
 }
 
-fn described(event: &Event) -> Result<Head, Fault> {
-    let malformed = |why| Fault::Malformed { at: event.at, why };
+fn described(event: &Event) -> Result<Head, BinlogError> {
+    let malformed = |why| BinlogError::Malformed { at: event.at, why };
     let body = &event.body;
     if body.len() <= FIXED || body[..2] != [4, 0] || usize::from(body[FIXED - 1]) != HEADER {
         return Err(malformed("the binlog format is not version 4"));

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_very_statement_of_an_agent_is_a_heartbeat() {
+    fn only_the_exact_agent_statement_is_a_heartbeat() {
         let statement = |table: &str, values: &str| {
             let text =
                 format!("REPLACE INTO {table} (server_uuid, name, epoch, sequence, written_at) VALUES ({values})");

@@ -7,7 +7,7 @@ use std::io::{self, Read};
 
 use ruzstd::decoding::StreamingDecoder;
 
-use super::event::{Event, Fault, HEADER, KEPT, Visitor, number32, read_body};
+use super::event::{BinlogError, Event, HEADER, MAX_BODY_BYTES, Visitor, read_body, read_u32};
 
 const END_OF_FIELDS: u64 = 0;
 const COMPRESSION_TYPE: u64 = 2;
@@ -17,8 +17,8 @@ const ZSTD: u64 = 0;
 /// Calls `visit` for each event in `body`. They all get the position `at` and `length` of the payload event.
 ///
 /// Memory use is bounded by the zstd window: 2 MiB at MySQL's default level, 128 MiB at level 22.
-pub(super) fn unpack(mut body: &mut dyn Read, at: u64, length: u64, visit: Visitor<'_>) -> Result<(), Fault> {
-    let malformed = |why| Fault::Malformed { at, why };
+pub(super) fn unpack(mut body: &mut dyn Read, at: u64, length: u64, visit: Visitor<'_>) -> Result<(), BinlogError> {
+    let malformed = |why| BinlogError::Malformed { at, why };
     let (mut compression, mut size) = (None, None);
     loop {
         let field = packed_integer(body)?;
@@ -41,12 +41,12 @@ pub(super) fn unpack(mut body: &mut dyn Read, at: u64, length: u64, visit: Visit
     while remaining > 0 {
         let mut header = [0; HEADER];
         events.read_exact(&mut header)?;
-        let size = u64::from(number32(&header, 9));
+        let size = u64::from(read_u32(&header, 9));
         if !(HEADER as u64..=remaining).contains(&size) {
             return Err(malformed("a compressed event has an invalid length"));
         }
         remaining -= size;
-        let (body, long) = read_body(&mut events, size - HEADER as u64, KEPT)?;
+        let (body, long) = read_body(&mut events, size - HEADER as u64, MAX_BODY_BYTES)?;
         let flags = u16::from_le_bytes([header[17], header[18]]);
         visit(&Event { at, kind: header[4], length, flags, body, long })?;
     }

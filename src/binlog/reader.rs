@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use crc32fast::Hasher;
 
-use super::event::{CHECKSUM, Event, Fault, HEADER, KEPT, MAGIC, Visitor, kind, number32, read_body};
+use super::event::{BinlogError, CHECKSUM, Event, HEADER, MAGIC, MAX_BODY_BYTES, Visitor, kind, read_body, read_u32};
 use super::payload;
 
 /// The magic number of an encrypted binlog file.
@@ -38,16 +38,16 @@ impl<R: Read> Events<R> {
     ///
     /// # Errors
     /// The file is unreadable, encrypted or not a binlog.
-    pub fn open(mut file: R, length: u64) -> Result<Self, Fault> {
+    pub fn open(mut file: R, length: u64) -> Result<Self, BinlogError> {
         let mut magic = [0; MAGIC.len()];
         if length < MAGIC.len() as u64 {
-            return Err(Fault::NoBinaryLog);
+            return Err(BinlogError::NotBinlog);
         }
         file.read_exact(&mut magic)?;
         match magic {
             MAGIC => Ok(Self { file, at: MAGIC.len() as u64, length, checksums: true }),
-            ENCRYPTED => Err(Fault::Encrypted),
-            _ => Err(Fault::NoBinaryLog),
+            ENCRYPTED => Err(BinlogError::Encrypted),
+            _ => Err(BinlogError::NotBinlog),
         }
     }
 
@@ -60,13 +60,13 @@ impl<R: Read> Events<R> {
     ///
     /// # Errors
     /// An I/O error, an invalid header or a checksum mismatch.
-    pub fn read_next(&mut self) -> Result<Next, Fault> {
+    pub fn read_next(&mut self) -> Result<Next, BinlogError> {
         self.read_unpacking(None)
     }
 
     /// Like [`Self::read_next`], but passes the contents of a compressed transaction to `visit` instead of keeping
     /// the body. The checksum is verified last, so what `visit` saw is valid only if this returns `Ok`.
-    pub(super) fn read_unpacking(&mut self, visit: Option<Visitor<'_>>) -> Result<Next, Fault> {
+    pub(super) fn read_unpacking(&mut self, visit: Option<Visitor<'_>>) -> Result<Next, BinlogError> {
         let (at, left) = (self.at, self.length - self.at);
         if left == 0 {
             return Ok(Next::End);
@@ -74,16 +74,16 @@ impl<R: Read> Events<R> {
         if left < HEADER as u64 {
             return Ok(Next::Torn);
         }
-        let malformed = |why| Fault::Malformed { at, why };
+        let malformed = |why| BinlogError::Malformed { at, why };
         let mut header = [0; HEADER];
         self.file.read_exact(&mut header)?;
-        let length = u64::from(number32(&header, 9));
+        let length = u64::from(read_u32(&header, 9));
         let frame = (HEADER + if self.checksums { CHECKSUM } else { 0 }) as u64;
         if length < frame {
             return Err(malformed("the event is shorter than its header"));
         }
         // Compare the low 32 bits, since a file can exceed 4 GiB. Check torn events too, to tell them from garbage.
-        if number32(&header, 13) != u32::try_from((at + length) & u64::from(u32::MAX)).unwrap_or(0) {
+        if read_u32(&header, 13) != u32::try_from((at + length) & u64::from(u32::MAX)).unwrap_or(0) {
             return Err(malformed("end_log_pos does not match the event's position"));
         }
         if length > left {
@@ -107,13 +107,13 @@ impl<R: Read> Events<R> {
                 (Vec::new(), true)
             }
             (kind::PREVIOUS_GTIDS, _) => read_body(&mut reader, length - frame, MAX_PREVIOUS_GTIDS)?,
-            _ => read_body(&mut reader, length - frame, KEPT)?,
+            _ => read_body(&mut reader, length - frame, MAX_BODY_BYTES)?,
         };
         if self.checksums {
             let mut checksum = [0; CHECKSUM];
             self.file.read_exact(&mut checksum)?;
             if u32::from_le_bytes(checksum) != hasher.finalize() {
-                return Err(Fault::Checksum { at });
+                return Err(BinlogError::Checksum { at });
             }
         }
         self.at += length;

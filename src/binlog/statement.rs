@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_engine_carries_may_be_taken_back() {
+    fn atomic_ddl_can_be_rewound() {
         for text in [
             "create table t (id int primary key)",
             "/* a comment */ ALTER TABLE t ADD COLUMN n INT",
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn all_else_is_refused_and_named() {
+    fn other_ddl_is_refused_with_a_reason() {
         for (variables, text, part) in [
             (WITH_XID, "DROP DATABASE d", "DROP DATABASE"),
             (WITH_XID, "CREATE DATABASE d", "CREATE DATABASE"),
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_variables_and_short_bodies_are_not_understood() {
+    fn unknown_variables_and_short_bodies_are_rejected() {
         assert_eq!(Query::read(&query(&[99, 0], "BEGIN")), None);
         let whole = query(WITH_XID, "DROP TABLE t");
         for length in 0..whole.len() - "DROP TABLE t".len() {
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn begins_and_ends() {
+    fn recognizes_transaction_boundaries() {
         for text in ["BEGIN", "XA START X'61',X'',1", "CREATE TABLE `t` (\n  `id` int\n) START TRANSACTION"] {
             assert!(Query::read(&query(&[], text)).unwrap().begins(), "{text}");
         }

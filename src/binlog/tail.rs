@@ -3,7 +3,7 @@
 
 use std::io::Read;
 
-use super::event::{Event, Fault, kind};
+use super::event::{BinlogError, Event, kind};
 use super::head;
 use super::origin::{self, array, text};
 use super::reader::{Events, Next};
@@ -12,16 +12,21 @@ use crate::core::recovery::rewind::{Ending, Tail, Transaction};
 use crate::model::gtid::GtidSet;
 
 /// Upper bound on in-flight transactions. Each needs its own session.
-const MOST: usize = 100_000;
+const MAX_TRANSACTIONS: usize = 100_000;
 
 /// Reads a file of `length` bytes. `executed` is the other server's executed set.
 ///
 /// # Errors
 /// The file cannot be read or parsed, or `late` returned true.
-pub fn read(file: impl Read, length: u64, executed: &GtidSet, mut late: impl FnMut() -> bool) -> Result<Tail, Fault> {
+pub fn read(
+    file: impl Read,
+    length: u64,
+    executed: &GtidSet,
+    mut late: impl FnMut() -> bool,
+) -> Result<Tail, BinlogError> {
     let mut events = Events::open(file, length)?;
     let head = head::of(&mut events)?;
-    let mut reading = Reading {
+    let mut reading = TailReader {
         executed,
         origin: None,
         previous: None,
@@ -33,29 +38,30 @@ pub fn read(file: impl Read, length: u64, executed: &GtidSet, mut late: impl FnM
     loop {
         // Only a transaction that may be cut needs to be decompressed.
         let unpack = reading.open.as_ref().is_some_and(|open| open.missing && !open.begun);
-        let mut visit = |event: &Event| if late() { Err(Fault::Late) } else { reading.take_compressed(event) };
+        let mut visit =
+            |event: &Event| if late() { Err(BinlogError::Cancelled) } else { reading.take_compressed(event) };
         let Next::Event(event) = events.read_unpacking(if unpack { Some(&mut visit) } else { None })? else { break };
         if !unpack || event.kind != kind::TRANSACTION_PAYLOAD {
             reading.take(&event)?;
         } else if reading.open.is_some() {
-            return Err(Fault::Malformed { at: event.at, why: "the compressed transaction is incomplete" });
+            return Err(BinlogError::Malformed { at: event.at, why: "the compressed transaction is incomplete" });
         }
         if late() {
-            return Err(Fault::Late);
+            return Err(BinlogError::Cancelled);
         }
     }
-    let missing_head = Fault::Malformed { at: head.end, why: "the Previous_gtids event is missing" };
+    let missing_head = BinlogError::Malformed { at: head.end, why: "the Previous_gtids event is missing" };
     let previous = reading.previous.ok_or(missing_head)?;
     Ok(Tail { previous, head: reading.head, transactions: reading.found, whole: reading.whole, length })
 }
 
-struct Reading<'a> {
+struct TailReader<'a> {
     executed: &'a GtidSet,
     /// Caches the last transaction's UUID as bytes and text, since it rarely changes.
     origin: Option<([u8; 16], String)>,
     previous: Option<GtidSet>,
     /// The transaction being read.
-    open: Option<Open>,
+    open: Option<OpenTransaction>,
     found: Vec<Transaction>,
     /// The offset at which transactions start.
     head: u64,
@@ -64,7 +70,7 @@ struct Reading<'a> {
 }
 
 /// A transaction that has begun and not ended.
-struct Open {
+struct OpenTransaction {
     at: u64,
     gtid: GtidSet,
     missing: bool,
@@ -72,9 +78,9 @@ struct Open {
     begun: bool,
 }
 
-impl Reading<'_> {
-    fn take(&mut self, event: &Event) -> Result<(), Fault> {
-        let malformed = |why| Fault::Malformed { at: event.at, why };
+impl TailReader<'_> {
+    fn take(&mut self, event: &Event) -> Result<(), BinlogError> {
+        let malformed = |why| BinlogError::Malformed { at: event.at, why };
         match event.kind {
             kind::PREVIOUS_GTIDS if self.previous.is_none() => {
                 // Rewinding does not support tagged GTIDs.
@@ -96,20 +102,20 @@ impl Reading<'_> {
             within if kind::WITHIN.contains(&within) => {
                 self.open.as_ref().map(|_| ()).ok_or(malformed("the event is outside a transaction"))
             }
-            kind => Err(Fault::Unknown { at: event.at, kind }),
+            kind => Err(BinlogError::Unknown { at: event.at, kind }),
         }
     }
 
     /// Handles an event inside a compressed transaction. The same rules apply as without compression.
-    fn take_compressed(&mut self, event: &Event) -> Result<(), Fault> {
+    fn take_compressed(&mut self, event: &Event) -> Result<(), BinlogError> {
         if self.open.is_none() || event.kind == kind::TRANSACTION_PAYLOAD {
-            return Err(Fault::Malformed { at: event.at, why: "the payload holds more than one transaction" });
+            return Err(BinlogError::Malformed { at: event.at, why: "the payload holds more than one transaction" });
         }
         self.take(event)
     }
 
-    fn begin(&mut self, event: &Event) -> Result<(), Fault> {
-        let malformed = Fault::Malformed { at: event.at, why: "invalid GTID" };
+    fn begin(&mut self, event: &Event) -> Result<(), BinlogError> {
+        let malformed = BinlogError::Malformed { at: event.at, why: "invalid GTID" };
         let body = &event.body;
         // Flags, UUID, number.
         let (Some(uuid), Some(number)) = (array::<16>(body, 1), array::<8>(body, 17).map(u64::from_le_bytes)) else {
@@ -126,12 +132,12 @@ impl Reading<'_> {
             false => GtidSet::new(),
         };
         self.origin = Some(origin);
-        self.open = Some(Open { at: event.at, gtid, missing, begun: false });
+        self.open = Some(OpenTransaction { at: event.at, gtid, missing, begun: false });
         Ok(())
     }
 
-    fn statement(&mut self, event: &Event) -> Result<(), Fault> {
-        let malformed = |why| Fault::Malformed { at: event.at, why };
+    fn statement(&mut self, event: &Event) -> Result<(), BinlogError> {
+        let malformed = |why| BinlogError::Malformed { at: event.at, why };
         let open = self.open.as_mut().ok_or(malformed("the event is outside a transaction"))?;
         let ending = match event.kind {
             kind::XID | kind::XA_PREPARE if !open.begun => {
@@ -164,14 +170,14 @@ impl Reading<'_> {
         self.end(event, ending)
     }
 
-    fn end(&mut self, event: &Event, ending: Ending) -> Result<(), Fault> {
+    fn end(&mut self, event: &Event, ending: Ending) -> Result<(), BinlogError> {
         self.whole = event.end();
-        let Some(Open { at, gtid, missing, .. }) = self.open.take() else { return Ok(()) };
+        let Some(OpenTransaction { at, gtid, missing, .. }) = self.open.take() else { return Ok(()) };
         if gtid.is_empty() {
             return Ok(());
         }
-        if self.found.len() >= MOST {
-            return Err(Fault::TooMany(MOST));
+        if self.found.len() >= MAX_TRANSACTIONS {
+            return Err(BinlogError::TooMany(MAX_TRANSACTIONS));
         }
         self.found.push(Transaction { at, gtid, missing, ending });
         Ok(())

@@ -3,12 +3,12 @@
 
 use proptest::prelude::*;
 
-use super::event::{Fault, kind, number32};
+use super::event::{BinlogError, kind, read_u32};
 use super::{head, tail};
-use crate::core::recovery::rewind::{Cut, Ending, FileId, LastSeen, Leave, Tail, cut};
+use crate::core::recovery::rewind::{Cut, Ending, FileId, LastSeen, NoRewind, Tail, cut};
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 
 const FILE: &[u8] = include_bytes!("in_flight.binlog");
 const UUID: &str = "061126ad-4e48-4e7a-8acd-d326c2209ca1";
@@ -21,29 +21,29 @@ fn set(numbers: impl IntoIterator<Item = u64>) -> GtidSet {
     GtidSet::of_intervals(numbers.into_iter().map(|number| (UUID.to_owned(), number, number))).unwrap()
 }
 
-fn read(bytes: &[u8], executed: &GtidSet) -> Result<Tail, Fault> {
+fn read(bytes: &[u8], executed: &GtidSet) -> Result<Tail, BinlogError> {
     tail::read(bytes, bytes.len() as u64, executed, || false)
 }
 
-fn decide(tail: &Tail, executed: &GtidSet) -> Result<Cut, Leave> {
+fn decide(tail: &Tail, executed: &GtidSet) -> Result<Cut, NoRewind> {
     let seen = LastSeen {
         cluster: "c".into(),
         server_uuid: UUID.into(),
         files: ServerFiles::default(),
-        life: FileId { inode: 1, born: 1 },
+        incarnation: FileId { inode: 1, born: 1 },
         synced: true,
         wrote: None,
-        strangers: Vec::new(),
+        unmanaged_replicas: Vec::new(),
         log: None,
         answers: false,
         ending: false,
         former: None,
     };
-    cut(tail, &seen, executed, &Ensemble::default(), (9, 7, 4))
+    cut(tail, &seen, executed, &ClusterSnapshot::default(), (9, 7, 4))
 }
 
 #[test]
-fn the_whole_file_is_understood() {
+fn parses_the_whole_file() {
     let head = head::read(FILE, FILE.len() as u64).unwrap();
     assert!(head.in_use && head.version == (9, 7, 4), "{head:?}");
     let tail = read(FILE, &set(1..=4)).unwrap();
@@ -57,7 +57,7 @@ fn the_whole_file_is_understood() {
 
 /// At every length, the rewind removes the in-flight transactions and nothing before them.
 #[test]
-fn a_file_that_ends_anywhere_is_cut_at_the_same_place_or_not_at_all() {
+fn truncated_file_is_cut_at_the_same_offset_or_not_at_all() {
     for length in 0..FILE.len() {
         let executed = set(1..=4);
         let at = length as u64;
@@ -66,7 +66,7 @@ fn a_file_that_ends_anywhere_is_cut_at_the_same_place_or_not_at_all() {
                 assert!(at >= ENDS[1] && cut.at == ENDS[0] && cut.whole <= at, "{length}: {cut:?}");
                 assert!(ENDS[1..].contains(&cut.whole), "{length}: {cut:?}");
             }
-            Ok(Err(leave)) => assert!(at < ENDS[1] && leave.row == "T3", "{length}: {leave:?}"),
+            Ok(Err(leave)) => assert!(at < ENDS[1] && leave.rule == "T3", "{length}: {leave:?}"),
             // Too short for the header events.
             Err(fault) => assert!(at < 158, "{length}: {fault}"),
         }
@@ -74,7 +74,7 @@ fn a_file_that_ends_anywhere_is_cut_at_the_same_place_or_not_at_all() {
 }
 
 #[test]
-fn a_file_with_any_bit_turned_is_refused() {
+fn any_bit_flip_is_rejected() {
     for (at, bit) in (0..FILE.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         let mut bytes = FILE.to_vec();
         bytes[at] ^= 1 << bit;
@@ -88,19 +88,19 @@ fn a_file_without_checksums_or_with_an_unknown_event_is_refused() {
     // Set the checksum algorithm to NONE.
     let mut bytes = FILE.to_vec();
     rewrite(&mut bytes, 4, |event| event[123 - 5] = 0);
-    assert!(matches!(read(&bytes, &set(1..=4)), Err(Fault::NoChecksums)));
+    assert!(matches!(read(&bytes, &set(1..=4)), Err(BinlogError::NoChecksums)));
     let mut bytes = FILE.to_vec();
     rewrite(&mut bytes, 1330, |event| event[4] = 99);
-    assert!(matches!(read(&bytes, &set(1..=4)), Err(Fault::Unknown { at: 1330, kind: 99 })));
+    assert!(matches!(read(&bytes, &set(1..=4)), Err(BinlogError::Unknown { at: 1330, kind: 99 })));
     // Encrypted files have a different magic number.
     let mut bytes = FILE.to_vec();
     bytes[0] = 0xfd;
-    assert!(matches!(read(&bytes, &set(1..=4)), Err(Fault::Encrypted)));
+    assert!(matches!(read(&bytes, &set(1..=4)), Err(BinlogError::Encrypted)));
 }
 
 /// The insert without its GTID event: `BEGIN`, table map, rows and XID, without checksums.
 fn insert_events() -> (usize, Vec<Vec<u8>>) {
-    let length = |at: usize| number32(FILE, at + 9) as usize;
+    let length = |at: usize| read_u32(FILE, at + 9) as usize;
     let start = ENDS[0] as usize + length(ENDS[0] as usize);
     let starts = std::iter::successors(Some(start), |at| Some(at + length(*at)));
     let events = starts.take_while(|at| *at < ENDS[1] as usize).map(|at| {
@@ -133,7 +133,7 @@ fn a_payload_must_hold_exactly_one_intact_transaction() {
     let cut = decide(&read(&bytes, &executed).unwrap(), &executed).unwrap();
     assert_eq!((cut.at, cut.whole, cut.gtids), (ENDS[0], bytes.len() as u64, set([5])));
     for invalid in [events[..events.len() - 1].concat(), events[1..].concat(), complete.repeat(2)] {
-        assert!(matches!(read(&file(&invalid), &executed), Err(Fault::Malformed { .. })));
+        assert!(matches!(read(&file(&invalid), &executed), Err(BinlogError::Malformed { .. })));
     }
     for (at, bit) in (at..bytes.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         let mut corrupt = bytes.clone();
@@ -157,7 +157,7 @@ fn rewrite(bytes: &mut [u8], at: usize, change: impl FnOnce(&mut [u8])) {
 proptest! {
     /// The other server has none of the removed transactions and all of the remaining ones.
     #[test]
-    fn nothing_that_the_other_has_is_cut(has in proptest::collection::btree_set(1..10u64, 0..10), length in 0..=FILE.len()) {
+    fn transactions_on_the_new_primary_are_never_cut(has in proptest::collection::btree_set(1..10u64, 0..10), length in 0..=FILE.len()) {
         let executed = set(has);
         let Ok(tail) = read(&FILE[..length], &executed) else { return Ok(()) };
         let Ok(cut) = decide(&tail, &executed) else { return Ok(()) };

@@ -33,7 +33,7 @@ pub struct Cli {
 
     /// What to do.
     #[command(subcommand)]
-    pub verb: Verb,
+    pub subcommand: CliCommand,
 }
 
 /// Printed after the help text.
@@ -65,7 +65,7 @@ pub(super) const HELP_GROUPS: [(&str, &[&str]); 3] = [
 
 /// Builds the top-level help. The default template lists all subcommands under one heading.
 fn help_template() -> String {
-    let commands = Verb::augment_subcommands(Command::new("mysql-ha-agent"));
+    let commands = CliCommand::augment_subcommands(Command::new("mysql-ha-agent"));
     let (header, literal) = (commands.get_styles().get_header(), commands.get_styles().get_literal());
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in HELP_GROUPS {
@@ -78,9 +78,9 @@ fn help_template() -> String {
     format!("{template}\n{header}Options:{header:#}\n{{options}}{{after-help}}")
 }
 
-/// The subcommands. Most act on the local host; see [`Verb::asks_zookeeper_alone`].
+/// The subcommands. Most act on the local host; see [`CliCommand::needs_only_zookeeper`].
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
-pub enum Verb {
+pub enum CliCommand {
     /// Run the agent
     ///
     /// SIGHUP reloads the configuration. SIGTERM leaves the lease for the next agent process.
@@ -154,7 +154,7 @@ pub enum Verb {
 
     /// Show or test the configuration
     #[command(subcommand)]
-    Config(ConfigVerb),
+    Config(ConfigCommand),
 
     /// Generate man pages and shell completions for packaging
     #[command(hide = true)]
@@ -204,14 +204,14 @@ pub struct PromoteArgs {
     /// The target then has 5 s to take over, or the switchover is rolled back.
     ///
     /// Without a primary, the request is withdrawn if the promotion has not begun in this time.
-    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = some_time)]
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = nonzero_duration)]
     pub timeout: Duration,
 }
 
 impl PromoteArgs {
     /// Returns the arguments that `handover` uses.
     #[must_use]
-    pub fn to_the_best() -> Self {
+    pub fn for_best_candidate() -> Self {
         let timeout = Duration::from_secs(30);
         Self { name: None, dry_run: false, allow_data_loss: false, allow_newer: false, timeout }
     }
@@ -237,7 +237,7 @@ pub struct HistoryArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PauseArgs {
     /// Resume automatically after this time, such as 1h [default: never]
-    #[arg(long = "for", value_name = "DURATION", value_parser = some_time)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = nonzero_duration)]
     pub length: Option<Duration>,
 
     /// Reason for the pause, shown by 'status'
@@ -289,7 +289,7 @@ pub struct DocumentsArgs {
 
 /// `config …`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Subcommand)]
-pub enum ConfigVerb {
+pub enum ConfigCommand {
     /// Print the configuration, including defaults, with secrets masked
     Show,
 
@@ -297,45 +297,52 @@ pub enum ConfigVerb {
     Test,
 }
 
-impl Verb {
+impl CliCommand {
     /// Returns whether the subcommand needs only ZooKeeper, and so works on hosts without MySQL settings.
     #[must_use]
-    pub fn asks_zookeeper_alone(&self) -> bool {
-        matches!(self, Verb::Promote(_) | Verb::Status(_) | Verb::History(_) | Verb::Pause(_) | Verb::Resume)
+    pub fn needs_only_zookeeper(&self) -> bool {
+        matches!(
+            self,
+            CliCommand::Promote(_)
+                | CliCommand::Status(_)
+                | CliCommand::History(_)
+                | CliCommand::Pause(_)
+                | CliCommand::Resume
+        )
     }
 
     /// Returns the subcommand's name, for messages.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
-            Verb::Run => "run",
-            Verb::Guard => "guard",
-            Verb::Check(_) => "check",
-            Verb::Promote(_) => "promote",
-            Verb::Status(_) => "status",
-            Verb::History(_) => "history",
-            Verb::Pause(_) => "pause",
-            Verb::Resume => "resume",
-            Verb::Handover => "handover",
-            Verb::Rejoin(_) => "rejoin",
-            Verb::Bootstrap => "bootstrap",
-            Verb::Fence => "fence",
-            Verb::Unfence => "unfence",
-            Verb::Prestart(_) => "prestart",
-            Verb::Prestop => "prestop",
-            Verb::Preremove => "preremove",
-            Verb::Remove(_) => "remove",
-            Verb::Leave => "leave",
-            Verb::Route => "route",
-            Verb::Config(ConfigVerb::Show) => "config show",
-            Verb::Config(ConfigVerb::Test) => "config test",
-            Verb::Documents(_) => "documents",
+            CliCommand::Run => "run",
+            CliCommand::Guard => "guard",
+            CliCommand::Check(_) => "check",
+            CliCommand::Promote(_) => "promote",
+            CliCommand::Status(_) => "status",
+            CliCommand::History(_) => "history",
+            CliCommand::Pause(_) => "pause",
+            CliCommand::Resume => "resume",
+            CliCommand::Handover => "handover",
+            CliCommand::Rejoin(_) => "rejoin",
+            CliCommand::Bootstrap => "bootstrap",
+            CliCommand::Fence => "fence",
+            CliCommand::Unfence => "unfence",
+            CliCommand::Prestart(_) => "prestart",
+            CliCommand::Prestop => "prestop",
+            CliCommand::Preremove => "preremove",
+            CliCommand::Remove(_) => "remove",
+            CliCommand::Leave => "leave",
+            CliCommand::Route => "route",
+            CliCommand::Config(ConfigCommand::Show) => "config show",
+            CliCommand::Config(ConfigCommand::Test) => "config test",
+            CliCommand::Documents(_) => "documents",
         }
     }
 }
 
 /// Parses a non-zero duration.
-fn some_time(text: &str) -> Result<Duration, String> {
+fn nonzero_duration(text: &str) -> Result<Duration, String> {
     match duration::parse(text) {
         Ok(length) if length.is_zero() => Err("expected a duration greater than zero, such as 30s".into()),
         Ok(length) => Ok(length),
@@ -354,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_holds_together() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
@@ -420,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn every_verb_of_the_contract_is_read_and_named() {
+    fn every_subcommand_parses() {
         for (line, name) in [
             ("run", "run"),
             ("guard", "guard"),
@@ -454,13 +461,13 @@ mod tests {
             ("config test", "config test"),
         ] {
             let cli = read(line).unwrap_or_else(|e| panic!("{line}: {e}"));
-            assert_eq!(cli.verb.name(), name, "{line}");
+            assert_eq!(cli.subcommand.name(), name, "{line}");
             assert_eq!(cli.config.to_str(), Some("/etc/mysql-ha-agent/agent.yaml"));
         }
     }
 
     #[test]
-    fn the_global_options_stand_before_and_after_the_verb() {
+    fn global_options_work_before_and_after_the_subcommand() {
         for line in
             ["--config /x --json config show", "config --config /x show --json", "config show --json --config /x"]
         {
@@ -471,26 +478,26 @@ mod tests {
 
     #[test]
     fn options_reach_their_fields() {
-        let Verb::Promote(promote) = read("promote db2 --timeout 1500ms").unwrap().verb else { panic!() };
+        let CliCommand::Promote(promote) = read("promote db2 --timeout 1500ms").unwrap().subcommand else { panic!() };
         assert_eq!(promote.name.as_deref(), Some("db2"));
         assert_eq!(promote.timeout, Duration::from_millis(1500));
         assert!(!promote.dry_run && !promote.allow_data_loss && !promote.allow_newer);
-        let Verb::Promote(promote) = read("promote").unwrap().verb else { panic!() };
+        let CliCommand::Promote(promote) = read("promote").unwrap().subcommand else { panic!() };
         assert_eq!((promote.name, promote.timeout), (None, Duration::from_secs(30)));
-        let Verb::Pause(pause) = read("pause --for 1h --reason disk").unwrap().verb else { panic!() };
+        let CliCommand::Pause(pause) = read("pause --for 1h --reason disk").unwrap().subcommand else { panic!() };
         assert_eq!((pause.length, pause.reason.as_deref()), (Some(Duration::from_secs(3600)), Some("disk")));
     }
 
     #[test]
-    fn a_monitor_s_option_has_two_names() {
-        assert_eq!(read("check --brief").unwrap().verb, read("check --nagios").unwrap().verb);
-        assert_ne!(read("check --brief").unwrap().verb, read("check").unwrap().verb);
+    fn nagios_option_has_an_alias() {
+        assert_eq!(read("check --brief").unwrap().subcommand, read("check --nagios").unwrap().subcommand);
+        assert_ne!(read("check --brief").unwrap().subcommand, read("check").unwrap().subcommand);
         let help = read("check --help").unwrap_err().to_string();
         assert!(help.contains("--nagios") && help.contains("--brief"), "{help}");
     }
 
     #[test]
-    fn what_cannot_be_meant_is_a_usage_error_with_code_2() {
+    fn invalid_arguments_exit_with_code_2() {
         for line in [
             "",
             "promotee",
@@ -512,16 +519,16 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_without_unit_says_how_to_write_it() {
+    fn duration_without_unit_gives_a_hint() {
         let text = read("promote --timeout 30").unwrap_err().to_string();
         assert!(text.contains("30s or 30ms"), "{text}");
     }
 
     #[test]
-    fn help_and_version_are_everywhere() {
+    fn every_subcommand_has_help_and_version() {
         let mut lines = vec![String::new(), "config show ".into()];
         let command = Cli::command();
-        lines.extend(command.get_subcommands().map(|verb| format!("{} ", verb.get_name())));
+        lines.extend(command.get_subcommands().map(|subcommand| format!("{} ", subcommand.get_name())));
         for line in lines {
             assert_eq!(read(&format!("{line}--help")).unwrap_err().kind(), ErrorKind::DisplayHelp, "{line}");
             assert_eq!(read(&format!("{line}--version")).unwrap_err().kind(), ErrorKind::DisplayVersion, "{line}");

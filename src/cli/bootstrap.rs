@@ -17,16 +17,16 @@ use crate::local::directories::trusted_directories;
 use crate::local::target::own_target;
 use crate::model::action::{Op, Path, Purpose, Record, Write};
 use crate::model::facts::ServerFacts;
-use crate::model::records::Terms;
-use crate::model::snapshot::Ensemble;
-use crate::mysql::connect::Line;
+use crate::model::records::DurabilitySettings;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::connect::LazyConnection;
 use crate::mysql::facts::{self, Reading};
 use crate::zookeeper::writer::Outcome;
 
 /// Timeout for one statement.
 const LIMIT: Duration = Duration::from_secs(5);
 /// Timeout for the promotion, which may have to wait for an old lease to expire.
-const TAKES_OVER: Duration = Duration::from_secs(60);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes the local server the first primary. Returns the exit code and a message.
 pub async fn bootstrap(config: &Config) -> (Exit, String) {
@@ -46,7 +46,10 @@ async fn begun(config: &Config) -> Result<String, (Exit, String)> {
         address: config.mysql.advertise.to_string(),
         mode: config.failover.mode,
         priority: config.failover.priority,
-        terms: Terms { durability: config.failover.durability, sync_replicas: config.failover.sync_replicas },
+        durability_settings: DurabilitySettings {
+            durability: config.failover.durability,
+            sync_replicas: config.failover.sync_replicas,
+        },
     };
     let topology = first(&candidate, &tree.now(), &facts, clock::wall()).map_err(refused)?;
     let ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology)))];
@@ -67,10 +70,10 @@ async fn begun(config: &Config) -> Result<String, (Exit, String)> {
 }
 
 async fn read(config: &Config) -> Result<ServerFacts, (Exit, String)> {
-    let mut line = Line::new(own_target(config));
-    match facts::once(&mut line, &config.heartbeat.schema, LIMIT).await {
+    let mut conn = LazyConnection::new(own_target(config));
+    match facts::once(&mut conn, &config.heartbeat.schema, LIMIT).await {
         Ok(Reading::Facts(facts)) => match problems::settings(&facts, config.failover.durability).into_iter().next() {
-            Some(unfit) => Err(refused(unfit.why)),
+            Some(ineligible) => Err(refused(ineligible.why)),
             None => Ok(*facts),
         },
         Ok(Reading::Unsupported(why)) => Err(refused(why)),
@@ -80,11 +83,11 @@ async fn read(config: &Config) -> Result<ServerFacts, (Exit, String)> {
 
 /// Waits for the agent to promote the server.
 async fn taken_over(config: &Config, tree: &mut Tree) -> Result<String, (Exit, String)> {
-    let primary = |ensemble: &Ensemble| {
-        let topology = ensemble.topology.record()?;
+    let primary = |snapshot: &ClusterSnapshot| {
+        let topology = snapshot.topology.record()?;
         (topology.primary.as_deref() == Some(config.name.as_str())).then_some(topology.epoch)
     };
-    match tree.wait(TAKES_OVER, primary).await {
+    match tree.wait(PROMOTION_TIMEOUT, primary).await {
         Some(epoch) => Ok(format!(
             "{} is the primary of '{}' in epoch {epoch}; other servers join by replicating from {}\n",
             config.name, config.cluster, config.mysql.advertise
@@ -95,7 +98,7 @@ async fn taken_over(config: &Config, tree: &mut Tree) -> Result<String, (Exit, S
 
 /// Deletes the new `topology` after a timeout, unless an agent has changed it.
 async fn undone(config: &Config, tree: &Tree) -> (Exit, String) {
-    let (name, seconds) = (&config.name, TAKES_OVER.as_secs());
+    let (name, seconds) = (&config.name, PROMOTION_TIMEOUT.as_secs());
     // Version 0 is ours. A claim would have incremented it.
     let write = Write { purpose: Purpose::Adopt, ops: vec![Op::Delete(Path::Topology, 0)] };
     match tree.writer.commit(&write).await {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::report::{LIMIT, Report};
-use super::listens;
+use super::listener;
 use super::session;
 use crate::config::Config;
 use crate::core::eligibility::problems;
@@ -32,11 +32,11 @@ use crate::host::process::FindError;
 use crate::local::mysqld;
 use crate::local::target::own_target;
 use crate::model::facts::ServerFacts;
-use crate::model::records::{DurabilityMode, Mode, Terms};
-use crate::model::snapshot::{Ensemble, Node, Session};
-use crate::mysql::connect::Line;
+use crate::model::records::{DurabilityMode, DurabilitySettings, Mode};
+use crate::model::snapshot::{ClusterSnapshot, Node, Session};
+use crate::mysql::connect::LazyConnection;
+use crate::mysql::error::MysqlError;
 use crate::mysql::facts::{self, Reading};
-use crate::mysql::fault::Fault;
 use crate::mysql::grants;
 
 /// Runs all rules. `path` is the configuration file.
@@ -54,17 +54,17 @@ async fn examine(config: &Config, path: &Path, report: &mut Report) {
     let facts = mysql(config, report).await;
     if let Some(facts) = &facts {
         mysqld_process(config, report);
-        unit::lives(config, facts, report);
+        unit::birth_times(config, facts, report);
     }
     let seen = zookeeper(config, report, facts.as_ref()).await;
     unit::unit(config, path, report).await;
-    let (good, found, mend) = listens::http(config).await;
-    report.should("http", good, found, mend);
+    let (good, found, hint) = listener::http(config).await;
+    report.should("http", good, found, hint);
     if let Some(facts) = &facts {
         rewind::rewind(config, report, seen.as_deref(), facts).await;
         replication_account(config, report, facts).await;
         members::advertise(config, report, seen.as_deref(), facts).await;
-        members::own_transactions(config, report, seen.as_deref(), facts).await;
+        members::errant_transactions(config, report, seen.as_deref(), facts).await;
     }
     if seen.is_some() {
         ensemble::members(config, report).await;
@@ -76,10 +76,10 @@ async fn examine(config: &Config, path: &Path, report: &mut Report) {
 }
 
 /// Reports what a promotion would break or leave behind.
-async fn promotion(config: &Config, report: &mut Report, ensemble: &Ensemble) {
+async fn promotion(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
     const RULE: &str = "promotion-effects";
-    let warnings = super::side_effects::inspect(config, ensemble, None).await;
-    if warnings.is_empty() && ensemble.topology.record().is_some() {
+    let warnings = super::side_effects::inspect(config, snapshot, None).await;
+    if warnings.is_empty() && snapshot.topology.record().is_some() {
         report.should(RULE, true, "a promotion has no known side effects", "");
     }
     for warning in warnings {
@@ -118,8 +118,8 @@ fn mysqld_process(config: &Config, report: &mut Report) {
 
 async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
     let target = own_target(config);
-    let mut line = Line::new(target.clone());
-    match facts::once(&mut line, &config.heartbeat.schema, LIMIT).await {
+    let mut conn = LazyConnection::new(target.clone());
+    match facts::once(&mut conn, &config.heartbeat.schema, LIMIT).await {
         Ok(Reading::Facts(facts)) => {
             report.must(
                 "mysql-connection",
@@ -127,13 +127,18 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
                 format!("connected to MySQL {} at {}", facts.version, target.place()),
                 "",
             );
-            for unfit in problems::settings(&facts, config.failover.durability) {
-                report.must("mysql-server", false, unfit.why, "correct this so that the server can join the cluster");
+            for ineligible in problems::settings(&facts, config.failover.durability) {
+                report.must(
+                    "mysql-server",
+                    false,
+                    ineligible.why,
+                    "correct this so that the server can join the cluster",
+                );
             }
-            settings::settings(config, &mut line, report, &facts).await;
-            security::replication(config, &mut line, report).await;
-            privileges::privileges(config, &mut line, report).await;
-            readiness::check(config, &mut line, report, &facts).await;
+            settings::settings(config, &mut conn, report, &facts).await;
+            security::replication(config, &mut conn, report).await;
+            privileges::privileges(config, &mut conn, report).await;
+            readiness::check(config, &mut conn, report, &facts).await;
             members::replicates(report, &facts);
             Some(*facts)
         }
@@ -154,8 +159,8 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
                 "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password",
             );
             // A server that returns an error is reachable, and a missing privilege may be the cause.
-            if matches!(fault, Fault::Server { .. }) {
-                privileges::privileges(config, &mut line, report).await;
+            if matches!(fault, MysqlError::Server { .. }) {
+                privileges::privileges(config, &mut conn, report).await;
             } else {
                 report.unreachable = Some(Exit::MysqlUnreachable);
             }
@@ -167,7 +172,7 @@ async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
 /// Tests the replication account on the source, or on this server if it has no source.
 async fn replication_account(config: &Config, report: &mut Report, facts: &ServerFacts) {
     const RULE: &str = "replication-account";
-    const MEND: &str = "create mysql.replication.user with REPLICATION SLAVE on the primary (packaging/grants.sql), \
+    const HINT: &str = "create mysql.replication.user with REPLICATION SLAVE on the primary (packaging/grants.sql), \
         and check its password";
     const NO_ANSWER: &str = "check the address and network; if logins are slow, set skip_name_resolve=ON on the source";
     let replication = &config.mysql.replication;
@@ -175,45 +180,45 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
         facts.channel.as_ref().map_or_else(|| config.mysql.advertise.to_string(), |channel| channel.source.clone());
     let target = match own_target(config).account_at(&place, &replication.user, replication.password.reveal()) {
         Ok(target) => target,
-        Err(bad) => return report.must(RULE, false, bad.to_string(), MEND),
+        Err(bad) => return report.must(RULE, false, bad.to_string(), HINT),
     };
-    let mut line = Line::new(target);
-    match grants::of_session(&mut line, LIMIT).await {
+    let mut conn = LazyConnection::new(target);
+    match grants::of_session(&mut conn, LIMIT).await {
         Ok(grants) => {
             let granted = grants.has("REPLICATION SLAVE");
             let lacks = if granted { "" } else { " but lacks REPLICATION SLAVE" };
-            report.must(RULE, granted, format!("{} can log in at {place}{lacks}", replication.user), MEND);
-            readiness::password_expiry("replication-password", &mut line, report).await;
+            report.must(RULE, granted, format!("{} can log in at {place}{lacks}", replication.user), HINT);
+            readiness::password_expiry("replication-password", &mut conn, report).await;
         }
         // The error's own text would blame the agent's account.
-        Err(Fault::RefusedPassword { message, .. }) => {
+        Err(MysqlError::RefusedPassword { message, .. }) => {
             let found = format!("{place} denied access to mysql.replication.user ({message})");
-            report.must(RULE, false, found, MEND);
+            report.must(RULE, false, found, HINT);
         }
         // A connection error says nothing about the account.
-        Err(fault @ (Fault::Timeout { .. } | Fault::Refused { .. } | Fault::Lost { .. })) => {
+        Err(fault @ (MysqlError::Timeout { .. } | MysqlError::Refused { .. } | MysqlError::Lost { .. })) => {
             report.must(RULE, false, format!("{}: {fault}", replication.user), NO_ANSWER);
         }
-        Err(fault) => report.must(RULE, false, format!("{}: {fault}", replication.user), MEND),
+        Err(fault) => report.must(RULE, false, format!("{}: {fault}", replication.user), HINT),
     }
 }
 
 /// Runs the ZooKeeper rules. Returns the snapshot for later rules, if ZooKeeper is reachable.
-async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFacts>) -> Option<Arc<Ensemble>> {
+async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFacts>) -> Option<Arc<ClusterSnapshot>> {
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
         Err((exit, text)) => {
             report.must("zookeeper", false, text, "start ZooKeeper, or check zookeeper.hosts");
             // Fall back to the local lease file.
             if let Some(left) = session::may_write_for(config) {
-                report.should("failsafe", true, session::in_words(Some(left)), "");
+                report.should("failsafe", true, session::describe(Some(left)), "");
             }
             report.unreachable = Some(exit);
             return None;
         }
     };
-    let ensemble = tree.now();
-    if let Session::Connected { granted, .. } = ensemble.session {
+    let snapshot = tree.now();
+    if let Session::Connected { granted, .. } = snapshot.session {
         report.must(
             "zookeeper",
             true,
@@ -232,33 +237,34 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
             },
             |fault| fault.what(),
         );
-        report.must("timing", fault.is_none(), found, fault.map(|fault| fault.mend()).unwrap_or_default());
+        report.must("timing", fault.is_none(), found, fault.map(|fault| fault.hint()).unwrap_or_default());
         failsafe(config, report, granted);
     }
     if let Some(facts) = facts {
-        members::name(config, report, &ensemble, facts);
-        members::unique(config, report, &ensemble, facts);
-        members::left_locked(config, report, &ensemble).await;
-        members::writes_finish(report, &ensemble, &facts.server_uuid);
-        members::follows_nobody(report, &ensemble, facts);
+        members::name(config, report, &snapshot, facts);
+        members::unique(config, report, &snapshot, facts);
+        members::left_locked(config, report, &snapshot).await;
+        members::writes_finish(report, &snapshot, &facts.server_uuid);
+        members::missing_source(report, &snapshot, facts);
     }
-    members::replication_accounts(config, report, &ensemble);
-    if let Some(topology) = ensemble.topology.record() {
-        let terms = Terms { durability: config.failover.durability, sync_replicas: config.failover.sync_replicas };
-        let Terms { durability, sync_replicas } = terms;
+    members::replication_accounts(config, report, &snapshot);
+    if let Some(topology) = snapshot.topology.record() {
+        let durability_settings =
+            DurabilitySettings { durability: config.failover.durability, sync_replicas: config.failover.sync_replicas };
+        let DurabilitySettings { durability, sync_replicas } = durability_settings;
         report.should(
             "durability-in-force",
-            topology.durability.is_as(&terms),
+            topology.durability.matches(&durability_settings),
             format!(
                 "configured: {durability} (sync_replicas {sync_replicas}), in effect: {} (sync_replicas {})",
                 topology.durability.mode,
-                topology.durability.k()
+                topology.durability.ack_count()
             ),
             "use the primary's failover.durability and failover.sync_replicas on all hosts, then reload",
         );
     }
-    let status = status(&config.cluster, &ensemble, &session::ages(config));
-    if let Node::Unreadable { why, .. } = &ensemble.topology {
+    let status = status(&config.cluster, &snapshot, &session::ages(config));
+    if let Node::Unreadable { why, .. } = &snapshot.topology {
         report.must("topology", false, format!("cannot read the topology znode: {why}"), UNREADABLE_TOPOLOGY);
     } else if status.topology.is_some() {
         let found = status
@@ -266,14 +272,14 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
             .as_ref()
             .map_or_else(|| "no writable primary".to_owned(), |name| format!("primary {name}, epoch {}", status.epoch));
         report.must("topology", status.primary.is_some(), found, "run 'mysql-ha-agent status' for the cause");
-        members::semi_sync_replicas(report, &ensemble);
+        members::semi_sync_replicas(report, &snapshot);
         members::failover_ready(config, report, &mut tree).await;
     } else {
         // Agents in `observe` mode never adopt.
         let meant = config.failover.mode == Mode::Observe;
         report.should("topology", meant, "the replica set has not been adopted yet", "start the agent on each host");
     }
-    Some(ensemble)
+    Some(snapshot)
 }
 
 /// Checks that this configuration lets a primary stay writable during a ZooKeeper outage.
@@ -281,7 +287,7 @@ fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
     if !config.failover.failsafe || config.failover.durability != DurabilityMode::Lossless {
         return;
     }
-    let found = match config.proof_length(granted) {
+    let found = match config.failsafe_window(granted) {
         Some(length) => format!(
             "during a ZooKeeper outage, each acknowledged heartbeat allows writes for {:.2} s",
             length.as_secs_f64()
@@ -295,8 +301,8 @@ fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
             granted.as_secs_f64() * 0.98
         ),
     };
-    let mend = "lower heartbeat.interval or heartbeat.timeout to stay writable in a ZooKeeper outage";
-    report.should("failsafe", config.proof_length(granted).is_some(), found, mend);
+    let hint = "lower heartbeat.interval or heartbeat.timeout to stay writable in a ZooKeeper outage";
+    report.should("failsafe", config.failsafe_window(granted).is_some(), found, hint);
 }
 
 #[cfg(test)]
@@ -305,7 +311,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_server_whose_process_no_fence_could_end_is_named() {
+    async fn reports_a_process_that_fencing_cannot_kill() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("s");
         let verdict = |place: &str| {

@@ -85,13 +85,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_verb_has_its_page_and_is_completed() {
+    fn every_subcommand_has_a_man_page_and_completions() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(documents(folder.path()).0, Exit::Done);
         let read = |path: &str| fs::read_to_string(folder.path().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"));
         let completed = SHELLS.map(|(shell, name)| read(&format!("{shell}/{name}")));
-        for verb in Cli::command().get_subcommands().filter(|verb| !verb.is_hide_set()) {
-            let name = verb.get_name();
+        for subcommand in Cli::command().get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+            let name = subcommand.get_name();
             assert!(read(&format!("man/mysql-ha-agent-{name}.8")).contains(".TH"), "{name}");
             assert!(completed.iter().all(|text| text.contains(name)), "{name}");
         }
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_cannot_be_written_is_named() {
+    fn reports_an_unwritable_directory() {
         let (exit, text) = documents(Path::new("/proc/nowhere"));
         assert!(exit == Exit::No && text.contains("/proc/nowhere"), "{text}");
     }

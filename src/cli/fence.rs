@@ -11,26 +11,27 @@ use tokio::time::timeout;
 
 use super::session::{self, may_write_for};
 use crate::config::Config;
-use crate::core::fencing::escalation::Rung;
+use crate::core::fencing::escalation::FenceStep;
 use crate::host::exit::Exit;
-use crate::local::mysqld::{self, Watched};
+use crate::local::mysqld::{self, MysqldWatch};
 use crate::model::records::Mode;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::fence::Fenced;
 use crate::store;
 
 /// Timeout for finding the mysqld process, which only the last fencing step needs.
-const FIND: Duration = Duration::from_millis(300);
+const FIND_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long to wait for the agent to release the lease.
-const GIVE_UP: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of `fence`, as printed by `--json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Answer {
+pub struct FenceOutput {
     /// `read_only`, `dead`, `unreachable` or `failed`.
     pub server: &'static str,
     /// The last fencing step that was needed.
-    pub rung: Option<&'static str>,
+    #[serde(rename = "rung")]
+    pub fence_step: Option<&'static str>,
     /// Whether the marker that keeps the agent from enabling writes was written.
     pub marked: bool,
     /// `given_up`, `not_held`, `held`, or `unknown` without ZooKeeper.
@@ -41,7 +42,7 @@ pub struct Answer {
     exit: Option<Exit>,
 }
 
-impl Answer {
+impl FenceOutput {
     /// The exit code.
     #[must_use]
     pub fn exit(&self) -> Exit {
@@ -50,14 +51,15 @@ impl Answer {
 }
 
 /// Fences the local server, escalating as far as necessary.
-pub async fn fence(config: &Config) -> Answer {
+pub async fn fence(config: &Config) -> FenceOutput {
     // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
     let held = may_write_for(config).is_some();
     let marked = store::manual_fence(&config.state_dir).write(&());
     let mut mysqld = mysqld::watch_process(config);
-    let known = timeout(FIND, mysqld.wait_for(Option::is_some)).await.is_ok_and(|found| found.is_ok());
-    let (server, rung, text, exit) = climb(config, mysqld, known).await;
-    let mut answer = Answer { server, rung, marked: marked.is_ok(), lease: "unknown", text: format!("{text}\n"), exit };
+    let known = timeout(FIND_TIMEOUT, mysqld.wait_for(Option::is_some)).await.is_ok_and(|found| found.is_ok());
+    let (server, fence_step, text, exit) = escalate(config, mysqld, known).await;
+    let mut answer =
+        FenceOutput { server, fence_step, marked: marked.is_ok(), lease: "unknown", text: format!("{text}\n"), exit };
     if let Err(error) = marked {
         answer.text.push_str(&format!(
             "FENCE MARKER NOT WRITTEN: {error}\n\
@@ -72,9 +74,9 @@ pub async fn fence(config: &Config) -> Answer {
     answer
 }
 
-async fn climb(
+async fn escalate(
     config: &Config,
-    mysqld: Watched,
+    mysqld: MysqldWatch,
     known: bool,
 ) -> (&'static str, Option<&'static str>, String, Option<Exit>) {
     let mut fence = mysqld::fence(config, mysqld);
@@ -86,21 +88,24 @@ async fn climb(
         );
         return ("unreachable", None, text, Some(Exit::MysqlUnreachable));
     }
-    let report = fence.climb(config.fencing.budget, || true).await;
-    let rung = report.rung.map(Rung::code);
+    let report = fence.escalate(config.fencing.budget, || true).await;
+    let fence_step = report.fence_step.map(FenceStep::code);
     let why = if report.trouble.is_empty() { String::new() } else { format!(" ({})", report.trouble.join("; ")) };
     match report.fenced {
-        Fenced::ReadOnly => ("read_only", rung, format!("the server is read-only{why}"), None),
-        Fenced::Dead => {
-            ("dead", rung, format!("mysqld was killed or had already exited; it will restart read-only{why}"), None)
-        }
+        Fenced::ReadOnly => ("read_only", fence_step, format!("the server is read-only{why}"), None),
+        Fenced::Dead => (
+            "dead",
+            fence_step,
+            format!("mysqld was killed or had already exited; it will restart read-only{why}"),
+            None,
+        ),
         // Not expected: a manual fence is never cancelled.
         Fenced::Withdrawn => {
-            ("failed", rung, "fencing was cancelled before it completed\n".to_owned(), Some(Exit::Unknown))
+            ("failed", fence_step, "fencing was cancelled before it completed\n".to_owned(), Some(Exit::Unknown))
         }
         Fenced::Failed(failed) => {
             let text = format!("THE SERVER MAY STILL BE WRITABLE: {failed}{why}");
-            ("failed", rung, text, Some(Exit::Unknown))
+            ("failed", fence_step, text, Some(Exit::Unknown))
         }
     }
 }
@@ -113,25 +118,25 @@ async fn lease(config: &Config, held: bool) -> (&'static str, String) {
         return ("unknown", text.to_owned());
     };
     let name = config.name.clone();
-    let holds = move |ensemble: &Ensemble| ensemble.master.record().is_some_and(|master| master.name == name);
+    let holds = move |snapshot: &ClusterSnapshot| snapshot.master.record().is_some_and(|master| master.name == name);
     let held = held || holds(&tree.now());
-    tree.wait(GIVE_UP, |ensemble| (!holds(ensemble)).then_some(())).await;
-    let ensemble = tree.now();
-    let lease = match (held, holds(&ensemble)) {
+    tree.wait(RELEASE_TIMEOUT, |snapshot| (!holds(snapshot)).then_some(())).await;
+    let snapshot = tree.now();
+    let lease = match (held, holds(&snapshot)) {
         (_, true) => "held",
         (true, false) => "given_up",
         (false, false) => "not_held",
     };
-    (lease, what_follows(&config.name, lease, &ensemble))
+    (lease, role_consequence(&config.name, lease, &snapshot))
 }
 
 /// Describes the effect on the primary role and what happens next.
-fn what_follows(name: &str, lease: &str, ensemble: &Ensemble) -> String {
-    let topology = ensemble.topology.record();
+fn role_consequence(name: &str, lease: &str, snapshot: &ClusterSnapshot) -> String {
+    let topology = snapshot.topology.record();
     let another = topology.and_then(|topology| topology.primary.as_deref()).filter(|primary| *primary != name);
-    let others = || ensemble.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != name);
-    let paused = ensemble.lease.record().is_some_and(|lease| lease.paused.is_some());
-    let automatic = others().any(|agent| agent.mode == Mode::Automatic && agent.priority > 0 && !agent.fenced_by_hand);
+    let others = || snapshot.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != name);
+    let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
+    let automatic = others().any(|agent| agent.mode == Mode::Automatic && agent.priority > 0 && !agent.manually_fenced);
     let next = match another {
         Some(primary) if lease == "given_up" => format!("{primary} has taken over"),
         Some(primary) => format!("{primary} is the primary"),
@@ -174,7 +179,7 @@ mod tests {
     use crate::model::snapshot::Node;
 
     /// db1 was fenced, and db2's agent is running.
-    fn ensemble(primary: Option<&str>, mode: &str) -> Ensemble {
+    fn snapshot(primary: Option<&str>, mode: &str) -> ClusterSnapshot {
         let topology = serde_json::json!({
             "format": 1, "cluster": "c", "epoch": 2, "primary": primary, "since": "", "reason": "fenced_by_hand",
             "members": {}, "last_writer": "db1", "durability": {"mode": "async", "sync_replicas": 1},
@@ -184,15 +189,15 @@ mod tests {
             "mode": mode, "role": "replica", "row": "", "reason": "following", "detail": "",
         }))
         .unwrap();
-        Ensemble {
-            topology: Node::Here(seen(serde_json::from_value(topology).unwrap())),
+        ClusterSnapshot {
+            topology: Node::Present(seen(serde_json::from_value(topology).unwrap())),
             agents: [("db2".to_owned(), seen(agent))].into(),
-            ..Ensemble::default()
+            ..ClusterSnapshot::default()
         }
     }
 
     #[test]
-    fn says_what_becomes_of_the_role() {
+    fn describes_the_effect_on_the_primary_role() {
         for (lease, primary, mode, parts) in [
             ("given_up", None, "automatic", ["lease released", "promoted automatically"]),
             ("given_up", None, "manual", ["lease released", "promote NAME"]),
@@ -200,7 +205,7 @@ mod tests {
             ("held", Some("db1"), "automatic", ["not released yet", "after the lease expires"]),
             ("not_held", Some("db2"), "automatic", ["no role change", "db2 is the primary"]),
         ] {
-            let text = what_follows("db1", lease, &ensemble(primary, mode));
+            let text = role_consequence("db1", lease, &snapshot(primary, mode));
             assert!(parts.iter().all(|part| text.contains(part)) && text.contains("unfence"), "{lease}: {text}");
         }
     }

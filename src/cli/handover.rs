@@ -5,17 +5,17 @@ use super::plan::Plan;
 use crate::config::Config;
 use crate::host::exit::Exit;
 use crate::model::records::Mode;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 
 /// Returns the exit code and the reason for not switching over, or `None` if `plan` decides.
 ///
 /// The code is success only if another server is the primary. Otherwise `handover && reboot` would take the primary
 /// down.
 #[must_use]
-pub(super) fn stays(config: &Config, ensemble: &Ensemble, plan: &Plan) -> Option<(Exit, String)> {
+pub(super) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: &Plan) -> Option<(Exit, String)> {
     let me = &config.name;
     let refused = |why: &str| Some((Exit::Refused, why.to_owned()));
-    let primary = ensemble.topology.record().map(|topology| topology.primary.as_ref());
+    let primary = snapshot.topology.record().map(|topology| topology.primary.as_ref());
     // Without a topology the primary is unknown, so do not report success.
     if primary.flatten().is_some_and(|primary| primary != me) {
         return Some((Exit::Done, format!("{me} is not the primary: nothing to hand over")));
@@ -23,7 +23,7 @@ pub(super) fn stays(config: &Config, ensemble: &Ensemble, plan: &Plan) -> Option
     if config.failover.mode != Mode::Automatic {
         return refused("failover.mode does not allow an automatic switchover; hint: mysql-ha-agent promote");
     }
-    if ensemble.lease.record().is_some_and(|lease| lease.paused.is_some()) {
+    if snapshot.lease.record().is_some_and(|lease| lease.paused.is_some()) {
         return refused("automatic role changes are paused; hint: mysql-ha-agent resume");
     }
     // This server may be about to be promoted.
@@ -43,15 +43,15 @@ mod tests {
     use crate::model::snapshot::Node;
 
     /// Evaluates `stays` on `host` with the given `failover.mode`.
-    fn kept(host: &str, mode: &str, ensemble: &Ensemble) -> Option<(Exit, String)> {
+    fn kept(host: &str, mode: &str, snapshot: &ClusterSnapshot) -> Option<(Exit, String)> {
         let text = format!(
             "cluster: c\nname: {host}\nzookeeper: {{hosts: ['zk1:2181']}}\n\
              failover: {{durability: async, mode: {mode}}}\n\
              mysql: {{socket: /s, user: a, password: b, advertise: 'db:3306', replication: {{user: r, password: s}}}}\n"
         );
         let config = crate::config::parse(&text, "agent.yaml", &|_| None).unwrap();
-        let own = crate::agent::run::own(&config, "test", false).unwrap();
-        stays(&config, ensemble, &plan(&own, ensemble, None, false, false))
+        let own = crate::agent::run::node_config(&config, "test", false).unwrap();
+        reason_to_stay(&config, snapshot, &plan(&own, snapshot, None, false, false))
     }
 
     fn is_refused(kept: Option<(Exit, String)>, part: &str) -> bool {
@@ -59,27 +59,27 @@ mod tests {
     }
 
     #[test]
-    fn a_role_passes_on_unasked_only_where_it_may_change_by_itself() {
-        let mut ensemble = switched("following");
-        assert_eq!(kept("db2", "automatic", &ensemble), None);
-        assert_eq!(kept("db2", "automatic", &Ensemble::default()), None, "the plan is refused: nobody knows");
-        assert_eq!(kept("db1", "automatic", &ensemble).map(|(exit, _)| exit), Some(Exit::Done), "is not the primary");
-        assert!(is_refused(kept("db2", "manual", &ensemble), "failover.mode"));
-        let mut changing = ensemble.clone();
-        let Node::Here(topology) = &mut changing.topology else { unreachable!("made up above") };
+    fn handover_requires_automatic_mode_and_no_pause() {
+        let mut snapshot = switched("following");
+        assert_eq!(kept("db2", "automatic", &snapshot), None);
+        assert_eq!(kept("db2", "automatic", &ClusterSnapshot::default()), None, "the plan is refused: nobody knows");
+        assert_eq!(kept("db1", "automatic", &snapshot).map(|(exit, _)| exit), Some(Exit::Done), "is not the primary");
+        assert!(is_refused(kept("db2", "manual", &snapshot), "failover.mode"));
+        let mut changing = snapshot.clone();
+        let Node::Present(topology) = &mut changing.topology else { unreachable!("made up above") };
         topology.record.primary = None;
         assert!(is_refused(kept("db1", "automatic", &changing), "try again"), "it may be about to be the primary");
         let lease = serde_json::json!({
             "name": "db2", "epoch": 2, "sequence": 7, "ttl_ms": 3_600_000, "opened": true, "paused": "a pause",
         });
-        ensemble.lease = Node::Here(seen(serde_json::from_value(lease).unwrap()));
-        assert!(is_refused(kept("db2", "automatic", &ensemble), "paused"));
+        snapshot.lease = Node::Present(seen(serde_json::from_value(lease).unwrap()));
+        assert!(is_refused(kept("db2", "automatic", &snapshot), "paused"));
     }
 
     #[test]
-    fn a_server_that_does_not_answer_is_left_to_the_agents() {
-        let mut ensemble = switched("following");
-        ensemble.agents.get_mut("db2").unwrap().record.server.as_mut().unwrap().healthy = false;
-        assert!(is_refused(kept("db2", "automatic", &ensemble), "cannot hand over"));
+    fn unresponsive_server_is_left_to_the_agents() {
+        let mut snapshot = switched("following");
+        snapshot.agents.get_mut("db2").unwrap().record.server.as_mut().unwrap().healthy = false;
+        assert!(is_refused(kept("db2", "automatic", &snapshot), "cannot hand over"));
     }
 }

@@ -27,9 +27,9 @@ use crate::local::target::own_target;
 use crate::model::action::{Op, Path, Purpose, Write};
 use crate::model::gtid::GtidSet;
 use crate::model::records::{DurabilityMode, Member, Topology};
-use crate::model::snapshot::{Ensemble, Seen};
+use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::mysql::accounts;
-use crate::mysql::connect::Line;
+use crate::mysql::connect::LazyConnection;
 use crate::mysql::leave;
 use crate::store::{self, StateDir, StoreError, belongs_elsewhere};
 
@@ -65,11 +65,11 @@ async fn left(config: &Config) -> Result<String, End> {
         _ => (Exit::Usage, format!("{error}\n")),
     })?;
     let mut tree = session::open(config).await?;
-    let mut line = Line::new(own_target(config));
-    let uuid = leave::server_uuid(&mut line).await.map_err(mysql)?;
-    let ensemble = tree.now();
-    let member = ensemble.topology.record().and_then(|topology| topology.members.get(&config.name));
-    let other = ensemble.topology.record().and_then(|topology| {
+    let mut conn = LazyConnection::new(own_target(config));
+    let uuid = leave::server_uuid(&mut conn).await.map_err(mysql)?;
+    let snapshot = tree.now();
+    let member = snapshot.topology.record().and_then(|topology| topology.members.get(&config.name));
+    let other = snapshot.topology.record().and_then(|topology| {
         topology.members.iter().find(|(name, member)| **name != config.name && member.server_uuid == uuid)
     });
     if let Some((name, _)) = other {
@@ -78,20 +78,20 @@ async fn left(config: &Config) -> Result<String, End> {
         )));
     }
     let text = match member.filter(|member| member.server_uuid == uuid) {
-        Some(_) => member_leaves(config, &mut tree, &mut line).await?,
+        Some(_) => member_leaves(config, &mut tree, &mut conn).await?,
         None => {
             // A non-member must not acknowledge, but an interrupted `leave` may have left semi-sync on. Before
             // adoption, semi-sync is not ours to change.
-            if ensemble.topology.record().is_some() {
-                let before = leave::stop_acknowledging(&mut line).await.map_err(mysql)?;
-                leave::receive_again(&mut line, before, false).await.map_err(mysql)?;
+            if snapshot.topology.record().is_some() {
+                let before = leave::stop_acknowledging(&mut conn).await.map_err(mysql)?;
+                leave::receive_again(&mut conn, before, false).await.map_err(mysql)?;
             }
             "this server is not a cluster member".to_owned()
         }
     };
-    leave::forget_persisted(&mut line).await.map_err(mysql)?;
+    leave::forget_persisted(&mut conn).await.map_err(mysql)?;
     // A read-only server rejects account statements, so the operator must unlock these later.
-    let locked = accounts::locked_for_members(&mut line, LIMIT).await.unwrap_or_default();
+    let locked = accounts::locked_for_members(&mut conn, LIMIT).await.unwrap_or_default();
     let locked: Vec<String> = locked.into_iter().map(|(account, _)| account).collect();
     if !locked.is_empty() {
         eprintln!(
@@ -112,11 +112,11 @@ async fn left(config: &Config) -> Result<String, End> {
     ))
 }
 
-async fn member_leaves(config: &Config, tree: &mut Tree, line: &mut Line) -> Result<String, End> {
-    let ensemble = tree.now();
-    let Some(topology) = ensemble.topology.here() else { return Err(refused("cannot read the topology")) };
+async fn member_leaves(config: &Config, tree: &mut Tree, conn: &mut LazyConnection) -> Result<String, End> {
+    let snapshot = tree.now();
+    let Some(topology) = snapshot.topology.present() else { return Err(refused("cannot read the topology")) };
     if topology.record.members.len() == 1 {
-        leave::forget_primary(line, &config.heartbeat.schema).await.map_err(mysql)?;
+        leave::forget_primary(conn, &config.heartbeat.schema).await.map_err(mysql)?;
         tree.writer.remove_tree().await.map_err(|why| {
             (
                 Exit::No,
@@ -126,18 +126,18 @@ async fn member_leaves(config: &Config, tree: &mut Tree, line: &mut Line) -> Res
         return Ok("the last member has left; the cluster was deleted from ZooKeeper".to_owned());
     }
     // Give a replica that has just returned time to report that it acknowledges.
-    tree.wait(LIMIT, |ensemble| missed(&config.name, ensemble).is_none().then_some(())).await;
-    let ensemble = tree.now();
-    let primary = may_leave(&config.name, &ensemble).map_err(refused)?;
-    let before = leave::stop_acknowledging(line).await.map_err(mysql)?;
+    tree.wait(LIMIT, |snapshot| missed(&config.name, snapshot).is_none().then_some(())).await;
+    let snapshot = tree.now();
+    let primary = may_leave(&config.name, &snapshot).map_err(refused)?;
+    let before = leave::stop_acknowledging(conn).await.map_err(mysql)?;
     let removed = remove(config, tree, primary).await;
     // Always resume replication, but restore semi-sync only if the server is known to remain in the sync set. The
     // removal may have succeeded without a reply, and no local agent would notice uncounted acknowledgements.
-    let stays = removed.is_err() && looked_again(tree).await && is_counted_on(&tree.now(), &config.name);
-    leave::receive_again(line, before, stays).await.map_err(mysql)?;
+    let stays = removed.is_err() && reread(tree).await && is_in_sync_set(&tree.now(), &config.name);
+    leave::receive_again(conn, before, stays).await.map_err(mysql)?;
     if stays
         && let Ok(target) = own_target(config).at(&primary.address)
-        && let Err(error) = leave::mark(&mut Line::new(target), &config.heartbeat.schema).await
+        && let Err(error) = leave::mark(&mut LazyConnection::new(target), &config.heartbeat.schema).await
     {
         let warning = format!("warning: blocked commits on the primary must wait for its next commit: {error}");
         super::screen::print_stderr(&warning);
@@ -147,18 +147,18 @@ async fn member_leaves(config: &Config, tree: &mut Tree, line: &mut Line) -> Res
 }
 
 /// Checks that this member can leave, and returns the primary.
-fn may_leave<'a>(me: &str, ensemble: &'a Ensemble) -> Result<&'a Member, String> {
-    let topology = ensemble.topology.record().ok_or("cannot read the topology")?;
+fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Member, String> {
+    let topology = snapshot.topology.record().ok_or("cannot read the topology")?;
     let name = topology.primary.as_ref().ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
     if name == me || topology.last_writer.as_deref() == Some(me) {
         return Err(
             "this server is the primary; hint: start the agent and run 'mysql-ha-agent promote' first".to_owned()
         );
     }
-    if topology.handover.is_some() || ensemble.master.record().is_none_or(|master| master.name != *name) {
+    if topology.handover.is_some() || snapshot.master.record().is_none_or(|master| master.name != *name) {
         return Err("a role change is in progress; hint: try again when it has finished".to_owned());
     }
-    if let Some(why) = missed(me, ensemble) {
+    if let Some(why) = missed(me, snapshot) {
         return Err(why);
     }
     topology.members.get(name).ok_or_else(|| "the primary is missing from the member list".to_owned())
@@ -166,10 +166,10 @@ fn may_leave<'a>(me: &str, ensemble: &'a Ensemble) -> Result<&'a Member, String>
 
 /// Returns why commits would block without this member. Only members that currently acknowledge count, or writes would
 /// stall until the rollback.
-fn missed(me: &str, ensemble: &Ensemble) -> Option<String> {
-    let topology = ensemble.topology.record()?;
+fn missed(me: &str, snapshot: &ClusterSnapshot) -> Option<String> {
+    let topology = snapshot.topology.record()?;
     let durability = &topology.durability;
-    let others = others_acknowledge(ensemble, topology, me);
+    let others = others_acknowledge(snapshot, topology, me);
     let waits = durability.mode == DurabilityMode::Lossless && !durability.degraded;
     (waits && !durability.is_enough(others)).then(|| {
         format!(
@@ -177,7 +177,7 @@ fn missed(me: &str, ensemble: &Ensemble) -> Option<String> {
              (failover.sync_replicas); \
              hint: restore or add a replica; to dissolve the cluster, set failover.durability: async on every \
              host and reload",
-            durability.k()
+            durability.ack_count()
         )
     })
 }
@@ -185,7 +185,7 @@ fn missed(me: &str, ensemble: &Ensemble) -> Option<String> {
 /// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
 async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), End> {
     let target = own_target(config).at(&primary.address).map_err(mysql)?;
-    let mut there = Line::new(target);
+    let mut there = LazyConnection::new(target);
     if leave::server_uuid(&mut there).await.map_err(mysql)? != primary.server_uuid {
         return Err((
             Exit::No,
@@ -200,17 +200,17 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
         return Err((Exit::No, text.to_owned()));
     };
     for _ in 0..5 {
-        let ensemble = tree.now();
-        let Some(topology) = ensemble.topology.here() else { break };
-        let same = ensemble.master.record().is_some_and(|master| master.server_uuid == primary.server_uuid);
+        let snapshot = tree.now();
+        let Some(topology) = snapshot.topology.present() else { break };
+        let same = snapshot.master.record().is_some_and(|master| master.server_uuid == primary.server_uuid);
         if !same || topology.record.primary.is_none() {
             return Err((Exit::No, "leave rolled back: the primary changed; hint: try again\n".to_owned()));
         }
-        let write = Write { purpose: Purpose::Members, ops: removal(config, topology, &ensemble, &floor) };
+        let write = Write { purpose: Purpose::Members, ops: removal(config, topology, &snapshot, &floor) };
         // Judge by reading back: the reply can be lost, or another write can intervene. A late record from the stopped
         // agent can also make the primary add this host again.
         let _ = tree.writer.commit(&write).await;
-        if !looked_again(tree).await {
+        if !reread(tree).await {
             let text = "outcome unknown: no response from ZooKeeper; \
                  hint: check 'mysql-ha-agent status', then run 'mysql-ha-agent leave' again\n";
             return Err((Exit::Unknown, text.to_owned()));
@@ -223,7 +223,7 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
 }
 
 /// Rereads the tree in sync with the ZooKeeper leader, retrying across reconnects. Returns false on timeout.
-async fn looked_again(tree: &mut Tree) -> bool {
+async fn reread(tree: &mut Tree) -> bool {
     let looked = async {
         while tree.viewer.refresh_all().await.is_err() {
             tree.changed().await;
@@ -233,25 +233,25 @@ async fn looked_again(tree: &mut Tree) -> bool {
 }
 
 /// Returns whether `name` is in the sync set.
-fn is_counted_on(ensemble: &Ensemble, name: &str) -> bool {
-    let topology = ensemble.topology.record();
+fn is_in_sync_set(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    let topology = snapshot.topology.record();
     topology.is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name))
 }
 
 /// Returns whether `name` is neither a member nor a registered agent, which the primary would add again.
-fn is_gone(ensemble: &Ensemble, name: &str) -> bool {
-    let member = ensemble.topology.here().is_none_or(|topology| topology.record.members.contains_key(name));
-    !member && !ensemble.agents.contains_key(name)
+fn is_gone(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    let member = snapshot.topology.present().is_none_or(|topology| topology.record.members.contains_key(name));
+    !member && !snapshot.agents.contains_key(name)
 }
 
-fn removal(config: &Config, topology: &Seen<Topology>, ensemble: &Ensemble, floor: &GtidSet) -> Vec<Op> {
+fn removal(config: &Config, topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, floor: &GtidSet) -> Vec<Op> {
     let next = topology::left(topology.record.clone(), &config.name, floor);
     let mut ops = vec![Op::set_topology(next, topology.version)];
     // Delete the stopped agent's node, or the primary would add this host again.
     ops.extend(
-        ensemble.agents.get(&config.name).map(|agent| Op::Delete(Path::Agent(config.name.clone()), agent.version)),
+        snapshot.agents.get(&config.name).map(|agent| Op::Delete(Path::Agent(config.name.clone()), agent.version)),
     );
-    ops.extend(ensemble.master.here().map(|master| Op::Check(Path::Master, master.version)));
+    ops.extend(snapshot.master.present().map(|master| Op::Check(Path::Master, master.version)));
     ops
 }
 
@@ -262,27 +262,27 @@ mod tests {
     use crate::model::snapshot::Node;
 
     #[test]
-    fn a_member_that_could_not_leave_acknowledges_only_where_it_is_counted_on() {
-        let mut ensemble = switched("following");
-        assert!(!is_counted_on(&ensemble, "db1"), "a member, and not of the sync set");
-        let Node::Here(topology) = &mut ensemble.topology else { panic!() };
+    fn failed_leave_restores_semi_sync_only_in_the_sync_set() {
+        let mut snapshot = switched("following");
+        assert!(!is_in_sync_set(&snapshot, "db1"), "a member, and not of the sync set");
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
         topology.record.durability.sync = vec!["db1".into()];
-        assert!(is_counted_on(&ensemble, "db1"));
-        assert!(!is_counted_on(&Ensemble::default(), "db1"), "nothing is known of it");
+        assert!(is_in_sync_set(&snapshot, "db1"));
+        assert!(!is_in_sync_set(&ClusterSnapshot::default(), "db1"), "nothing is known of it");
     }
 
     #[test]
-    fn whoever_acknowledges_alone_does_not_leave() {
-        let mut ensemble = switched("following");
-        let Node::Here(topology) = &mut ensemble.topology else { panic!() };
+    fn only_acknowledging_replica_cannot_leave() {
+        let mut snapshot = switched("following");
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
         let durability = &mut topology.record.durability;
         (durability.mode, durability.sync) = (DurabilityMode::Lossless, vec!["db1".into(), "db3".into()]);
-        assert!(missed("db1", &ensemble).is_some(), "db3 is recorded, and its agent is gone");
-        let mut db3 = ensemble.agents["db1"].clone();
-        ensemble.agents.insert("db3".into(), db3.clone());
-        assert!(missed("db1", &ensemble).is_some(), "its agent says that it does not acknowledge");
+        assert!(missed("db1", &snapshot).is_some(), "db3 is recorded, and its agent is gone");
+        let mut db3 = snapshot.agents["db1"].clone();
+        snapshot.agents.insert("db3".into(), db3.clone());
+        assert!(missed("db1", &snapshot).is_some(), "its agent says that it does not acknowledge");
         db3.record.server.as_mut().unwrap().acknowledging = true;
-        ensemble.agents.insert("db3".into(), db3);
-        assert_eq!(missed("db1", &ensemble), None);
+        snapshot.agents.insert("db3".into(), db3);
+        assert_eq!(missed("db1", &snapshot), None);
     }
 }

@@ -5,12 +5,12 @@ pub mod args;
 pub mod bootstrap;
 pub mod check;
 pub mod documents;
+pub mod dry_run;
+mod failover_plan;
 pub mod fence;
-pub mod foresight;
 mod handover;
 pub mod leave;
-mod listens;
-mod loss;
+mod listener;
 pub mod pause;
 pub mod plan;
 pub mod preremove;
@@ -29,7 +29,7 @@ mod wrap;
 
 use std::process::ExitCode;
 
-use args::{Cli, ConfigVerb, PromoteArgs, Verb};
+use args::{Cli, CliCommand, ConfigCommand, PromoteArgs};
 use check::monitor;
 use clap::Parser;
 use screen::{Screen, print_stderr};
@@ -53,10 +53,10 @@ pub fn main() -> ExitCode {
             return if error.use_stderr() { Exit::Usage.into() } else { Exit::Done.into() };
         }
     };
-    if let Verb::Documents(args) = &cli.verb {
+    if let CliCommand::Documents(args) = &cli.subcommand {
         return answer(cli.json, documents::documents(&args.folder));
     }
-    if cli.verb == Verb::Route {
+    if cli.subcommand == CliCommand::Route {
         return match config::load_router(&cli.config) {
             // The router only forwards data, so it uses one thread per CPU.
             Ok(config) => block_on(&cli, Builder::new_multi_thread(), route(config)),
@@ -66,7 +66,7 @@ pub fn main() -> ExitCode {
             }
         };
     }
-    let read = match cli.verb.asks_zookeeper_alone() {
+    let read = match cli.subcommand.needs_only_zookeeper() {
         true => config::load_client(&cli.config),
         false => config::load(&cli.config),
     };
@@ -77,13 +77,13 @@ pub fn main() -> ExitCode {
             return unusable(&cli, &faults.first());
         }
     };
-    let mut builder = match cli.verb {
+    let mut builder = match cli.subcommand {
         // One thread keeps the guard small, and it makes no blocking calls.
-        Verb::Guard => Builder::new_current_thread(),
+        CliCommand::Guard => Builder::new_current_thread(),
         _ => Builder::new_multi_thread(),
     };
     builder.worker_threads(2);
-    block_on(&cli, builder, verb(cli.clone(), config))
+    block_on(&cli, builder, run_subcommand(cli.clone(), config))
 }
 
 fn block_on(cli: &Cli, mut builder: Builder, work: impl Future<Output = ExitCode>) -> ExitCode {
@@ -103,7 +103,7 @@ fn block_on(cli: &Cli, mut builder: Builder, work: impl Future<Output = ExitCode
 
 /// Returns the exit code for a startup error. `check --nagios` prints UNKNOWN to stdout instead.
 fn unusable(cli: &Cli, why: &str) -> ExitCode {
-    if !matches!(&cli.verb, Verb::Check(args) if args.nagios) {
+    if !matches!(&cli.subcommand, CliCommand::Check(args) if args.nagios) {
         return Exit::Usage.into();
     }
     let (code, line) = check::report::unknown(why);
@@ -111,31 +111,35 @@ fn unusable(cli: &Cli, why: &str) -> ExitCode {
     ExitCode::from(code)
 }
 
-async fn verb(cli: Cli, config: Config) -> ExitCode {
+async fn run_subcommand(cli: Cli, config: Config) -> ExitCode {
     let json = cli.json;
-    match cli.verb {
-        Verb::Run => serve(&config.log, names(&config), crate::agent::run::run(config.clone(), &cli.config)).await,
-        Verb::Guard => serve(&config.log, names(&config), crate::guard::run::run(config.clone(), &cli.config)).await,
-        Verb::Check(args) if args.nagios => {
-            let (code, line) = monitor::check_within(monitor::PATIENCE, &config, &cli.config).await.nagios();
+    match cli.subcommand {
+        CliCommand::Run => {
+            serve(&config.log, names(&config), crate::agent::run::run(config.clone(), &cli.config)).await
+        }
+        CliCommand::Guard => {
+            serve(&config.log, names(&config), crate::guard::run::run(config.clone(), &cli.config)).await
+        }
+        CliCommand::Check(args) if args.nagios => {
+            let (code, line) = monitor::check_within(monitor::TIME_LIMIT, &config, &cli.config).await.nagios();
             print!("{line}");
             ExitCode::from(code)
         }
-        Verb::Check(args) => {
+        CliCommand::Check(args) => {
             let report = check::check(&config, &cli.config).await;
             show(json, &report, || report.text(args.verbose));
             report.exit().into()
         }
-        Verb::Status(args) => status_verb(&config, json, args.watch).await,
-        Verb::History(args) => history_verb(&config, json, args.last.get()).await,
-        Verb::Promote(args) => promote_verb(&config, json, &args, false).await,
-        Verb::Config(ConfigVerb::Show) => {
+        CliCommand::Status(args) => status_command(&config, json, args.watch).await,
+        CliCommand::History(args) => history_command(&config, json, args.last.get()).await,
+        CliCommand::Promote(args) => promote_command(&config, json, &args, false).await,
+        CliCommand::Config(ConfigCommand::Show) => {
             // YAML is data, so its values must not be split into hints.
             let _ = Screen::default().show(&if json { in_json(&config.masked()) } else { config.masked_yaml() });
             Exit::Done.into()
         }
-        Verb::Config(ConfigVerb::Test) => answer(json, would_start::would_start(&config)),
-        Verb::Pause(args) => {
+        CliCommand::Config(ConfigCommand::Test) => answer(json, would_start::would_start(&config)),
+        CliCommand::Pause(args) => {
             let mut tree = match session::open(&config).await {
                 Ok(tree) => tree,
                 Err(end) => return fail(end),
@@ -143,11 +147,11 @@ async fn verb(cli: Cli, config: Config) -> ExitCode {
             let reason = args.reason.as_deref().unwrap_or_default();
             answer(json, pause::pause(&config, &mut tree, args.length, reason).await)
         }
-        Verb::Resume => match session::open(&config).await {
+        CliCommand::Resume => match session::open(&config).await {
             Ok(mut tree) => answer(json, pause::resume(&config, &mut tree).await),
             Err(end) => fail(end),
         },
-        Verb::Fence => {
+        CliCommand::Fence => {
             let done = fence::fence(&config).await;
             match done.exit() {
                 Exit::Done => show(json, &done, || done.text.clone()),
@@ -155,7 +159,7 @@ async fn verb(cli: Cli, config: Config) -> ExitCode {
             }
             Exit::Done.into()
         }
-        Verb::Prestart(args) => {
+        CliCommand::Prestart(args) => {
             let report = prestart::prestart(&config, args.dry_run).await;
             if json || report.exit() == Exit::Done {
                 show(json, &report, || report.text());
@@ -164,15 +168,15 @@ async fn verb(cli: Cli, config: Config) -> ExitCode {
             }
             report.exit().into()
         }
-        Verb::Prestop => answer(json, prestop::prestop(&config).await),
-        Verb::Preremove => answer(json, preremove::preremove(&config)),
-        Verb::Leave => answer(json, leave::leave(&config).await),
-        Verb::Unfence => answer(json, fence::unfence(&config)),
-        Verb::Bootstrap => answer(json, bootstrap::bootstrap(&config).await),
-        Verb::Remove(args) => answer(json, remove::remove(&config, &args.names).await),
-        Verb::Handover => promote_verb(&config, json, &PromoteArgs::to_the_best(), true).await,
-        Verb::Rejoin(args) => answer(json, rejoin::rejoin(&config, &args).await),
-        Verb::Route | Verb::Documents(_) => unreachable!("handled before the full configuration is loaded"),
+        CliCommand::Prestop => answer(json, prestop::prestop(&config).await),
+        CliCommand::Preremove => answer(json, preremove::preremove(&config)),
+        CliCommand::Leave => answer(json, leave::leave(&config).await),
+        CliCommand::Unfence => answer(json, fence::unfence(&config)),
+        CliCommand::Bootstrap => answer(json, bootstrap::bootstrap(&config).await),
+        CliCommand::Remove(args) => answer(json, remove::remove(&config, &args.names).await),
+        CliCommand::Handover => promote_command(&config, json, &PromoteArgs::for_best_candidate(), true).await,
+        CliCommand::Rejoin(args) => answer(json, rejoin::rejoin(&config, &args).await),
+        CliCommand::Route | CliCommand::Documents(_) => unreachable!("handled before the full configuration is loaded"),
     }
 }
 
@@ -217,10 +221,10 @@ fn answer(json: bool, (exit, text): (Exit, String)) -> ExitCode {
         return fail((exit, text));
     }
     #[derive(Serialize)]
-    struct Said<'a> {
+    struct TextResult<'a> {
         done: &'a str,
     }
-    show(json, &Said { done: text.trim_end() }, || text.clone());
+    show(json, &TextResult { done: text.trim_end() }, || text.clone());
     exit.into()
 }
 
@@ -229,14 +233,14 @@ fn fail((exit, text): (Exit, String)) -> ExitCode {
     exit.into()
 }
 
-async fn status_verb(config: &Config, json: bool, watch: bool) -> ExitCode {
+async fn status_command(config: &Config, json: bool, watch: bool) -> ExitCode {
     let mut tree = loop {
         let (exit, text) = match session::open(config).await {
             Ok(tree) => break tree,
             Err(end) => end,
         };
         let text = match config.names_server() {
-            true => format!("{text}\n{}", session::lease_in_words(config)),
+            true => format!("{text}\n{}", session::describe_lease(config)),
             false => text,
         };
         if !watch {
@@ -245,7 +249,7 @@ async fn status_verb(config: &Config, json: bool, watch: bool) -> ExitCode {
         // `--watch` waits for ZooKeeper. The connection timeout paces the retries.
         print_stderr(&text);
     };
-    let own = match crate::agent::run::own(config, "status", false) {
+    let own = match crate::agent::run::node_config(config, "status", false) {
         Ok(own) => own,
         Err(error) => return fail((Exit::Usage, format!("cannot inspect this host: {error}"))),
     };
@@ -261,7 +265,7 @@ async fn status_verb(config: &Config, json: bool, watch: bool) -> ExitCode {
     }
 }
 
-async fn history_verb(config: &Config, json: bool, last: usize) -> ExitCode {
+async fn history_command(config: &Config, json: bool, last: usize) -> ExitCode {
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
         Err(end) => return fail(end),
@@ -282,21 +286,21 @@ async fn history_verb(config: &Config, json: bool, last: usize) -> ExitCode {
     }
 }
 
-/// Runs `promote`, or `handover` unless [`handover::stays`] prevents it.
-async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover: bool) -> ExitCode {
+/// Runs `promote`, or `handover` unless [`handover::reason_to_stay`] prevents it.
+async fn promote_command(config: &Config, json: bool, args: &PromoteArgs, handover: bool) -> ExitCode {
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
         Err(end) => return fail(end),
     };
-    let own = match crate::agent::run::own(config, "promote", false) {
+    let own = match crate::agent::run::node_config(config, "promote", false) {
         Ok(own) => own,
         Err(error) => return fail((Exit::Usage, format!("cannot inspect this host: {error}"))),
     };
     if handover {
-        promote::until_no_switch(&mut tree, args.timeout).await;
+        promote::wait_for_running_switchover(&mut tree, args.timeout).await;
     }
     let mut plan = promote::plan(&own, &tree.now(), args.name.as_deref(), args.allow_data_loss, args.allow_newer);
-    let stays = handover.then(|| handover::stays(config, &tree.now(), &plan)).flatten();
+    let stays = handover.then(|| handover::reason_to_stay(config, &tree.now(), &plan)).flatten();
     if let Some((exit, why)) = stays {
         return answer(json, (exit, format!("{why}\n")));
     }
@@ -306,7 +310,7 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
         plan.warnings.extend(side_effects::inspect(config, &tree.now(), target).await);
     }
     if args.dry_run {
-        plan.foresight = Some(promote::foresee(config, &own, &tree, &plan).await);
+        plan.dry_run_report = Some(promote::dry_run_report(config, &own, &tree, &plan).await);
         show(json, &plan, || plan.text());
         return if plan.refused.is_some() { Exit::Refused.into() } else { Exit::Done.into() };
     }
@@ -324,25 +328,25 @@ async fn promote_verb(config: &Config, json: bool, args: &PromoteArgs, handover:
         return fail((exit, text));
     }
     #[derive(Serialize)]
-    struct Switched<'a> {
+    struct SwitchoverResult<'a> {
         from: &'a Option<String>,
         to: &'a Option<String>,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         warnings: Vec<side_effects::Warning>,
     }
     text.extend(plan.warnings.iter().map(ToString::to_string));
-    show(json, &Switched { from: &plan.from, to: &plan.to, warnings: plan.warnings }, || text);
+    show(json, &SwitchoverResult { from: &plan.from, to: &plan.to, warnings: plan.warnings }, || text);
     exit.into()
 }
 
 /// ZooKeeper fixtures for the subcommands' tests.
 #[cfg(test)]
 mod made_up {
-    use crate::model::snapshot::{Ensemble, Node, Seen};
+    use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
     use crate::model::time::{Moment, Wall};
 
-    pub(super) fn seen<T>(record: T) -> Seen<T> {
-        Seen { record, version: 0, owner: 0, created: 1, first_seen: Moment(0) }
+    pub(super) fn seen<T>(record: T) -> Versioned<T> {
+        Versioned { record, version: 0, owner: 0, created: 1, first_seen: Moment(0) }
     }
 
     pub(super) fn at(second: u32) -> Wall {
@@ -351,7 +355,7 @@ mod made_up {
 
     /// db2 has just replaced db1, whose agent reports `reason`. Both published at second 10 and have 3 transactions to
     /// apply.
-    pub(super) fn switched(reason: &str) -> Ensemble {
+    pub(super) fn switched(reason: &str) -> ClusterSnapshot {
         let up_to = |last: u64| format!("00000000-0000-0000-0000-000000000001:1-{last}");
         let member = |state: &str| serde_json::json!({"address": "10.0.0.1:3306", "server_uuid": "u", "state": state});
         let topology = serde_json::json!({
@@ -368,11 +372,11 @@ mod made_up {
             });
             (name.to_owned(), seen(serde_json::from_value(json).unwrap()))
         };
-        Ensemble {
-            topology: Node::Here(seen(serde_json::from_value(topology).unwrap())),
+        ClusterSnapshot {
+            topology: Node::Present(seen(serde_json::from_value(topology).unwrap())),
             agents: [agent("db1", reason), agent("db2", "primary")].into(),
             complete: true,
-            ..Ensemble::default()
+            ..ClusterSnapshot::default()
         }
     }
 }

@@ -8,29 +8,29 @@ use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::model::action::{Op, Path, Record};
 use crate::model::records::{Mode, Pause};
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::zookeeper::writer::Outcome;
 
 /// Returns how long to wait for the primary's agent, which confirms immediately or with its next renewal.
-fn patience(config: &Config) -> Duration {
+fn ack_timeout(config: &Config) -> Duration {
     config.zookeeper.renew_interval * 2 + config.zookeeper.op_timeout * 3 + Duration::from_secs(2)
 }
 
-fn carries(ensemble: &Ensemble, operation: &str) -> bool {
-    ensemble.lease.record().is_some_and(|lease| lease.paused.as_deref() == Some(operation) && !lease.released)
+fn carries(snapshot: &ClusterSnapshot, operation: &str) -> bool {
+    snapshot.lease.record().is_some_and(|lease| lease.paused.as_deref() == Some(operation) && !lease.released)
 }
 
 /// Requests a pause and waits until it takes effect. An unconfirmed request is rolled back to the previous state.
 /// Returns the exit code and a message.
 pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, reason: &str) -> (Exit, String) {
-    let ensemble = tree.now();
-    let Some(topology) = ensemble.topology.record() else {
+    let snapshot = tree.now();
+    let Some(topology) = snapshot.topology.record() else {
         return (
             Exit::Refused,
             "cannot pause: the topology is missing or unreadable; hint: mysql-ha-agent status\n".to_owned(),
         );
     };
-    let paused_already = ensemble.lease.record().is_some_and(|lease| lease.paused.is_some() && !lease.released);
+    let paused_already = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some() && !lease.released);
     if topology.primary.is_none() && !paused_already {
         let text = "cannot pause: the cluster has no primary, and a failover may be in progress; \
              hint: mysql-ha-agent status\n";
@@ -43,9 +43,9 @@ pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, r
         reason: reason.to_owned(),
     };
     // Remember an active pause, to restore it if ours is not confirmed.
-    let standing = ensemble.pause.record().filter(|standing| carries(&ensemble, &standing.operation)).cloned();
+    let standing = snapshot.pause.record().filter(|standing| carries(&snapshot, &standing.operation)).cloned();
     let record = Record::Pause(pause.clone());
-    let op = match ensemble.pause.here() {
+    let op = match snapshot.pause.present() {
         Some(seen) => Op::Set(Path::Pause, record, seen.version),
         None => Op::Create(Path::Pause, record),
     };
@@ -59,21 +59,21 @@ pub async fn pause(config: &Config, tree: &mut Tree, length: Option<Duration>, r
             return (Exit::ZooKeeperUnreachable, format!("cannot send the pause request: {why}\n"));
         }
     }
-    if tree.wait(patience(config), |ensemble| carries(ensemble, &pause.operation).then_some(())).await.is_some() {
+    if tree.wait(ack_timeout(config), |snapshot| carries(snapshot, &pause.operation).then_some(())).await.is_some() {
         let until = length.map_or("until 'resume'".to_owned(), |length| format!("for {} s", length.as_secs()));
         return (
             Exit::Done,
             format!("paused {until}: no automatic role changes, and no fencing if ZooKeeper is unreachable\n"),
         );
     }
-    take_back(tree, &pause.operation, standing).await
+    withdraw_pause(tree, &pause.operation, standing).await
 }
 
-async fn take_back(tree: &Tree, operation: &str, standing: Option<Pause>) -> (Exit, String) {
+async fn withdraw_pause(tree: &Tree, operation: &str, standing: Option<Pause>) -> (Exit, String) {
     let _ = tree.viewer.refresh_all().await;
-    let ensemble = tree.now();
+    let snapshot = tree.now();
     let earlier = if standing.is_some() { "; the earlier pause stays in effect" } else { "" };
-    let taken_back = match ensemble.pause.here().filter(|seen| seen.record.operation == operation) {
+    let taken_back = match snapshot.pause.present().filter(|seen| seen.record.operation == operation) {
         Some(seen) => {
             let op = match standing {
                 Some(standing) => Op::Set(Path::Pause, Record::Pause(standing), seen.version),
@@ -105,12 +105,12 @@ async fn take_back(tree: &Tree, operation: &str, standing: Option<Pause>) -> (Ex
 
 /// Ends a pause and waits until the lease is no longer paused.
 pub async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
-    let ensemble = tree.now();
-    let free = |ensemble: &Ensemble| {
-        ensemble.lease.record().is_none_or(|lease| lease.paused.is_none() || lease.released).then_some(())
+    let snapshot = tree.now();
+    let free = |snapshot: &ClusterSnapshot| {
+        snapshot.lease.record().is_none_or(|lease| lease.paused.is_none() || lease.released).then_some(())
     };
-    let Some(seen) = ensemble.pause.here().map(|seen| seen.version) else {
-        return match free(&ensemble) {
+    let Some(seen) = snapshot.pause.present().map(|seen| seen.version) else {
+        return match free(&snapshot) {
             Some(()) => (Exit::Done, "the cluster is not paused\n".to_owned()),
             None => resumed(config, tree, free).await,
         };
@@ -118,8 +118,9 @@ pub async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
     match tree.write(Op::Delete(Path::Pause, seen)).await {
         Outcome::Done { .. } => resumed(config, tree, free).await,
         Outcome::Unknown { why } => {
-            let gone = |ensemble: &Ensemble| (ensemble.is_usable() && ensemble.pause.here().is_none()).then_some(());
-            match tree.wait(patience(config), gone).await {
+            let gone =
+                |snapshot: &ClusterSnapshot| (snapshot.is_usable() && snapshot.pause.present().is_none()).then_some(());
+            match tree.wait(ack_timeout(config), gone).await {
                 Some(()) => resumed(config, tree, free).await,
                 None => (
                     Exit::Unknown,
@@ -138,8 +139,8 @@ pub async fn resume(config: &Config, tree: &mut Tree) -> (Exit, String) {
     }
 }
 
-async fn resumed(config: &Config, tree: &mut Tree, free: impl Fn(&Ensemble) -> Option<()>) -> (Exit, String) {
-    match tree.wait(patience(config), free).await {
+async fn resumed(config: &Config, tree: &mut Tree, free: impl Fn(&ClusterSnapshot) -> Option<()>) -> (Exit, String) {
+    match tree.wait(ack_timeout(config), free).await {
         Some(()) => {
             let automatic = config.failover.mode == Mode::Automatic;
             let vacant = vacant(&tree.now()).filter(|_| automatic).unwrap_or_default();
@@ -155,10 +156,10 @@ async fn resumed(config: &Config, tree: &mut Tree, free: impl Fn(&Ensemble) -> O
 }
 
 /// Returns a warning if the primary is not writable, since only the pause was preventing a failover.
-fn vacant(ensemble: &Ensemble) -> Option<String> {
-    let topology = ensemble.topology.record()?;
+fn vacant(snapshot: &ClusterSnapshot) -> Option<String> {
+    let topology = snapshot.topology.record()?;
     let primary = topology.primary.as_ref().or(topology.last_writer.as_ref())?;
-    let server = ensemble.agents.get(primary).and_then(|agent| agent.record.server.as_ref());
+    let server = snapshot.agents.get(primary).and_then(|agent| agent.record.server.as_ref());
     let writes = server.is_some_and(|server| server.healthy && server.writable);
     (!writes).then(|| format!("{primary} is not writable yet: a failover may start now\n"))
 }
@@ -169,10 +170,10 @@ mod tests {
     use crate::cli::made_up::switched;
 
     #[test]
-    fn the_end_of_a_pause_says_where_the_role_may_move() {
-        let mut ensemble = switched("following");
-        assert!(vacant(&ensemble).is_some_and(|text| text.starts_with("db2 is not writable yet")));
-        ensemble.agents.get_mut("db2").unwrap().record.server.as_mut().unwrap().writable = true;
-        assert_eq!(vacant(&ensemble), None);
+    fn resume_warns_that_a_failover_may_follow() {
+        let mut snapshot = switched("following");
+        assert!(vacant(&snapshot).is_some_and(|text| text.starts_with("db2 is not writable yet")));
+        snapshot.agents.get_mut("db2").unwrap().record.server.as_mut().unwrap().writable = true;
+        assert_eq!(vacant(&snapshot), None);
     }
 }

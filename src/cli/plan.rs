@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::foresight::Foresight;
+use super::dry_run::DryRunReport;
 use super::side_effects::Warning;
 
 /// What `promote` would do; the JSON form of `promote --dry-run --json`.
@@ -28,8 +28,8 @@ pub struct Plan {
     /// `--allow-newer`: allows a target that replicas on an older version cannot replicate from.
     pub allow_newer: bool,
     /// `--dry-run`: blocking sessions, expected downtime and failover readiness.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub foresight: Option<Foresight>,
+    #[serde(rename = "foresight", skip_serializing_if = "Option::is_none")]
+    pub dry_run_report: Option<DryRunReport>,
     /// Why a second writer cannot be ruled out. `None` if the old primary is proven read-only or waited for.
     pub second_writer: Option<String>,
     /// What the promotion would break or leave behind.
@@ -56,12 +56,12 @@ impl Plan {
         let mut text = match (&self.refused, &self.from, &self.to) {
             (Some(why), _, _) => format!("refused: {why}\n"),
             // Only a dry run has `foresight`.
-            (None, Some(from), Some(to)) if self.forced && self.foresight.is_none() => {
+            (None, Some(from), Some(to)) if self.forced && self.dry_run_report.is_none() => {
                 format!("forcing a failover from {from} to {to}, which loses {}\n", self.would_be_lost)
             }
             (None, Some(from), Some(to)) => {
-                let verb = if self.after_loss { "fail over" } else { "switch over" };
-                format!("would {verb} from {from} to {to}; would lose {}\n", self.would_be_lost)
+                let subcommand = if self.after_loss { "fail over" } else { "switch over" };
+                format!("would {subcommand} from {from} to {to}; would lose {}\n", self.would_be_lost)
             }
             _ => String::new(),
         };
@@ -83,8 +83,8 @@ impl Plan {
             text.push_str(&format!("  {:<16} {verdict}: {why}\n", candidate.name));
         }
         text.extend(self.warnings.iter().map(Warning::to_string));
-        if let Some(foresight) = &self.foresight {
-            text.push_str(&foresight.text(self.from.as_deref()));
+        if let Some(dry_run_report) = &self.dry_run_report {
+            text.push_str(&dry_run_report.text(self.from.as_deref()));
         }
         text
     }

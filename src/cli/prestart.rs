@@ -15,14 +15,15 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::rewind::{Done, Keep, Open, Scene, Successor, find};
+use super::rewind::{Done, OpenBinlog, SaveOptions, StoppedBinlog, Successor, find};
 use super::session::{self, Tree};
 use crate::config::Config;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::readiness;
-use crate::core::recovery::rewind::{FileId, Kind, LastSeen, Leave, Wrote};
+use crate::core::recovery::rewind::{FileId, LastSeen, NoRewind, NoRewindKind, WriteConditions};
 use crate::core::recovery::successor::{
-    self, Down, MayMove, NewPrimary, Noted, Ours, Patience, Roles, held, roles, still_counts,
+    self, Down, DownServer, ExitCause, MayMove, NewPrimary, TakeoverProgress, TakeoverTimeouts, held, roles,
+    still_counts,
 };
 use crate::host::clock;
 use crate::host::exit::Exit;
@@ -37,19 +38,19 @@ use crate::store::ExitRecord;
 use crate::zookeeper::writer::Outcome;
 
 /// Time limit for a step that only touches small files.
-const STEP: Duration = Duration::from_secs(5);
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one run waits for the roles to settle.
-const ROLES: Duration = Duration::from_millis(3500);
+const SETTLE_TIMEOUT: Duration = Duration::from_millis(3500);
 /// The scan, copy and truncation are abandoned after an interval of this length without progress.
-const STALL: Duration = Duration::from_secs(15);
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for one final check after a deadline.
-const LAST_LOOK: Duration = Duration::from_millis(200);
+const FINAL_CHECK_TIME: Duration = Duration::from_millis(200);
 /// How long the others may take to start an election after a lost agent's session expires.
-const BEGIN: Duration = Duration::from_secs(5);
+const ELECTION_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for querying the new primary.
-const ANSWER: Duration = Duration::from_secs(1);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for recording the incident.
-const TELL: Duration = Duration::from_millis(300);
+const INCIDENT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The result of `prestart`.
 #[derive(Debug, Serialize)]
@@ -59,8 +60,8 @@ pub struct Report {
     /// Whether `--dry-run` was given.
     dry_run: bool,
     /// The rule that prevented a rewind, if any (`src/core/rewind.rs`).
-    #[serde(skip_serializing_if = "Option::is_none")]
-    row: Option<&'static str>,
+    #[serde(rename = "row", skip_serializing_if = "Option::is_none")]
+    rule: Option<&'static str>,
     /// The human-readable result.
     text: String,
     /// The binary log file.
@@ -96,24 +97,35 @@ impl Report {
         format!("{}\n{warnings}", self.text)
     }
 
-    fn left(leave: Leave, dry_run: bool) -> Self {
+    fn left(leave: NoRewind, dry_run: bool) -> Self {
         let exit = match leave.kind {
-            Kind::Nothing => Exit::Done,
-            Kind::Refused => Exit::Refused,
-            Kind::ZooKeeper => Exit::ZooKeeperUnreachable,
-            Kind::Mysql => Exit::MysqlUnreachable,
-            Kind::Unknown => Exit::Unknown,
+            NoRewindKind::Nothing => Exit::Done,
+            NoRewindKind::Refused => Exit::Refused,
+            NoRewindKind::ZooKeeper => Exit::ZooKeeperUnreachable,
+            NoRewindKind::Mysql => Exit::MysqlUnreachable,
+            NoRewindKind::Unknown => Exit::Unknown,
         };
         let text = match leave.kind {
-            Kind::Unknown => leave.why,
+            NoRewindKind::Unknown => leave.why,
             _ => format!("nothing was changed: {}", leave.why),
         };
-        let (row, warnings) = (Some(leave.row), Vec::new());
-        Self { cut: false, dry_run, row, text, file: None, at: None, gtids: GtidSet::new(), copy: None, warnings, exit }
+        let (row, warnings) = (Some(leave.rule), Vec::new());
+        Self {
+            cut: false,
+            dry_run,
+            rule: row,
+            text,
+            file: None,
+            at: None,
+            gtids: GtidSet::new(),
+            copy: None,
+            warnings,
+            exit,
+        }
     }
 
     /// Reports that mysqld must wait for at most `left`.
-    fn held(leave: Leave, left: Duration) -> Self {
+    fn held(leave: NoRewind, left: Duration) -> Self {
         let left = left.as_secs();
         let text = format!(
             "delaying mysqld startup for up to {left} s: {}\n\
@@ -138,7 +150,7 @@ impl Report {
             cut.at
         );
         let (at, gtids, file) = (Some(cut.at), cut.gtids, Some(file.to_owned()));
-        Self { cut: true, dry_run, row: None, text, file, at, gtids, copy, warnings: Vec::new(), exit: Exit::Done }
+        Self { cut: true, dry_run, rule: None, text, file, at, gtids, copy, warnings: Vec::new(), exit: Exit::Done }
     }
 }
 
@@ -146,32 +158,32 @@ impl Report {
 pub async fn prestart(config: &Config, dry_run: bool) -> Report {
     let start = Instant::now();
     if !config.rejoin.rewind {
-        return Report::left(Leave::nothing("L1", "rejoin.rewind is false"), dry_run);
+        return Report::left(NoRewind::nothing("L1", "rejoin.rewind is false"), dry_run);
     }
     work(config, dry_run, start).await
 }
 
 /// A timeout cannot interrupt disk I/O. The worker keeps the lock until this process exits.
-fn no_answer() -> Leave {
+fn timed_out() -> NoRewind {
     let why = "disk I/O timed out: the binlog may or may not have been truncated".to_owned();
-    Leave { row: "X1", kind: Kind::Unknown, why }
+    NoRewind { rule: "X1", kind: NoRewindKind::Unknown, why }
 }
 
 async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
     let state_dir = config.state_dir.clone();
-    let found = match beside(move || find(&state_dir)).await {
+    let found = match on_blocking_thread(move || find(&state_dir)).await {
         Ok(scene) => Arc::new(scene),
         Err(leave) => return Report::left(leave, dry_run),
     };
     let decided = rewound(config, &found, dry_run, start).await;
-    let scan_time = start.elapsed().saturating_sub(STEP);
+    let scan_time = start.elapsed().saturating_sub(DISK_TIMEOUT);
     let mut warnings = Vec::new();
     if let Err(leave) = &decided
         && !dry_run
-        && let Some(left) = kept_down(config, leave, found.seen.life, scan_time, &mut warnings).await
+        && let Some(left) = start_delay(config, leave, found.seen.incarnation, scan_time, &mut warnings).await
     {
         // Take as long as a wait for the roles. A service manager gives up after several rapid restarts.
-        sleep_until(start + ROLES).await;
+        sleep_until(start + SETTLE_TIMEOUT).await;
         return Report::held(leave.clone(), left);
     }
     let (mut report, tree) = match decided {
@@ -184,11 +196,11 @@ async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
     report.warnings.append(&mut warnings);
     // mysqld starts now, with or without a rewind. Record that last, so that a delayed start is not recorded.
     let state_dir = config.state_dir.clone();
-    if let Err(leave) = beside(move || found.note_start(&state_dir)).await {
+    if let Err(leave) = on_blocking_thread(move || found.record_start(&state_dir)).await {
         report.warnings.push(leave.why);
     }
     if let Some(tree) = tree
-        && let Err(warning) = tell(config, &tree, &report).await
+        && let Err(warning) = record_incident(config, &tree, &report).await
     {
         report.warnings.push(warning);
     }
@@ -198,26 +210,26 @@ async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
 /// Returns how much longer to delay mysqld's start. Records when the delay began, unless a fence already has.
 ///
 /// `scan_time` does not count against the limit: the roles were read before the scan and may have settled since.
-async fn kept_down(
+async fn start_delay(
     config: &Config,
-    leave: &Leave,
-    life: FileId,
+    leave: &NoRewind,
+    incarnation: FileId,
     scan_time: Duration,
     warnings: &mut Vec<String>,
 ) -> Option<Duration> {
     let record = ExitRecord::new(config);
     let now = clock::now();
-    let down = record.down(life, now).filter(|down| still_counts(leave, *down));
+    let down = record.down(incarnation, now).filter(|down| still_counts(leave, *down));
     let down = down.map(|down| Down { ago: down.ago.saturating_sub(scan_time), ..down });
-    let noted = Noted::by(leave);
-    let patience = Patience {
+    let noted = ExitCause::by(leave);
+    let patience = TakeoverTimeouts {
         catch_up: config.failover.catch_up_timeout,
-        begin: config.zookeeper.session_timeout + BEGIN,
+        begin: config.zookeeper.session_timeout + ELECTION_START_TIMEOUT,
         cooldown: config.failover.cooldown,
     };
     let left = held(leave, down.unwrap_or(Down { ago: Duration::ZERO, noted }), patience)?;
     if down.is_none()
-        && let Err(error) = beside(move || Ok(record.write(now, noted))).await.ok()?
+        && let Err(error) = on_blocking_thread(move || Ok(record.write(now, noted))).await.ok()?
     {
         // Without the record, the delay would never expire.
         warnings.push(format!("not delaying mysqld startup: cannot record the delay in run_dir: {error}"));
@@ -229,26 +241,31 @@ async fn kept_down(
 /// Checks the local conditions, waits for a new primary and rewinds.
 async fn rewound(
     config: &Config,
-    scene: &Arc<Scene>,
+    scene: &Arc<StoppedBinlog>,
     dry_run: bool,
     start: Instant,
-) -> Result<(Done, String, Tree), Leave> {
+) -> Result<(Done, String, Tree), NoRewind> {
     let (site, state_dir, cluster) = (scene.clone(), config.state_dir.clone(), config.cluster.clone());
-    let open: Open = beside(move || site.examine(&state_dir, &cluster)).await?;
-    let (tree, successor) = settled(config, &scene.seen, open.wrote, start + ROLES).await?;
+    let open: OpenBinlog = on_blocking_thread(move || site.examine(&state_dir, &cluster)).await?;
+    let (tree, successor) = settled(config, &scene.seen, open.wrote, start + SETTLE_TIMEOUT).await?;
     let (site, state_dir, primary) = (scene.clone(), config.state_dir.clone(), successor.name.clone());
     let at = clock::wall().0.replace(':', "");
-    let done = while_progressing(STALL, move |checkpoint| {
-        let keep = Keep { state_dir: &state_dir, at: &at, dry_run };
-        site.take_back(&open, &successor, keep, checkpoint)
+    let done = while_progressing(STALL_TIMEOUT, move |checkpoint| {
+        let keep = SaveOptions { state_dir: &state_dir, at: &at, dry_run };
+        site.rewind(&open, &successor, keep, checkpoint)
     })
     .await?;
     Ok((done, primary, tree))
 }
 
 /// Waits for a new primary and reads its executed set. Gives up at `end`, or if no promotion is expected.
-async fn settled(config: &Config, seen: &LastSeen, wrote: Wrote, end: Instant) -> Result<(Tree, Successor), Leave> {
-    let unreachable = |why: String| Leave { row: "C1", kind: Kind::ZooKeeper, why };
+async fn settled(
+    config: &Config,
+    seen: &LastSeen,
+    wrote: WriteConditions,
+    end: Instant,
+) -> Result<(Tree, Successor), NoRewind> {
+    let unreachable = |why: String| NoRewind { rule: "C1", kind: NoRewindKind::ZooKeeper, why };
     let mut tree = match timeout_at(end, session::open(config)).await {
         Ok(Ok(tree)) => tree,
         Ok(Err((_, why))) => return Err(unreachable(why)),
@@ -259,27 +276,29 @@ async fn settled(config: &Config, seen: &LastSeen, wrote: Wrote, end: Instant) -
     // A published observation can be one renewal interval plus one heartbeat interval old.
     let old = config.zookeeper.renew_interval + config.heartbeat.interval;
     let now = clock::now();
-    let told_from =
-        now + old.saturating_sub(ExitRecord::new(config).down(seen.life, now).map_or(Duration::ZERO, |down| down.ago));
-    let ours = Ours { name: &config.name, seen, wrote, told_from };
+    let told_from = now
+        + old.saturating_sub(
+            ExitRecord::new(config).down(seen.incarnation, now).map_or(Duration::ZERO, |down| down.ago),
+        );
+    let ours = DownServer { name: &config.name, seen, wrote, told_from };
     let may_move = MayMove(config.failover.mode == Mode::Automatic && config.heartbeat.exit_grace.is_zero());
     loop {
         let over = Instant::now() >= end;
-        let ensemble = tree.now();
-        let found = match ensemble.complete {
-            true => roles(&ensemble, ours, may_move),
-            false => Roles::Unsettled(unreachable("the connection to ZooKeeper was lost".into())),
+        let snapshot = tree.now();
+        let found = match snapshot.complete {
+            true => roles(&snapshot, ours, may_move),
+            false => TakeoverProgress::Unsettled(unreachable("the connection to ZooKeeper was lost".into())),
         };
         let known = match found {
-            Roles::Settled(primary) => Ok((primary, None)),
-            Roles::Doubtful(primary, doubt) if over => Ok((primary, Some(doubt))),
-            Roles::Never(leave) => return Err(leave),
-            Roles::Doubtful(_, leave) | Roles::Unsettled(leave) => Err(leave),
+            TakeoverProgress::Settled(primary) => Ok((primary, None)),
+            TakeoverProgress::Doubtful(primary, doubt) if over => Ok((primary, Some(doubt))),
+            TakeoverProgress::Never(leave) => return Err(leave),
+            TakeoverProgress::Doubtful(_, leave) | TakeoverProgress::Unsettled(leave) => Err(leave),
         };
         let leave = match known {
             // Retry on failure: all clients log in at once after a promotion.
-            Ok((primary, doubt)) => match ask(config, &primary).await {
-                Ok(executed) => return Ok((tree, Successor { name: primary.name, executed, ensemble, doubt })),
+            Ok((primary, doubt)) => match read_executed(config, &primary).await {
+                Ok(executed) => return Ok((tree, Successor { name: primary.name, executed, snapshot, doubt })),
                 Err(leave) => leave,
             },
             Err(leave) => leave,
@@ -290,37 +309,37 @@ async fn settled(config: &Config, seen: &LastSeen, wrote: Wrote, end: Instant) -
         }
         if timeout_at(end, tree.changed()).await.is_err() {
             // This process may have been paused, so the snapshot may be stale.
-            let _ = timeout(LAST_LOOK, tree.viewer.refresh_all()).await;
+            let _ = timeout(FINAL_CHECK_TIME, tree.viewer.refresh_all()).await;
         }
     }
 }
 
 /// If there is no new primary yet, decides whether to wait for an imminent one (`successor::about_to`).
-async fn awaited(config: &Config, tree: &Tree, leave: Leave) -> Leave {
-    let own = crate::agent::run::own(config, "prestart", false).ok().filter(|_| leave.row == "C3");
+async fn awaited(config: &Config, tree: &Tree, leave: NoRewind) -> NoRewind {
+    let own = crate::agent::run::node_config(config, "prestart", false).ok().filter(|_| leave.rule == "C3");
     let Some(own) = own else { return leave };
     let mut view = session::view(&own, &tree.now());
     // Agents clear the primary before they vote. The forecast needs the state before that.
-    if let Node::Here(topology) = &mut view.ensemble.topology
+    if let Node::Present(topology) = &mut view.snapshot.topology
         && topology.record.primary.is_none()
     {
         (topology.record.primary, topology.record.reason) = (Some(config.name.clone()), Reason::Primary);
     }
-    let case = Case { view: &view, now: clock::now() };
-    let newest = timeout(LAST_LOOK, tree.writer.history(1)).await.ok().and_then(Result::ok).unwrap_or_default();
-    let cooling = readiness::cooling_by(&case, &session::ages(config), newest.last());
-    successor::about_to(leave, &readiness::forecast(&case, cooling))
+    let ctx = Context { view: &view, now: clock::now() };
+    let newest = timeout(FINAL_CHECK_TIME, tree.writer.history(1)).await.ok().and_then(Result::ok).unwrap_or_default();
+    let cooling = readiness::cooldown_active(&ctx, &session::ages(config), newest.last());
+    successor::about_to(leave, &readiness::forecast(&ctx, cooling))
 }
 
 /// Reads the new primary's executed set from its server.
-async fn ask(config: &Config, primary: &NewPrimary) -> Result<GtidSet, Leave> {
-    let fault = |why: String| Leave {
-        row: "C7",
-        kind: Kind::Mysql,
+async fn read_executed(config: &Config, primary: &NewPrimary) -> Result<GtidSet, NoRewind> {
+    let fault = |why: String| NoRewind {
+        rule: "C7",
+        kind: NoRewindKind::Mysql,
         why: format!("{} at {}: {why}", primary.name, primary.address),
     };
     let target = own_target(config).at(&primary.address).map_err(|error| fault(error.to_string()))?;
-    let found = executed::read(&target, ANSWER).await.map_err(|error| fault(error.to_string()))?;
+    let found = executed::read(&target, QUERY_TIMEOUT).await.map_err(|error| fault(error.to_string()))?;
     if found.server_uuid != primary.server_uuid || found.read_only {
         return Err(fault("the server is read-only or its server_uuid does not match the topology".into()));
     }
@@ -328,7 +347,7 @@ async fn ask(config: &Config, primary: &NewPrimary) -> Result<GtidSet, Leave> {
 }
 
 /// Records the rewind as an incident, so that operators can trace the transactions.
-async fn tell(config: &Config, tree: &Tree, report: &Report) -> Result<(), String> {
+async fn record_incident(config: &Config, tree: &Tree, report: &Report) -> Result<(), String> {
     let incident = Incident {
         at: clock::wall(),
         kind: Reason::Rewound,
@@ -337,7 +356,7 @@ async fn tell(config: &Config, tree: &Tree, report: &Report) -> Result<(), Strin
         detail: report.text.clone(),
     };
     let write = tree.write(Op::Create(action::Path::NewIncident, Record::Incident(incident)));
-    let why = match timeout(TELL, write).await {
+    let why = match timeout(INCIDENT_TIMEOUT, write).await {
         Ok(Outcome::Done { .. }) => return Ok(()),
         Ok(Outcome::Rejected { why, .. }) => why.to_string(),
         Ok(Outcome::Unknown { why } | Outcome::NotDone { why }) => why,
@@ -346,17 +365,19 @@ async fn tell(config: &Config, tree: &Tree, report: &Report) -> Result<(), Strin
     Err(format!("cannot record the rewind incident in ZooKeeper: {why}"))
 }
 
-/// Runs a short step on the disk, for at most [`STEP`].
-async fn beside<T: Send + 'static>(work: impl FnOnce() -> Result<T, Leave> + Send + 'static) -> Result<T, Leave> {
-    while_progressing(STEP, |_| work()).await
+/// Runs a short step on the disk, for at most [`DISK_TIMEOUT`].
+async fn on_blocking_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, NoRewind> + Send + 'static,
+) -> Result<T, NoRewind> {
+    while_progressing(DISK_TIMEOUT, |_| work()).await
 }
 
 /// Runs blocking `work` until it finishes, or until it does not call its checkpoint for a whole `interval`.
 /// From then on the checkpoint returns true, which tells the work to stop.
 async fn while_progressing<T: Send + 'static>(
     interval: Duration,
-    work: impl FnOnce(&(dyn Fn() -> bool + Sync)) -> Result<T, Leave> + Send + 'static,
-) -> Result<T, Leave> {
+    work: impl FnOnce(&(dyn Fn() -> bool + Sync)) -> Result<T, NoRewind> + Send + 'static,
+) -> Result<T, NoRewind> {
     let (progressed, cancelled) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
     let checkpoint = {
         let (progressed, cancelled) = (progressed.clone(), cancelled.clone());
@@ -368,20 +389,20 @@ async fn while_progressing<T: Send + 'static>(
     let mut task = spawn_blocking(move || work(&checkpoint));
     let finished = 'waiting: loop {
         // The second wait lets the worker run if this whole process was paused during the first.
-        for wait in [interval, LAST_LOOK] {
+        for wait in [interval, FINAL_CHECK_TIME] {
             if let Ok(finished) = timeout(wait, &mut task).await {
                 break 'waiting finished;
             }
         }
         if !progressed.swap(false, Ordering::Relaxed) {
             cancelled.store(true, Ordering::Relaxed);
-            return Err(no_answer());
+            return Err(timed_out());
         }
     };
     match finished {
         Ok(done) => done,
         // The worker panicked on a broken invariant, before the truncation.
-        Err(error) => Err(Leave::refused("X2", format!("internal error: {error}"))),
+        Err(error) => Err(NoRewind::refused("X2", format!("internal error: {error}"))),
     }
 }
 
@@ -404,7 +425,7 @@ mod tests {
             report.send((early, checkpoint())).unwrap();
             Ok(())
         });
-        assert_eq!(result.await, Err(no_answer()));
+        assert_eq!(result.await, Err(timed_out()));
         resume.send(()).unwrap();
         assert_eq!(cancelled.recv(), Ok((false, true)));
     }

@@ -28,18 +28,18 @@ use crate::model::records::DurabilityMode;
 use crate::mysql::stop::Stop;
 
 /// Timeout for reading the cluster state, allowing for one failed ZooKeeper member.
-const SHOWN: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for the switchover after the target has published a fresh observation.
-const SWITCH: Duration = Duration::from_secs(1);
+const SWITCHOVER_TIME: Duration = Duration::from_secs(1);
 /// Extra time for submitting and withdrawing the request.
-const TOLD: Duration = Duration::from_secs(1);
+const REQUEST_TIME: Duration = Duration::from_secs(1);
 /// Budget for all fencing steps. Fencing delays a shutdown by at most this plus two checks.
 const BUDGET: Duration = Duration::from_secs(5);
 
 /// Prepares the local server for a shutdown.
 pub async fn prestop(config: &Config) -> (Exit, String) {
     // Record the stop before the switchover too. If a fence kills mysqld meanwhile, it must not be restarted.
-    if noted(config).is_err() {
+    if find_and_record_stop(config).is_err() {
         return (Exit::Done, "mysqld is not running\n".to_owned());
     }
     let handed = hand_over(config).await;
@@ -52,34 +52,34 @@ async fn hand_over(config: &Config) -> String {
     if !config.heartbeat.exit_grace.is_zero() || session::may_write_for(config).is_none() {
         return String::new();
     }
-    match switch(config).await {
+    match switch_over(config).await {
         Ok(to) => format!("{to} is the primary now\n"),
         Err(why) => format!("stopping without a switchover: {}\n", why.trim_end()),
     }
 }
 
 /// Switches over and returns the new primary's name.
-async fn switch(config: &Config) -> Result<String, String> {
+async fn switch_over(config: &Config) -> Result<String, String> {
     let silent = |_| "timed out waiting for ZooKeeper".to_owned();
-    let shown = timeout(SHOWN, session::open(config)).await.map_err(silent)?;
+    let shown = timeout(READ_TIMEOUT, session::open(config)).await.map_err(silent)?;
     let mut tree = shown.map_err(|(_, why)| why)?;
     // The primary needs an observation from the target made at least one heartbeat after the request. The target
     // publishes once per renewal interval.
-    let limit = config.heartbeat.interval + config.zookeeper.renew_interval + SWITCH;
+    let limit = config.heartbeat.interval + config.zookeeper.renew_interval + SWITCHOVER_TIME;
     let switch = promote::hand_over(config, &mut tree, limit, promote::asked_by(config, Some("prestop")));
     // Leave time to withdraw the request. Otherwise it could be executed while mysqld is being fenced.
-    timeout(limit + TOLD, switch).await.map_err(silent)?
+    timeout(limit + REQUEST_TIME, switch).await.map_err(silent)?
 }
 
 /// Finds mysqld and records that it is stopping. Returns `None` if the socket does not identify it.
 ///
 /// # Errors
 /// mysqld is not running.
-fn noted(config: &Config) -> Result<Option<Arc<Mysqld>>, FindError> {
+fn find_and_record_stop(config: &Config) -> Result<Option<Arc<Mysqld>>, FindError> {
     let Endpoint::Socket(socket) = &config.mysql.endpoint else { return Ok(None) };
     match Mysqld::find(Some(socket), None) {
         Some(Ok(mysqld)) => {
-            note(config, &mysqld);
+            record_stop(config, &mysqld);
             Ok(Some(Arc::new(mysqld)))
         }
         Some(Err(gone @ FindError::NobodyListens { .. })) => Err(gone),
@@ -88,7 +88,9 @@ fn noted(config: &Config) -> Result<Option<Arc<Mysqld>>, FindError> {
 }
 
 async fn close(config: &Config) -> (Exit, String) {
-    let Ok(mysqld) = noted(config) else { return (Exit::Done, "mysqld is no longer running\n".to_owned()) };
+    let Ok(mysqld) = find_and_record_stop(config) else {
+        return (Exit::Done, "mysqld is no longer running\n".to_owned());
+    };
     let (_found, watched) = watch::channel(mysqld);
     let may_wait = config.failover.durability == DurabilityMode::Lossless;
     let (stop, report) = mysqld::fence(config, watched).before_stop(BUDGET, may_wait).await;
@@ -119,10 +121,10 @@ async fn close(config: &Config) -> (Exit, String) {
 
 /// Records that this incarnation is being stopped. A failure does not block the stop. If `run_dir` is missing, no agent
 /// has run since boot, so the record has no reader.
-fn note(config: &Config, mysqld: &Mysqld) {
+fn record_stop(config: &Config, mysqld: &Mysqld) {
     let path = presence::stop_path(&config.run_dir, &config.cluster, &config.name);
-    let noted =
-        clock::boot_id().and_then(|boot_id| presence::note_stop(&path, &mysqld.incarnation(&boot_id), clock::now()));
+    let noted = clock::boot_id()
+        .and_then(|boot_id| presence::write_stop_record(&path, &mysqld.incarnation(&boot_id), clock::now()));
     if let Err(error) = noted
         && error.kind() != std::io::ErrorKind::NotFound
     {

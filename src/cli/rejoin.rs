@@ -11,22 +11,22 @@ use tokio::time::Instant;
 use super::args::RejoinArgs;
 use super::session::{self, Tree};
 use crate::config::Config;
-use crate::core::context::Case;
-use crate::core::recovery::preconditions::{Wanted, donor, hindered};
+use crate::core::context::Context;
+use crate::core::recovery::preconditions::{PendingClone, clone_blocker, donor};
 use crate::host::clock;
 use crate::host::exit::{Exit, refused};
-use crate::model::node_config::Own;
+use crate::model::node_config::NodeConfig;
 use crate::model::records::{AgentRecord, Mode, RejoinProgress, RejoinRecord};
-use crate::model::rejoin::Wish;
-use crate::model::snapshot::Ensemble;
+use crate::model::rejoin::RejoinRequest;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::store::{self, StoreError};
 
 /// How long the agent may take to report that it has seen the request.
-const SEES_IT: Duration = Duration::from_secs(15);
+const ACK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the rejoin may take to start. The server first leaves the sync set or applies its relay log.
-const BEGINS: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the agent may stop reporting before the subcommand gives up.
-const AWAY: Duration = Duration::from_secs(60);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LEFT_EMPTY: &str = "a failed clone left this server without data; \
      hint: run 'mysql-ha-agent rejoin --clone', or restore a full backup and run 'mysql-ha-agent rejoin \
@@ -46,30 +46,36 @@ pub async fn rejoin(config: &Config, args: &RejoinArgs) -> (Exit, String) {
 async fn begun(config: &Config, args: &RejoinArgs) -> Result<(Exit, String), (Exit, String)> {
     let mut tree = session::open(config).await?;
     let host = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
-    let own = crate::agent::run::own(config, "rejoin", false).map_err(host)?;
-    let ensemble = tree.now();
+    let own = crate::agent::run::node_config(config, "rejoin", false).map_err(host)?;
+    let snapshot = tree.now();
     // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
-    let copy_broke = !matches!(store::clone_state(&config.state_dir).try_read(), Ok(None) | Err(StoreError::Io { .. }));
-    let epoch = may_be(&own, &ensemble, args, copy_broke).map_err(refused)?;
-    let wish = Wish {
+    let clone_broke =
+        !matches!(store::clone_state(&config.state_dir).try_read(), Ok(None) | Err(StoreError::Io { .. }));
+    let epoch = check_allowed(&own, &snapshot, args, clone_broke).map_err(refused)?;
+    let request = RejoinRequest {
         operation: clock::new_instance().map_err(host)?,
         clone: args.clone,
         data_complete: args.data_complete,
         from: args.from.clone(),
         epoch: Some(epoch),
     };
-    store::rejoin_request(&config.state_dir).write(&wish).map_err(|error| (Exit::No, format!("{error}\n")))?;
-    Ok(watched(config, &mut tree, &wish).await)
+    store::rejoin_request(&config.state_dir).write(&request).map_err(|error| (Exit::No, format!("{error}\n")))?;
+    Ok(watched(config, &mut tree, &request).await)
 }
 
-/// Returns the epoch for the request, or why it is refused. `copy_broke` means that an unfinished clone has made the
+/// Returns the epoch for the request, or why it is refused. `clone_broke` means that an unfinished clone has made the
 /// data untrustworthy.
-fn may_be(own: &Own, ensemble: &Ensemble, args: &RejoinArgs, copy_broke: bool) -> Result<u64, String> {
-    let topology = ensemble.topology.record().ok_or(
+fn check_allowed(
+    own: &NodeConfig,
+    snapshot: &ClusterSnapshot,
+    args: &RejoinArgs,
+    clone_broke: bool,
+) -> Result<u64, String> {
+    let topology = snapshot.topology.record().ok_or(
         "the topology is missing or unreadable; \
              hint: for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary",
     )?;
-    let agent = ensemble.agents.get(&own.name).map(|seen| &seen.record);
+    let agent = snapshot.agents.get(&own.name).map(|seen| &seen.record);
     let agent = agent.ok_or("the agent is not running on this host; hint: systemctl start mysql-ha-agent")?;
     if agent.home.is_some() && agent.home != own.home {
         return Err("the running agent with this name uses a different state_dir; \
@@ -91,18 +97,18 @@ fn may_be(own: &Own, ensemble: &Ensemble, args: &RejoinArgs, copy_broke: bool) -
         };
         return Err(format!("this server is {role}"));
     }
-    let view = session::view(own, ensemble);
-    let case = Case { view: &view, now: clock::now() };
-    let wanted = Wanted { operation: "asked", from: args.from.as_deref(), by_hand: true };
-    if let Some(why) = hindered(&case, &wanted) {
+    let view = session::view(own, snapshot);
+    let ctx = Context { view: &view, now: clock::now() };
+    let wanted = PendingClone { operation: "asked", from: args.from.as_deref(), manual: true };
+    if let Some(why) = clone_blocker(&ctx, &wanted) {
         return Err(why);
     }
     match args.clone {
-        true => donor(&case, wanted.from, None).map(|_| topology.epoch),
-        false if copy_broke && server.executed.is_empty() => Err(LEFT_EMPTY.to_owned()),
-        false if copy_broke && !args.data_complete => Err(OTHER_DATA.to_owned()),
+        true => donor(&ctx, wanted.from, None).map(|_| topology.epoch),
+        false if clone_broke && server.executed.is_empty() => Err(LEFT_EMPTY.to_owned()),
+        false if clone_broke && !args.data_complete => Err(OTHER_DATA.to_owned()),
         // Errant GTIDs found before the clone refer to data that is gone.
-        false if copy_broke || server.errant.is_empty() => Ok(topology.epoch),
+        false if clone_broke || server.errant.is_empty() => Ok(topology.epoch),
         false => Err(format!(
             "this server has {} errant transaction{} missing on {} ({}); \
              hint: run 'mysql-ha-agent rejoin --clone', which discards all data on this server",
@@ -115,14 +121,14 @@ fn may_be(own: &Own, ensemble: &Ensemble, args: &RejoinArgs, copy_broke: bool) -
 }
 
 /// Shows progress until the rejoin ends.
-async fn watched(config: &Config, tree: &mut Tree, wish: &Wish) -> (Exit, String) {
-    let mut shown = Shown::default();
+async fn watched(config: &Config, tree: &mut Tree, request: &RejoinRequest) -> (Exit, String) {
+    let mut shown = ProgressDisplay::default();
     let begun = Instant::now();
     let mut heard = Instant::now();
     loop {
-        let ensemble = tree.now();
-        let agent = ensemble.agents.get(&config.name).map(|seen| &seen.record).filter(|_| ensemble.complete);
-        match agent.and_then(|agent| of(agent, &wish.operation)) {
+        let snapshot = tree.now();
+        let agent = snapshot.agents.get(&config.name).map(|seen| &seen.record).filter(|_| snapshot.complete);
+        match agent.and_then(|agent| of(agent, &request.operation)) {
             Some(RejoinRecord { progress: RejoinProgress::Done, detail, .. }) => {
                 shown.end();
                 return (Exit::Done, format!("{}: {detail}\n", config.name));
@@ -136,10 +142,10 @@ async fn watched(config: &Config, tree: &mut Tree, wish: &Wish) -> (Exit, String
                 shown.show(record);
                 if shown.late(record.progress, begun.elapsed()) {
                     shown.end();
-                    return withdrawn(config, wish, &record.detail);
+                    return withdrawn(config, request, &record.detail);
                 }
             }
-            None if heard.elapsed() > if shown.any { AWAY } else { SEES_IT } => {
+            None if heard.elapsed() > if shown.any { SILENCE_TIMEOUT } else { ACK_TIMEOUT } => {
                 shown.end();
                 let text = "outcome unknown: the agent is not reporting progress\n\
                      the request is saved in state_dir (rejoin.json) and resumes when the agent is back; \
@@ -157,31 +163,31 @@ fn of<'a>(agent: &'a AgentRecord, operation: &str) -> Option<&'a RejoinRecord> {
 }
 
 /// Withdraws a request that has not started, so that it cannot drop data later.
-fn withdrawn(config: &Config, wish: &Wish, detail: &str) -> (Exit, String) {
+fn withdrawn(config: &Config, request: &RejoinRequest, detail: &str) -> (Exit, String) {
     let text = match store::rejoin_request(&config.state_dir).remove() {
-        Ok(_) => format!("did not start within {} s and was withdrawn: {detail}\n", BEGINS.as_secs()),
+        Ok(_) => format!("did not start within {} s and was withdrawn: {detail}\n", START_TIMEOUT.as_secs()),
         Err(error) => {
-            format!("did not start within {} s and cannot be withdrawn ({error}): {detail}\n", BEGINS.as_secs())
+            format!("did not start within {} s and cannot be withdrawn ({error}): {detail}\n", START_TIMEOUT.as_secs())
         }
     };
-    (Exit::No, format!("rejoin request {} {}\n", wish.operation, text.trim_end()))
+    (Exit::No, format!("rejoin request {} {}\n", request.operation, text.trim_end()))
 }
 
 /// The state of the progress display.
 #[derive(Default)]
-struct Shown {
+struct ProgressDisplay {
     any: bool,
     bar: bool,
     copied: bool,
     words: String,
 }
 
-impl Shown {
+impl ProgressDisplay {
     /// Returns whether the rejoin failed to start in time. After a clone the state is `Asked` again until replication
     /// starts, and the agent enforces its own timeout for that.
     fn late(&mut self, progress: RejoinProgress, waited: Duration) -> bool {
         self.copied |= progress == RejoinProgress::Copying;
-        progress == RejoinProgress::Asked && !self.copied && waited > BEGINS
+        progress == RejoinProgress::Asked && !self.copied && waited > START_TIMEOUT
     }
 
     /// Shows a progress bar on a terminal. Otherwise prints a line when more than the numbers change.
@@ -231,7 +237,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_is_as_long_as_what_is_copied() {
+    fn progress_bar_is_proportional() {
         const GB: u64 = 1_000_000_000;
         for (bytes, done, said) in [(0, 0, "0"), (GB / 2, 10, "500"), (2 * GB, 40, "2000"), (3 * GB, 40, "3000")] {
             let expected = format!("[{}{}] {said} of 2000 MB", "#".repeat(done), " ".repeat(40 - done));
@@ -240,18 +246,18 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_not_begun_is_late() {
-        let mut shown = Shown::default();
-        let over = BEGINS + Duration::from_secs(1);
-        assert!(!shown.late(RejoinProgress::Asked, BEGINS));
+    fn only_an_unstarted_rejoin_times_out() {
+        let mut shown = ProgressDisplay::default();
+        let over = START_TIMEOUT + Duration::from_secs(1);
+        assert!(!shown.late(RejoinProgress::Asked, START_TIMEOUT));
         assert!(shown.late(RejoinProgress::Asked, over));
         assert!(!shown.late(RejoinProgress::Copying, over));
         assert!(!shown.late(RejoinProgress::Asked, over), "the copy is complete");
     }
 
     #[test]
-    fn progress_is_a_whole_line_whenever_something_but_the_figures_has_changed() {
-        let mut shown = Shown::default();
+    fn progress_prints_a_line_when_more_than_the_numbers_change() {
+        let mut shown = ProgressDisplay::default();
         let copies = |mb: u32| format!("cloning from db3 ({mb} MB)");
         assert_eq!(shown.news(&copies(7)).as_deref(), Some("cloning from db3 (7 MB) ..."));
         assert_eq!(shown.news(&copies(1_024)), None);

@@ -21,12 +21,12 @@ use crate::host::exit::{Exit, refused};
 use crate::local::target::own_target;
 use crate::model::action::{Op, Path, Purpose, Write};
 use crate::model::records::{DurabilityMode, Topology};
-use crate::model::snapshot::{Ensemble, Seen};
+use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::mysql::accounts;
 use crate::zookeeper::writer::Outcome;
 
 /// How long one server may take to answer.
-const ASK: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes the members. Returns the exit code and a message.
 pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
@@ -35,22 +35,22 @@ pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
         Err(end) => return end,
     };
     for _ in 0..5 {
-        let ensemble = tree.now();
-        let Some(topology) = ensemble.topology.here() else {
+        let snapshot = tree.now();
+        let Some(topology) = snapshot.topology.present() else {
             return refused("the topology is missing or unreadable; hint: mysql-ha-agent status");
         };
         for name in names {
-            match may_go(topology, &ensemble, name) {
+            match check_removable(topology, &snapshot, name) {
                 Ok(None) => {}
                 Ok(Some(users)) => {
-                    if let Err(why) = nobody_lets_it_in(config, topology, &ensemble, (name, names), users).await {
+                    if let Err(why) = check_locked_everywhere(config, topology, &snapshot, (name, names), users).await {
                         return refused(why);
                     }
                 }
                 Err(why) => return refused(why),
             }
         }
-        let write = Write { purpose: Purpose::Members, ops: removal(topology, &ensemble, names) };
+        let write = Write { purpose: Purpose::Members, ops: removal(topology, &snapshot, names) };
         match tree.writer.commit(&write).await {
             Outcome::Done { .. } => return (Exit::Done, format!("removed from the cluster: {}\n", names.join(", "))),
             Outcome::Unknown { why } => {
@@ -70,9 +70,9 @@ pub async fn remove(config: &Config, names: &[String]) -> (Exit, String) {
 }
 
 /// Checks that the member can be removed. For an evicted member, returns the users that must be dropped first.
-fn may_go<'a>(
-    topology: &'a Seen<Topology>,
-    ensemble: &Ensemble,
+fn check_removable<'a>(
+    topology: &'a Versioned<Topology>,
+    snapshot: &ClusterSnapshot,
     name: &str,
 ) -> Result<Option<&'a BTreeSet<String>>, String> {
     let record = &topology.record;
@@ -80,12 +80,12 @@ fn may_go<'a>(
         let all: Vec<&str> = record.members.keys().map(String::as_str).collect();
         return Err(format!("{name} is not a member (members: {})", all.join(", ")));
     }
-    if ensemble.agents.contains_key(name) {
+    if snapshot.agents.contains_key(name) {
         return Err(format!(
             "the agent on {name} is running; hint: stop the agent and run 'mysql-ha-agent leave' on that host"
         ));
     }
-    let roles_rest = record.primary.is_some() && record.handover.is_none() && ensemble.master.here().is_some();
+    let roles_rest = record.primary.is_some() && record.handover.is_none() && snapshot.master.present().is_some();
     if !roles_rest {
         return Err("the cluster has no primary, and the election may need this member's vote; \
              hint: mysql-ha-agent status"
@@ -96,10 +96,10 @@ fn may_go<'a>(
     }
     let durability = &record.durability;
     let counts = durability.sync.iter().any(|member| member == name);
-    if durability.mode == DurabilityMode::Async || (!counts && !durability.shut_out.contains_key(name)) {
+    if durability.mode == DurabilityMode::Async || (!counts && !durability.evicted.contains_key(name)) {
         return Ok(None);
     }
-    Err(match dedicated_accounts(record, &ensemble.agents, name) {
+    Err(match dedicated_accounts(record, &snapshot.agents, name) {
         Ok(users) if !counts => return Ok(Some(users)),
         Ok(_) => format!(
             "{name} is still in the sync set; \
@@ -115,17 +115,17 @@ fn may_go<'a>(
 }
 
 /// Verifies that no remaining member accepts the evicted member's accounts, since any could become the primary.
-async fn nobody_lets_it_in(
+async fn check_locked_everywhere(
     config: &Config,
-    topology: &Seen<Topology>,
-    ensemble: &Ensemble,
+    topology: &Versioned<Topology>,
+    snapshot: &ClusterSnapshot,
     (name, gone): (&str, &[String]),
     users: &BTreeSet<String>,
 ) -> Result<(), String> {
     let own = own_target(config);
     let dropped = users.iter().map(|user| format!("'{user}'")).collect::<Vec<_>>().join(", ");
     for (other, member) in topology.record.members.iter().filter(|(other, _)| !gone.contains(*other)) {
-        if !ensemble.agents.contains_key(other) {
+        if !snapshot.agents.contains_key(other) {
             return Err(format!(
                 "cannot verify that {other} rejects connections from {name}: the agent on {other} is not \
                  running; \
@@ -133,7 +133,7 @@ async fn nobody_lets_it_in(
             ));
         }
         let target = own.at(&member.address).map_err(|error| error.to_string())?;
-        match accounts::lets_in(&target, &member.server_uuid, users, ASK).await {
+        match accounts::remaining_access(&target, &member.server_uuid, users, QUERY_TIMEOUT).await {
             Ok(None) => {}
             Ok(Some(what)) => {
                 return Err(format!(
@@ -150,9 +150,9 @@ async fn nobody_lets_it_in(
     Ok(())
 }
 
-fn removal(topology: &Seen<Topology>, ensemble: &Ensemble, names: &[String]) -> Vec<Op> {
+fn removal(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, names: &[String]) -> Vec<Op> {
     let next = names.iter().fold(topology.record.clone(), |next, name| topology::removed(next, name));
     let mut ops = vec![Op::set_topology(next, topology.version)];
-    ops.extend(ensemble.master.here().map(|master| Op::Check(Path::Master, master.version)));
+    ops.extend(snapshot.master.present().map(|master| Op::Check(Path::Master, master.version)));
     ops
 }

@@ -13,12 +13,14 @@ use std::time::{Duration, Instant};
 
 use crate::binlog::head::{self, Head};
 use crate::binlog::tail;
-use crate::core::recovery::rewind::{Cut, LastSeen, Leave, Site, StartedOn, Wrote, cut, on_this_host};
+use crate::core::recovery::rewind::{
+    Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, cut, on_this_host,
+};
 use crate::host::datadir::{self, DatadirError, Stopped};
-use crate::host::rewind::keep_copy;
+use crate::host::rewind::save_rewound;
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::store;
 
 /// Read buffer size in bytes.
@@ -26,7 +28,7 @@ const BUFFER: usize = 1 << 18;
 
 /// A stopped server's newest binary log file.
 #[derive(Debug)]
-pub struct Scene {
+pub struct StoppedBinlog {
     /// The server state that the agent last recorded.
     pub seen: LastSeen,
     /// The binlog's path.
@@ -36,13 +38,13 @@ pub struct Scene {
 
 /// An open binlog that may contain transactions to rewind.
 #[derive(Debug)]
-pub struct Open {
+pub struct OpenBinlog {
     /// The scan, the copy and the truncation all use this descriptor, because the path can be replaced meanwhile.
     file: File,
     head: Head,
     length: u64,
     /// This server's last epoch as the primary.
-    pub wrote: Wrote,
+    pub wrote: WriteConditions,
 }
 
 /// The new primary.
@@ -53,9 +55,9 @@ pub struct Successor {
     /// What its server has executed, read after it was named in `ensemble`.
     pub executed: GtidSet,
     /// The ZooKeeper snapshot.
-    pub ensemble: Arc<Ensemble>,
+    pub snapshot: Arc<ClusterSnapshot>,
     /// Why a rewind, if one is needed, is not yet safe.
-    pub doubt: Option<Leave>,
+    pub doubt: Option<NoRewind>,
 }
 
 /// The result of a rewind or dry run.
@@ -71,7 +73,7 @@ pub struct Done {
 ///
 /// # Errors
 /// The state file is missing or unreadable, mysqld is running, or the index names no binlog.
-pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
+pub fn find(state_dir: &Path) -> Result<StoppedBinlog, NoRewind> {
     let seen = match store::last_seen(state_dir).try_read() {
         Ok(Some(seen)) => seen,
         Ok(None) => {
@@ -82,59 +84,61 @@ pub fn find(state_dir: &Path) -> Result<Scene, Leave> {
             );
             return Err(match store::member(state_dir).try_read() {
                 // The server is unmanaged.
-                Ok(None) => Leave::nothing("L2", text),
-                _ => Leave::refused("L2", text),
+                Ok(None) => NoRewind::nothing("L2", text),
+                _ => NoRewind::refused("L2", text),
             });
         }
-        Err(error) => return Err(Leave::refused("L2", format!("cannot read the agent's state file: {error}"))),
+        Err(error) => return Err(NoRewind::refused("L2", format!("cannot read the agent's state file: {error}"))),
     };
     let refused = |error: DatadirError| {
-        Leave::refused(if matches!(error, DatadirError::InUse { .. }) { "L3" } else { "L5" }, error.to_string())
+        NoRewind::refused(if matches!(error, DatadirError::InUse { .. }) { "L3" } else { "L5" }, error.to_string())
     };
     let stopped = stopped(&seen.files).map_err(refused)?;
     let file =
         datadir::newest_binary_log(Path::new(&seen.files.index), Path::new(&seen.files.datadir)).map_err(refused)?;
-    Ok(Scene { seen, file, _stopped: stopped })
+    Ok(StoppedBinlog { seen, file, _stopped: stopped })
 }
 
 /// How long to wait for a killed mysqld to exit. systemd waits before restarting it, but scripts and `mysqld_safe` may
 /// not. A mysqld that starts without the rewind diverges (seen 0.3 s after a SIGKILL).
-const GOING: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
     let began = Instant::now();
     loop {
         match datadir::stopped(files) {
-            Err(DatadirError::InUse { .. }) if began.elapsed() < GOING => std::thread::sleep(Duration::from_millis(20)),
+            Err(DatadirError::InUse { .. }) if began.elapsed() < EXIT_TIMEOUT => {
+                std::thread::sleep(Duration::from_millis(20))
+            }
             done => return done,
         }
     }
 }
 
-impl Scene {
+impl StoppedBinlog {
     /// Opens the binlog and checks the local conditions for a rewind.
     ///
     /// # Errors
     /// Why no rewind is possible.
-    pub fn examine(&self, state_dir: &Path, cluster: &str) -> Result<Open, Leave> {
+    pub fn examine(&self, state_dir: &Path, cluster: &str) -> Result<OpenBinlog, NoRewind> {
         let binlog =
             datadir::open_for_rewind(&self.seen.files, &self.file).map_err(|error| self.not_understood(&error))?;
         let length = self.seek_to_start(&binlog)?;
         let head = head::read(&binlog, length).map_err(|fault| self.not_understood(&fault))?;
         let file = self.file.display().to_string();
         let uuid = datadir::server_uuid(Path::new(&self.seen.files.datadir));
-        let wrote = on_this_host(&Site {
+        let wrote = on_this_host(&StoppedServer {
             seen: &self.seen,
             cluster,
             server_uuid: uuid.as_deref(),
-            life: datadir::file_id(Path::new(&self.seen.files.temporary)).ok(),
+            incarnation: datadir::file_id(Path::new(&self.seen.files.temporary)).ok(),
             file: &file,
             id: datadir::file_id(&self.file).ok(),
             in_use: head.in_use,
             started_on: store::started_on(state_dir).read().as_ref(),
             copied: matches!(store::clone_state(state_dir).try_read(), Ok(Some(_))),
         })?;
-        Ok(Open { file: binlog, head, length, wrote })
+        Ok(OpenBinlog { file: binlog, head, length, wrote })
     }
 
     /// Saves the in-flight transactions and truncates the binlog. With `dry_run`, only reports them.
@@ -143,19 +147,22 @@ impl Scene {
     ///
     /// # Errors
     /// Why nothing was changed.
-    pub fn take_back(
+    pub fn rewind(
         &self,
-        open: &Open,
+        open: &OpenBinlog,
         successor: &Successor,
-        keep: Keep<'_>,
+        keep: SaveOptions<'_>,
         late: &(dyn Fn() -> bool + Sync),
-    ) -> Result<Done, Leave> {
+    ) -> Result<Done, NoRewind> {
         let length = self.seek_to_start(&open.file)?;
         if length != open.length {
-            return Err(Leave::refused("L5", format!("{} changed while it was being inspected", self.file.display())));
+            return Err(NoRewind::refused(
+                "L5",
+                format!("{} changed while it was being inspected", self.file.display()),
+            ));
         }
         let too_late = || {
-            Leave::refused(
+            NoRewind::refused(
                 "L14",
                 format!("the rewind of {} was cancelled because the disk stalled", self.file.display()),
             )
@@ -165,7 +172,7 @@ impl Scene {
             true => too_late(),
             false => self.not_understood(&fault),
         })?;
-        let cut = cut(&tail, &self.seen, &successor.executed, &successor.ensemble, open.head.version)?;
+        let cut = cut(&tail, &self.seen, &successor.executed, &successor.snapshot, open.head.version)?;
         if let Some(doubt) = &successor.doubt {
             return Err(doubt.clone());
         }
@@ -174,9 +181,9 @@ impl Scene {
         }
         let name = self.file.file_name().unwrap_or_default().to_string_lossy();
         let name = format!("{}-{name}-{}", keep.at, cut.at);
-        let copy = keep_copy(keep.state_dir, &name, &open.file, &cut, late).map_err(|error| match late() {
+        let copy = save_rewound(keep.state_dir, &name, &open.file, &cut, late).map_err(|error| match late() {
             true => too_late(),
-            false => Leave::refused(
+            false => NoRewind::refused(
                 "L13",
                 format!("cannot save the in-flight transactions in {}: {error}", keep.state_dir.display()),
             ),
@@ -185,7 +192,7 @@ impl Scene {
             return Err(too_late());
         }
         datadir::cut(&open.file, cut.at, length)
-            .map_err(|error| Leave::refused("L15", format!("cannot truncate {}: {error}", self.file.display())))?;
+            .map_err(|error| NoRewind::refused("L15", format!("cannot truncate {}: {error}", self.file.display())))?;
         Ok(Done { cut, copy: Some(copy) })
     }
 
@@ -193,20 +200,20 @@ impl Scene {
     ///
     /// # Errors
     /// The state file cannot be written.
-    pub fn note_start(&self, state_dir: &Path) -> Result<(), Leave> {
+    pub fn record_start(&self, state_dir: &Path) -> Result<(), NoRewind> {
         let file = StartedOn { path: self.file.display().to_string(), id: datadir::file_id(&self.file).ok() };
         store::started_on(state_dir).write(&file).map_err(|error| {
-            Leave::refused("L16", format!("cannot record this mysqld start in {}: {error}", state_dir.display()))
+            NoRewind::refused("L16", format!("cannot record this mysqld start in {}: {error}", state_dir.display()))
         })
     }
 
     /// Returns the file's length.
-    fn seek_to_start(&self, mut file: &File) -> Result<u64, Leave> {
+    fn seek_to_start(&self, mut file: &File) -> Result<u64, NoRewind> {
         file.rewind().and_then(|()| Ok(file.metadata()?.len())).map_err(|error| self.not_understood(&error))
     }
 
-    fn not_understood(&self, why: &dyn std::fmt::Display) -> Leave {
-        Leave::refused("T1", format!("cannot rewind {}: {why}", self.file.display()))
+    fn not_understood(&self, why: &dyn std::fmt::Display) -> NoRewind {
+        NoRewind::refused("T1", format!("cannot rewind {}: {why}", self.file.display()))
     }
 }
 
@@ -224,7 +231,7 @@ impl Read for Cancellable<'_> {
 
 /// Options for saving the rewound transactions.
 #[derive(Debug, Clone, Copy)]
-pub struct Keep<'a> {
+pub struct SaveOptions<'a> {
     /// `state_dir`.
     pub state_dir: &'a Path,
     /// The timestamp that prefixes the copy's name.

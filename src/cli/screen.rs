@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn colours_on_a_terminal_that_wants_them() {
+    fn colours_need_a_terminal_and_respect_no_color() {
         let colours = |terminal, no_color, term| Screen::of(terminal, false, no_color, term).colours;
         assert!(colours(true, None, Some("xterm")) && colours(true, Some(""), None));
         assert!(!colours(true, Some("1"), Some("xterm")), "NO_COLOR");
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_watched_takes_the_place_of_what_was() {
+    fn watch_redraws_in_place() {
         assert_eq!(Screen::of(true, true, Some("1"), None).framed("a\nb\n"), "\x1b[Ha\x1b[K\nb\x1b[K\n\x1b[J");
         assert_eq!(Screen::of(false, true, None, None).framed("a\n"), "a\n", "a file gets one after the other");
     }

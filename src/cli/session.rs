@@ -8,16 +8,16 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::config::Config;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::readiness::{self, Ages};
 use crate::core::report::status::{self, Status};
 use crate::host::clock;
 use crate::host::exit::Exit;
 use crate::host::lease_file::{self, LeaseFile, LeaseState};
 use crate::model::action::{Op, Purpose, Write};
-use crate::model::node_config::Own;
+use crate::model::node_config::NodeConfig;
 use crate::model::server::Server;
-use crate::model::snapshot::{Ensemble, Node};
+use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::model::view::View;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Writer};
@@ -33,7 +33,7 @@ pub struct Tree {
     pub viewer: Viewer,
     /// Writes to it.
     pub writer: Writer,
-    view: watch::Receiver<Arc<Ensemble>>,
+    view: watch::Receiver<Arc<ClusterSnapshot>>,
 }
 
 /// Connects and reads the whole tree.
@@ -44,7 +44,7 @@ pub async fn open(config: &Config) -> Result<Tree, (Exit, String)> {
     let (viewer, writer) = crate::agent::run::open_tree(config, false);
     let mut view = viewer.view();
     let limit = connect_timeout(config);
-    let complete = timeout(limit, view.wait_for(|ensemble| ensemble.complete)).await.is_ok_and(|found| found.is_ok());
+    let complete = timeout(limit, view.wait_for(|snapshot| snapshot.complete)).await.is_ok_and(|found| found.is_ok());
     if !complete {
         let hosts: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
         let why = writer.why_down().unwrap_or_else(|| "connected, but reading the cluster state timed out".to_owned());
@@ -65,7 +65,7 @@ pub fn may_write_for(config: &Config) -> Option<Duration> {
 
 /// An unexpired lease on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeaseHere {
+pub struct HostLease {
     /// The holder, as `<cluster>-<name>`.
     pub of: String,
     /// The agent's process id.
@@ -76,21 +76,21 @@ pub struct LeaseHere {
 
 /// Returns all unexpired leases in `run_dir`. The running agent's name may differ from the configured one.
 #[must_use]
-pub fn leases_here(run_dir: &Path) -> Vec<LeaseHere> {
+pub fn leases_here(run_dir: &Path) -> Vec<HostLease> {
     let (Ok(boot_id), now) = (clock::boot_id(), clock::now()) else { return Vec::new() };
     let here = |(path, state): (PathBuf, LeaseState)| {
         let left = state.left(&boot_id, now)?;
-        Some(LeaseHere { of: path.file_stem()?.to_string_lossy().into_owned(), pid: state.pid, left })
+        Some(HostLease { of: path.file_stem()?.to_string_lossy().into_owned(), pid: state.pid, left })
     };
     lease_file::holding(run_dir, &boot_id, now).into_iter().filter_map(here).collect()
 }
 
 /// Describes the local lease, or why its file cannot be read.
 #[must_use]
-pub fn lease_in_words(config: &Config) -> String {
+pub fn describe_lease(config: &Config) -> String {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
     match lease_file::read(&path) {
-        Ok(_) => in_words(may_write_for(config)),
+        Ok(_) => describe(may_write_for(config)),
         Err(error) => {
             format!("cannot read the local lease file {}: {error}; hint: run this command as root", path.display())
         }
@@ -99,7 +99,7 @@ pub fn lease_in_words(config: &Config) -> String {
 
 /// Describes how much longer the server may be writable.
 #[must_use]
-pub fn in_words(left: Option<Duration>) -> String {
+pub fn describe(left: Option<Duration>) -> String {
     match left {
         Some(left) => format!(
             "the local lease allows writes for another {:.1} s; with failover.failsafe, each acknowledged \
@@ -113,7 +113,7 @@ pub fn in_words(left: Option<Duration>) -> String {
 impl Tree {
     /// Returns the latest snapshot.
     #[must_use]
-    pub fn now(&self) -> Arc<Ensemble> {
+    pub fn now(&self) -> Arc<ClusterSnapshot> {
         self.view.borrow().clone()
     }
 
@@ -124,7 +124,11 @@ impl Tree {
     }
 
     /// Waits up to `limit` for `found` to return a value.
-    pub async fn wait<T>(&mut self, limit: Duration, mut found: impl FnMut(&Ensemble) -> Option<T>) -> Option<T> {
+    pub async fn wait<T>(
+        &mut self,
+        limit: Duration,
+        mut found: impl FnMut(&ClusterSnapshot) -> Option<T>,
+    ) -> Option<T> {
         timeout(limit, async {
             loop {
                 if let Some(result) = found(&self.view.borrow_and_update()) {
@@ -148,26 +152,26 @@ impl Tree {
 
 /// Builds a view from ZooKeeper alone, so that subcommands can evaluate the core's rules.
 #[must_use]
-pub fn view(own: &Own, ensemble: &Ensemble) -> View {
-    View { own: own.clone(), ensemble: ensemble.clone(), server: Server::default(), held: None, wall: clock::wall() }
+pub fn view(own: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
+    View { own: own.clone(), snapshot: snapshot.clone(), server: Server::default(), held: None, wall: clock::wall() }
 }
 
 /// Returns the cluster's status. If ZooKeeper is unavailable, returns the last known status, marked as such.
-pub async fn status(tree: &mut Tree, own: &Own, ages: &Ages) -> Status {
+pub async fn status(tree: &mut Tree, own: &NodeConfig, ages: &Ages) -> Status {
     let seen = tree.now();
     let newest = if seen.is_usable() { tree.writer.history(1).await.unwrap_or_default() } else { Vec::new() };
     // A misspelled `cluster` looks like a replica set that has not been adopted yet.
     let unknown = matches!(seen.topology, Node::Absent) && seen.agents.is_empty() && seen.is_usable();
     let misnamed = if unknown { tree.writer.misnamed().await } else { None };
     let view = view(own, &seen);
-    let case = Case { view: &view, now: clock::now() };
+    let ctx = Context { view: &view, now: clock::now() };
     let mut status = status::status(&own.cluster, &seen, ages)
         .with_newest(newest.last())
-        .with_failover(readiness::forecast(&case, readiness::cooling_by(&case, ages, newest.last())));
+        .with_failover(readiness::forecast(&ctx, readiness::cooldown_active(&ctx, ages, newest.last())));
     if let Some(why) = misnamed {
         status.problems = vec![why];
     }
-    if seen.is_usable() { status } else { status.seen_last(seen.lost_for(case.now)) }
+    if seen.is_usable() { status } else { status.seen_last(seen.lost_for(ctx.now)) }
 }
 
 /// Returns the current time and the threshold for judging the age of records.
@@ -182,7 +186,7 @@ mod tests {
     use crate::model::time::Moment;
 
     #[test]
-    fn a_lease_of_this_boot_that_has_not_ended_lets_the_server_write() {
+    fn unexpired_lease_from_this_boot_allows_writes() {
         let now = Moment(5_000_000_000);
         let state = |boot_id: &str, until| {
             let boot_id = boot_id.to_owned();

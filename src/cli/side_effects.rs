@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::config::Config;
 use crate::local::target::own_target;
 use crate::model::records::Topology;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::setup::{self, Setup};
 
 /// The longest that an unresponsive member delays the command.
@@ -32,14 +32,14 @@ impl fmt::Display for Warning {
 }
 
 /// Inspects the healthy members. `target` is the member to promote; `None` considers every candidate.
-pub(super) async fn inspect(config: &Config, ensemble: &Ensemble, target: Option<&str>) -> Vec<Warning> {
-    let Some(topology) = ensemble.topology.record() else { return Vec::new() };
+pub(super) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target: Option<&str>) -> Vec<Warning> {
+    let Some(topology) = snapshot.topology.record() else { return Vec::new() };
     let mut warnings = Warnings::default();
     if !config.names_server() {
         warnings.add("side effects were not checked: mysql.user is not set".into(), "run 'check' on a database host");
         return warnings.0;
     }
-    let agent = |name: &str| ensemble.agents.get(name).map(|seen| &seen.record);
+    let agent = |name: &str| snapshot.agents.get(name).map(|seen| &seen.record);
     let healthy = |name: &str| agent(name).and_then(|agent| agent.server.as_ref()).is_some_and(|server| server.healthy);
     let mut requests = Vec::new();
     for (name, member) in topology.members.iter().filter(|(name, _)| healthy(name)) {

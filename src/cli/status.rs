@@ -222,7 +222,7 @@ fn add_details(page: &mut Page<'_>, status: &Status) {
 fn has_disqualifying_problem(member: &MemberStatus) -> bool {
     member.agent.as_ref().is_none_or(|agent| {
         let diverged = agent.reason == Reason::Diverged;
-        diverged || agent.fenced_by_hand || agent.server.as_ref().is_none_or(|server| !server.healthy)
+        diverged || agent.manually_fenced || agent.server.as_ref().is_none_or(|server| !server.healthy)
     })
 }
 
@@ -238,12 +238,12 @@ pub fn history_text(records: &[HistoryRecord]) -> String {
 fn history_entry(record: &HistoryRecord) -> String {
     let from = record.from.as_ref().filter(|from| **from != record.to);
     let from = from.map(|from| format!("{from} -> ")).unwrap_or_default();
-    let Phases { raced, caught_up, claimed, waited, promoted, published } = &record.phases;
+    let Phases { elected, caught_up, claimed, waited, promoted, published } = &record.phases;
     let downtime = record.writes_stopped_ms.map(|ms| format!("   write downtime: ≤ {ms:.0} ms")).unwrap_or_default();
     let lost = if record.lost.is_empty() { "none known".to_owned() } else { record.lost.to_string() };
     let mut lines = vec![
         format!("epoch {}   {}   {}   {from}{}", record.epoch, record.at.0, record.cause, record.to),
-        format!("phases (ms): election {raced:.1}, catch-up {caught_up:.1}, lease acquisition {claimed:.1},"),
+        format!("phases (ms): election {elected:.1}, catch-up {caught_up:.1}, lease acquisition {claimed:.1},"),
         format!("lease wait {waited:.1}, promotion {promoted:.1}, publication {published:.1}"),
         format!("total: {:.1} ms{downtime}   lost transactions: {lost}", record.phases.total()),
     ];
@@ -262,19 +262,19 @@ mod tests {
     use crate::core::report::status::status;
     use crate::host::clock;
     use crate::model::records::Role;
-    use crate::model::snapshot::{Ensemble, Node};
+    use crate::model::snapshot::{ClusterSnapshot, Node};
 
-    fn said_at(ensemble: &Ensemble, second: u32, lives_within: u64) -> Status {
+    fn said_at(snapshot: &ClusterSnapshot, second: u32, lives_within: u64) -> Status {
         let lives_within = Duration::from_secs(lives_within);
-        status("c", ensemble, &Ages { now: at(second), between: clock::between, lives_within })
+        status("c", snapshot, &Ages { now: at(second), between: clock::between, fresh_within: lives_within })
     }
 
-    fn seen_at(ensemble: &Ensemble, second: u32) -> Status {
-        said_at(ensemble, second, 30)
+    fn seen_at(snapshot: &ClusterSnapshot, second: u32) -> Status {
+        said_at(snapshot, second, 30)
     }
 
     #[test]
-    fn a_member_that_returns_after_a_switch_is_no_problem_for_seconds() {
+    fn member_gets_a_grace_period_after_a_switchover() {
         let status = seen_at(&switched("repointing"), 12);
         assert!(status.healthy && status.warnings[0].contains("rejoining as a replica"), "{status:?}");
         let late = seen_at(&switched("repointing"), 21);
@@ -283,14 +283,14 @@ mod tests {
     }
 
     #[test]
-    fn a_glance_shows_what_is_wrong_first() {
-        let mut ensemble = switched("following");
-        let agent = &mut ensemble.agents.get_mut("db1").unwrap().record;
+    fn problems_are_shown_first() {
+        let mut snapshot = switched("following");
+        let agent = &mut snapshot.agents.get_mut("db1").unwrap().record;
         agent.tags.insert("rack".into(), "7".into());
-        let Node::Here(topology) = &mut ensemble.topology else { panic!() };
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
         topology.record.durability.sync = vec!["db1".into()];
         let forecast = Forecast { ready: false, reason: "no_quorum", text: "too few".into(), would_be_lost: None };
-        let status = said_at(&ensemble, 32, 30).with_failover(forecast);
+        let status = said_at(&snapshot, 32, 30).with_failover(forecast);
         let plain = text(&status, false);
         insta::assert_snapshot!(plain, @r"
         !  db1: changing the source to db2
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn history_says_who_asked_and_for_how_long_nobody_wrote() {
+    fn history_shows_requester_and_downtime() {
         let json = serde_json::json!({
             "epoch": 2, "at": at(10), "cause": "switchover", "from": "db1", "to": "db2", "received": "", "executed": "",
             "phases": {"raced": 8.0, "caught_up": 1.0, "claimed": 2.0, "waited": 0.0, "promoted": 3.0, "published": 2.5},
@@ -342,15 +342,15 @@ mod tests {
     }
 
     /// db2 is the primary, and db1 replicates from it.
-    fn healthy_cluster() -> Ensemble {
-        let mut ensemble = switched("following");
-        let Node::Here(topology) = &mut ensemble.topology else { panic!() };
+    fn healthy_cluster() -> ClusterSnapshot {
+        let mut snapshot = switched("following");
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
         let replica = topology.record.members.get_mut("db1").unwrap();
         (replica.state, replica.server_uuid) = (MemberState::Read, "db1".into());
-        ensemble.agents.get_mut("db1").unwrap().record.detail = "replicating from db2".into();
-        let primary = &mut ensemble.agents.get_mut("db2").unwrap().record;
+        snapshot.agents.get_mut("db1").unwrap().record.detail = "replicating from db2".into();
+        let primary = &mut snapshot.agents.get_mut("db2").unwrap().record;
         (primary.role, primary.detail) = (Role::Primary, "writable".into());
-        ensemble
+        snapshot
     }
 
     #[test]
@@ -377,21 +377,21 @@ mod tests {
         let name = "mysql-orders-01.eu-central-1.prod.example.com";
         let gtids = [1, 2, 3].map(|n| format!("3e11fa47-71ca-11e1-9e33-c80aa942956{n}:1-2"));
         let errant = gtids.join(",");
-        let mut ensemble = healthy_cluster();
-        let mut agent = ensemble.agents.remove("db1").unwrap();
+        let mut snapshot = healthy_cluster();
+        let mut agent = snapshot.agents.remove("db1").unwrap();
         agent.record.reason = Reason::Diverged;
         agent.record.detail = format!("6 errant transactions ({errant}); hint: mysql-ha-agent rejoin --clone");
         agent.record.server.as_mut().unwrap().errant = errant.parse().unwrap();
         agent.record.guard = Some(false);
-        ensemble.agents.insert(name.into(), agent);
-        let Node::Here(topology) = &mut ensemble.topology else { panic!() };
+        snapshot.agents.insert(name.into(), agent);
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
         let mut member = topology.record.members.remove("db1").unwrap();
         (member.state, member.address) = (MemberState::Na, format!("{name}:3306"));
         topology.record.members.insert(name.into(), member);
         let outcome = "no replica is eligible for promotion".to_owned();
         let forecast = Forecast { ready: false, reason: "no_candidate", text: outcome, would_be_lost: None };
 
-        let output = text(&seen_at(&ensemble, 11).with_failover(forecast), false);
+        let output = text(&seen_at(&snapshot, 11).with_failover(forecast), false);
         assert!(output.lines().all(|line| line.chars().count() <= 100), "{output}");
         for fact in gtids.iter().map(String::as_str).chain(["no_candidate", "mysql-ha-agent rejoin --clone"]) {
             assert_eq!(output.matches(fact).count(), 1, "{fact}: {output}");
@@ -422,12 +422,12 @@ mod tests {
 
     #[test]
     fn members_with_the_same_problem_share_a_line() {
-        let mut ensemble = healthy_cluster();
-        let Node::Here(topology) = &mut ensemble.topology else { panic!() };
+        let mut snapshot = healthy_cluster();
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
         let replica = topology.record.members["db1"].clone();
         topology.record.members.extend(["db10", "db3"].map(|name| (name.to_owned(), replica.clone())));
-        ensemble.agents.values_mut().for_each(|agent| agent.record.guard = Some(false));
-        let mut status = seen_at(&ensemble, 11);
+        snapshot.agents.values_mut().for_each(|agent| agent.record.guard = Some(false));
+        let mut status = seen_at(&snapshot, 11);
         assert_eq!((status.problems.len(), status.warnings.len()), (2, 2), "the JSON form has one entry per member");
         for name in ["db1", "db2"] {
             status.warnings.push(format!("{name} has an eligibility problem: the disk is full"));
@@ -448,14 +448,14 @@ mod tests {
 
     #[test]
     fn a_cluster_without_agents_has_one_problem() {
-        let mut ensemble = healthy_cluster();
-        ensemble.agents.clear();
-        let problems = seen_at(&ensemble, 11).problems;
+        let mut snapshot = healthy_cluster();
+        snapshot.agents.clear();
+        let problems = seen_at(&snapshot, 11).problems;
         assert!(problems.len() == 1 && problems[0].starts_with("no agent is running"), "{problems:?}");
     }
 
     #[test]
-    fn what_was_seen_last_says_so_and_for_how_long() {
+    fn stale_status_shows_its_age() {
         let status = seen_at(&switched("following"), 12).seen_last(Some(Duration::from_millis(12_400)));
         let said = "!  ZooKeeper unavailable for 12 s: showing the last known state";
         assert_eq!(text(&status, false).lines().next(), Some(said));
@@ -463,10 +463,10 @@ mod tests {
     }
 
     #[test]
-    fn a_last_word_says_how_old_it_is() {
-        let ensemble = switched("diverged");
+    fn stale_agent_message_shows_its_age() {
+        let snapshot = switched("diverged");
         let said = |second, lives_within| {
-            let status = said_at(&ensemble, second, lives_within);
+            let status = said_at(&snapshot, second, lives_within);
             (status.problems[0].clone(), status.members[0].last_word_ms)
         };
         assert_eq!(said(14, 4), ("db1: changing the source to db2".into(), None));

@@ -48,7 +48,7 @@ mod tests {
 
     /// The test process acts as the primary's agent.
     #[test]
-    fn a_primary_that_nobody_would_take_over_is_named() {
+    fn reports_a_primary_that_the_agent_would_refuse() {
         let folder = tempfile::tempdir().unwrap();
         let (run_dir, state_dir) = (folder.path().join("run"), folder.path().join("state"));
         let read = |more: &str| {

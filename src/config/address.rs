@@ -26,13 +26,13 @@ impl fmt::Display for HostPort {
 /// The reason why a string is not a valid `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct AddressFault(pub String);
+pub struct AddressError(pub String);
 
 impl FromStr for HostPort {
-    type Err = AddressFault;
+    type Err = AddressError;
 
-    fn from_str(text: &str) -> Result<Self, AddressFault> {
-        let fault = |why: &str| AddressFault(format!("`{text}` {why}"));
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        let fault = |why: &str| AddressError(format!("`{text}` {why}"));
         if text.contains("//") {
             return Err(fault("is a URL"));
         }
@@ -76,14 +76,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_is_what_is_written() {
+    fn addresses_round_trip() {
         for text in ["db1:3306", "10.0.0.1:1", "zk-1.example_x.org:65535", "[::1]:2181", "[fe80::1:2]:9"] {
             assert_eq!(text.parse::<HostPort>().unwrap().to_string(), text);
         }
     }
 
     #[test]
-    fn what_is_refused_and_why() {
+    fn invalid_addresses_are_rejected_with_a_reason() {
         for (text, why) in [
             ("db1", "no port"),
             ("db1:", "1 to 65535"),

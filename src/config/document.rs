@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn places_are_found_whatever_surrounds_them() {
+    fn finds_the_line_of_each_key() {
         let text = "# a comment: with a colon\n\
                     a: 1\n\
                     \n\

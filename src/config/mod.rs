@@ -7,14 +7,14 @@
 //! | --- | --- |
 //! | Parse YAML, keeping duplicates and line numbers | `document` |
 //! | Validate each key and fill in defaults | `reader`, `value`, `rule`, [`keys`] |
-//! | Validate across keys and detect defaults | `between` |
+//! | Validate across keys and detect defaults | `cross_checks` |
 //! | Build the typed sections | `build`, [`sections`] |
 
 mod address;
-mod between;
 mod build;
+mod cross_checks;
 mod document;
-mod fault;
+mod error;
 pub mod keys;
 mod reader;
 mod rule;
@@ -28,8 +28,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-pub use address::{AddressFault, HostPort};
-pub use fault::{Fault, Faults};
+pub use address::{AddressError, HostPort};
+pub use error::{ConfigError, ConfigErrors};
 pub use secret::{Secret, SecretOrigin};
 pub use sections::{Config, Router};
 
@@ -37,7 +37,7 @@ use crate::model::records::DurabilityMode;
 use crate::model::timing::{self, Timing};
 use document::{Document, Node};
 use keys::{KEYS, OnReload};
-use reader::{Reader, Reads, Values};
+use reader::{Program, Reader, Values};
 use sections::Endpoint;
 
 /// The default for `--config`.
@@ -46,8 +46,8 @@ pub const DEFAULT_PATH: &str = "/etc/mysql-ha-agent/agent.yaml";
 /// Reads the file at `path`.
 ///
 /// # Errors
-/// All [`Faults`] of an invalid or unreadable file. Callers exit with code 2, or keep the old values on a reload.
-pub fn load(path: &Path) -> Result<Config, Faults> {
+/// All [`ConfigErrors`] of an invalid or unreadable file. Callers exit with code 2, or keep the old values on a reload.
+pub fn load(path: &Path) -> Result<Config, ConfigErrors> {
     open(path, parse)
 }
 
@@ -56,7 +56,7 @@ pub fn load(path: &Path) -> Result<Config, Faults> {
 ///
 /// # Errors
 /// See [`load`].
-pub fn load_client(path: &Path) -> Result<Config, Faults> {
+pub fn load_client(path: &Path) -> Result<Config, ConfigErrors> {
     open(path, parse_client)
 }
 
@@ -64,22 +64,25 @@ pub fn load_client(path: &Path) -> Result<Config, Faults> {
 ///
 /// # Errors
 /// As [`load`].
-pub fn load_router(path: &Path) -> Result<Router, Faults> {
+pub fn load_router(path: &Path) -> Result<Router, ConfigErrors> {
     open(path, parse_router)
 }
 
-fn open<T>(path: &Path, parse: impl Fn(&str, &str, value::Environment<'_>) -> Result<T, Faults>) -> Result<T, Faults> {
+fn open<T>(
+    path: &Path,
+    parse: impl Fn(&str, &str, value::Environment<'_>) -> Result<T, ConfigErrors>,
+) -> Result<T, ConfigErrors> {
     let file = path.display().to_string();
     match std::fs::read_to_string(path) {
         Ok(text) => parse(&text, &file, &|name| std::env::var(name).ok()),
         Err(e) => {
-            let fault = Fault {
+            let fault = ConfigError {
                 line: None,
                 key: String::new(),
                 what: format!("cannot be read: {e}"),
-                mend: "create the file from agent.yaml.example, check its permissions, or pass --config".into(),
+                hint: "create the file from agent.yaml.example, check its permissions, or pass --config".into(),
             };
-            Err(Faults::new(&file, vec![fault]))
+            Err(ConfigErrors::new(&file, vec![fault]))
         }
     }
 }
@@ -89,39 +92,39 @@ fn open<T>(path: &Path, parse: impl Fn(&str, &str, value::Environment<'_>) -> Re
 /// The only other inputs are password files and, for omitted keys, the host name and MySQL's default socket paths.
 ///
 /// # Errors
-/// All [`Faults`] in the text.
-pub fn parse(text: &str, file_name: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Config, Faults> {
-    read(text, file_name, env, Reads::Agent).map(build::build)
+/// All [`ConfigErrors`] in the text.
+pub fn parse(text: &str, file_name: &str, env: &dyn Fn(&str) -> Option<String>) -> Result<Config, ConfigErrors> {
+    read(text, file_name, env, Program::Agent).map(build::build)
 }
 
-fn parse_client(text: &str, file_name: &str, env: value::Environment<'_>) -> Result<Config, Faults> {
-    read(text, file_name, env, Reads::Client).map(build::build)
+fn parse_client(text: &str, file_name: &str, env: value::Environment<'_>) -> Result<Config, ConfigErrors> {
+    read(text, file_name, env, Program::Client).map(build::build)
 }
 
-fn parse_router(text: &str, file_name: &str, env: value::Environment<'_>) -> Result<Router, Faults> {
-    read(text, file_name, env, Reads::Router).map(|values| build::router(&values))
+fn parse_router(text: &str, file_name: &str, env: value::Environment<'_>) -> Result<Router, ConfigErrors> {
+    read(text, file_name, env, Program::Router).map(|values| build::router(&values))
 }
 
-fn read(text: &str, file_name: &str, env: value::Environment<'_>, who: Reads) -> Result<Values, Faults> {
+fn read(text: &str, file_name: &str, env: value::Environment<'_>, who: Program) -> Result<Values, ConfigErrors> {
     let document = Document::parse(text).map_err(|(line, what)| {
         let what = format!("invalid YAML: {what}");
-        let mend = "check this line and the previous one for tabs or a missing colon or quote".into();
-        Faults::new(file_name, vec![Fault { line, key: String::new(), what, mend }])
+        let hint = "check this line and the previous one for tabs or a missing colon or quote".into();
+        ConfigErrors::new(file_name, vec![ConfigError { line, key: String::new(), what, hint }])
     })?;
     if matches!(document.root, Node::Null) {
         let what = "is empty: no key is set".into();
-        let mend = "copy agent.yaml.example and edit it".into();
-        return Err(Faults::new(file_name, vec![Fault { line: None, key: String::new(), what, mend }]));
+        let hint = "copy agent.yaml.example and edit it".into();
+        return Err(ConfigErrors::new(file_name, vec![ConfigError { line: None, key: String::new(), what, hint }]));
     }
     if !matches!(document.root, Node::Map(_)) {
         let what = format!("expected a mapping, found {}", document.root.kind());
-        let mend = "write keys and values as in agent.yaml.example".into();
-        return Err(Faults::new(file_name, vec![Fault { line: Some(1), key: String::new(), what, mend }]));
+        let hint = "write keys and values as in agent.yaml.example".into();
+        return Err(ConfigErrors::new(file_name, vec![ConfigError { line: Some(1), key: String::new(), what, hint }]));
     }
     let mut reader = Reader::read(&document, env, who);
-    between::check(&mut reader);
+    cross_checks::check(&mut reader);
     let Reader { values, faults, .. } = reader;
-    if faults.is_empty() { Ok(values) } else { Err(Faults::new(file_name, faults)) }
+    if faults.is_empty() { Ok(values) } else { Err(ConfigErrors::new(file_name, faults)) }
 }
 
 /// The keys that differ in a reloaded file.
@@ -146,8 +149,8 @@ impl Config {
     /// while mysqld is down.
     #[must_use]
     pub fn usual_sockets(&self) -> &'static [&'static str] {
-        let is_open = self.values.found_out.contains("mysql.socket");
-        if is_open && matches!(self.mysql.endpoint, Endpoint::Socket(_)) { &between::SOCKETS } else { &[] }
+        let is_open = self.values.detected.contains("mysql.socket");
+        if is_open && matches!(self.mysql.endpoint, Endpoint::Socket(_)) { &cross_checks::SOCKETS } else { &[] }
     }
 
     /// Returns the lease timing for the `granted` session timeout. Pass the requested one before connecting.
@@ -166,8 +169,8 @@ impl Config {
     /// Returns the failsafe window: how long an acknowledged heartbeat keeps a primary writable without ZooKeeper.
     /// `None` if no window fits the `granted` session timeout.
     #[must_use]
-    pub fn proof_length(&self, granted: Duration) -> Option<Duration> {
-        timing::proof_length(granted, self.heartbeat.interval, self.heartbeat.timeout, self.fencing.budget)
+    pub fn failsafe_window(&self, granted: Duration) -> Option<Duration> {
+        timing::failsafe_window(granted, self.heartbeat.interval, self.heartbeat.timeout, self.fencing.budget)
     }
 
     /// Returns the effective configuration as YAML, including defaults. Inline secrets appear as `***`, and others as
@@ -206,7 +209,7 @@ impl Config {
         let all = self.values.by_path.keys().chain(new.values.by_path.keys());
         for path in all.collect::<BTreeSet<_>>() {
             let Some(key) = keys::find(path) else { continue };
-            let left_open = |config: &Config| config.values.found_out.contains(key.path);
+            let left_open = |config: &Config| config.values.detected.contains(key.path);
             let same = self.values.by_path.get(path) == new.values.by_path.get(path);
             if same || (left_open(self) && left_open(new)) {
                 continue;

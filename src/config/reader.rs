@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::document::{Address, Document, Node};
-use super::fault::Fault;
+use super::error::ConfigError;
 use super::keys::{self, Fallback, KEYS, Key};
 use super::rule;
-use super::value::{Environment, Objection, Value};
+use super::value::{Environment, Value, ValueError};
 
 /// The program that reads the file, which determines the required keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reads {
+pub(super) enum Program {
     /// The agent, or a subcommand that uses the local server.
     Agent,
     /// A subcommand that only needs ZooKeeper. A file with a `mysql` section is still validated as an agent's.
@@ -25,9 +25,9 @@ pub(super) enum Reads {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Values {
     pub(super) by_path: BTreeMap<String, Value>,
-    /// The [`Fallback::FoundOut`] keys that the file omits. Detected values can vary, because a socket exists only
+    /// The [`Fallback::Detected`] keys that the file omits. Detected values can vary, because a socket exists only
     /// while mysqld runs. A reload must not report that as a change.
-    pub(super) found_out: BTreeSet<&'static str>,
+    pub(super) detected: BTreeSet<&'static str>,
 }
 
 /// The state of one validation pass.
@@ -37,25 +37,25 @@ pub(super) struct Reader<'d> {
     /// The position of each key and section in the file.
     places: BTreeMap<String, Address>,
     /// The program whose validation rules apply.
-    pub(super) who: Reads,
+    pub(super) program: Program,
     pub(super) values: Values,
-    pub(super) faults: Vec<Fault>,
+    pub(super) faults: Vec<ConfigError>,
 }
 
 impl<'d> Reader<'d> {
     /// Reads the whole document and fills in the defaults.
-    pub(super) fn read(document: &'d Document<'d>, env: Environment<'d>, who: Reads) -> Self {
+    pub(super) fn read(document: &'d Document<'d>, env: Environment<'d>, who: Program) -> Self {
         let (places, values, faults) = (BTreeMap::new(), Values::default(), Vec::new());
-        let mut reader = Self { document, env, places, who, values, faults };
+        let mut reader = Self { document, env, places, program: who, values, faults };
         // The caller has already rejected any other root.
         if let Node::Map(entries) = &document.root {
             reader.section("", entries, &[]);
         }
-        if who == Reads::Client && reader.names("mysql") {
-            reader.who = Reads::Agent;
+        if who == Program::Client && reader.names("mysql") {
+            reader.program = Program::Agent;
         }
         for key in KEYS {
-            let is_needed = reader.who == Reads::Agent || ["cluster", "zookeeper.hosts"].contains(&key.path);
+            let is_needed = reader.program == Program::Agent || ["cluster", "zookeeper.hosts"].contains(&key.path);
             reader.fill_in(key, is_needed);
         }
         reader
@@ -67,7 +67,7 @@ impl<'d> Reader<'d> {
     }
 
     /// Records an error at the key's line, or at its section's line if the key is missing.
-    pub(super) fn fault(&mut self, path: &str, what: impl Into<String>, mend: impl Into<String>) {
+    pub(super) fn fault(&mut self, path: &str, what: impl Into<String>, hint: impl Into<String>) {
         let mut place = path;
         while !self.places.contains_key(place) {
             match place.rsplit_once('.') {
@@ -76,11 +76,11 @@ impl<'d> Reader<'d> {
             }
         }
         let line = self.places.get(place).and_then(|address| self.document.line_of(address)).unwrap_or(1);
-        self.faults.push(Fault { line: Some(line), key: path.into(), what: what.into(), mend: mend.into() });
+        self.faults.push(ConfigError { line: Some(line), key: path.into(), what: what.into(), hint: hint.into() });
     }
 
-    fn fault_at(&mut self, address: &[usize], key: &str, what: String, mend: String) {
-        self.faults.push(Fault { line: self.document.line_of(address), key: key.to_owned(), what, mend });
+    fn fault_at(&mut self, address: &[usize], key: &str, what: String, hint: String) {
+        self.faults.push(ConfigError { line: self.document.line_of(address), key: key.to_owned(), what, hint });
     }
 
     /// Reads one level: `prefix` is empty or ends with a dot.
@@ -105,8 +105,8 @@ impl<'d> Reader<'d> {
                     // All its keys are commented out.
                     Node::Null => {}
                     other => {
-                        let mend = format!("indent its keys below it: {}", known(&format!("{path}.")).join(", "));
-                        self.fault_at(&address, &path, format!("expected a mapping, found {}", other.kind()), mend);
+                        let hint = format!("indent its keys below it: {}", known(&format!("{path}.")).join(", "));
+                        self.fault_at(&address, &path, format!("expected a mapping, found {}", other.kind()), hint);
                     }
                 }
             } else if prefix == "tags." || (keys::find(&path).is_some() && path != keys::TAGS) {
@@ -119,9 +119,9 @@ impl<'d> Reader<'d> {
 
     fn value(&mut self, path: String, node: &Node, address: Address) {
         if let Some(tag) = path.strip_prefix("tags.")
-            && let Err((what, mend)) = rule::tag(tag)
+            && let Err((what, hint)) = rule::tag(tag)
         {
-            self.fault_at(&address, &path, what, mend);
+            self.fault_at(&address, &path, what, hint);
             return;
         }
         let Some(key) = keys::find(&path) else { return };
@@ -131,9 +131,9 @@ impl<'d> Reader<'d> {
                 self.values.by_path.insert(path, value);
             }
             Err(objections) => {
-                for Objection { item, what, mend } in objections {
+                for ValueError { item, what, hint } in objections {
                     let place: Address = address.iter().copied().chain(item).collect();
-                    self.fault_at(&place, &path, what, mend);
+                    self.fault_at(&place, &path, what, hint);
                 }
             }
         }
@@ -147,10 +147,10 @@ impl<'d> Reader<'d> {
         match key.default {
             Fallback::Required if !is_needed => {}
             Fallback::Required => self.fault(key.path, "is missing", format!("set it to {}", key.meaning)),
-            Fallback::FoundOut(_) => {
-                self.values.found_out.insert(key.path);
+            Fallback::Detected(_) => {
+                self.values.detected.insert(key.path);
             }
-            Fallback::Is(_) => {
+            Fallback::Fixed(_) => {
                 if let Some(value) = default_value(key) {
                     self.values.by_path.insert(key.path.to_owned(), value);
                 }
@@ -199,7 +199,7 @@ fn did_you_mean(prefix: &str, name: &str) -> String {
 
 /// Parses a key's default like user input. Returns `None` if the key has no fixed default.
 pub(super) fn default_value(key: &Key) -> Option<Value> {
-    let Fallback::Is(text) = key.default else { return None };
+    let Fallback::Fixed(text) = key.default else { return None };
     let document = Document::parse(text).ok()?;
     key.kind.read(&document.root, &|_| None).ok()
 }

@@ -3,8 +3,8 @@
 /// The error is `(problem, hint)`.
 type Verdict = Result<(), (String, String)>;
 
-fn unless(good: bool, text: &str, why: &str, mend: &str) -> Verdict {
-    if good { Ok(()) } else { Err((format!("`{text}` {why}"), mend.to_owned())) }
+fn unless(good: bool, text: &str, why: &str, hint: &str) -> Verdict {
+    if good { Ok(()) } else { Err((format!("`{text}` {why}"), hint.to_owned())) }
 }
 
 /// Accepts 1 to 64 `allowed` bytes, except `.` and `..`, which are special in ZooKeeper and file system paths.

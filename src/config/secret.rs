@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neither_debug_nor_display_shows_it() {
+    fn debug_and_display_hide_the_secret() {
         let secret = Secret::new("hunter2".into(), SecretOrigin::Inline);
         assert_eq!(format!("{secret:?} {secret} {:?}", Some(&secret)), "*** *** Some(***)");
         assert_eq!(secret.reveal(), "hunter2");

@@ -60,15 +60,15 @@ pub(super) enum Value {
 
 /// A validation error.
 #[derive(Debug)]
-pub(super) struct Objection {
+pub(super) struct ValueError {
     /// The index of the invalid list item, or `None` for the whole value.
     pub(super) item: Option<usize>,
     pub(super) what: String,
-    pub(super) mend: String,
+    pub(super) hint: String,
 }
 
-fn object<T>(what: impl Into<String>, mend: impl Into<String>) -> Result<T, Vec<Objection>> {
-    Err(vec![Objection { item: None, what: what.into(), mend: mend.into() }])
+fn object<T>(what: impl Into<String>, hint: impl Into<String>) -> Result<T, Vec<ValueError>> {
+    Err(vec![ValueError { item: None, what: what.into(), hint: hint.into() }])
 }
 
 /// Looks up an environment variable.
@@ -76,7 +76,7 @@ pub(super) type Environment<'e> = &'e dyn Fn(&str) -> Option<String>;
 
 impl Kind {
     /// Reads `node` as this kind.
-    pub(super) fn read(self, node: &Node, env: Environment<'_>) -> Result<Value, Vec<Objection>> {
+    pub(super) fn read(self, node: &Node, env: Environment<'_>) -> Result<Value, Vec<ValueError>> {
         match self {
             Kind::Duration(least, most) => read_duration(node, least, most),
             Kind::Integer(least, most) => read_integer(node, least, most),
@@ -90,7 +90,7 @@ impl Kind {
             },
             Kind::Text(rule) => {
                 let text = text(node)?;
-                rule(text).or_else(|(what, mend)| object(what, mend))?;
+                rule(text).or_else(|(what, hint)| object(what, hint))?;
                 Ok(Value::Text(text.to_owned()))
             }
             Kind::Address => address(node).map(Value::Address),
@@ -127,7 +127,7 @@ fn shown(node: &Node) -> String {
     }
 }
 
-fn text(node: &Node) -> Result<&str, Vec<Objection>> {
+fn text(node: &Node) -> Result<&str, Vec<ValueError>> {
     match node {
         Node::Text(text) if text.is_empty() => object("is empty", "set a value, or remove the line"),
         Node::Text(text) => Ok(text),
@@ -139,7 +139,7 @@ fn text(node: &Node) -> Result<&str, Vec<Objection>> {
     }
 }
 
-fn read_duration(node: &Node, least: u64, most: u64) -> Result<Value, Vec<Objection>> {
+fn read_duration(node: &Node, least: u64, most: u64) -> Result<Value, Vec<ValueError>> {
     let read = match node {
         Node::Text(text) => duration::parse(text),
         Node::Integer(number) => duration::parse(&number.to_string()),
@@ -151,7 +151,7 @@ fn read_duration(node: &Node, least: u64, most: u64) -> Result<Value, Vec<Object
             );
         }
     };
-    let length = read.or_else(|fault| object(fault.what, fault.mend))?;
+    let length = read.or_else(|fault| object(fault.what, fault.hint))?;
     let (least, most) = (Duration::from_millis(least), Duration::from_millis(most));
     if (least..=most).contains(&length) {
         return Ok(Value::Duration(length));
@@ -162,7 +162,7 @@ fn read_duration(node: &Node, least: u64, most: u64) -> Result<Value, Vec<Object
     )
 }
 
-fn read_integer(node: &Node, least: u64, most: u64) -> Result<Value, Vec<Objection>> {
+fn read_integer(node: &Node, least: u64, most: u64) -> Result<Value, Vec<ValueError>> {
     if let Node::Integer(number) = node
         && let Some(number) = u64::try_from(*number).ok().filter(|n| (least..=most).contains(n))
     {
@@ -171,15 +171,15 @@ fn read_integer(node: &Node, least: u64, most: u64) -> Result<Value, Vec<Objecti
     object(format!("invalid value: {}", shown(node)), format!("use an integer from {least} to {most}, without quotes"))
 }
 
-fn address(node: &Node) -> Result<HostPort, Vec<Objection>> {
+fn address(node: &Node) -> Result<HostPort, Vec<ValueError>> {
     let fault = |what: String| object(what, "use host:port, for example db1.example.org:3306 or [::1]:3306");
     match node {
-        Node::Text(text) => text.parse().or_else(|e: super::address::AddressFault| fault(e.to_string())),
+        Node::Text(text) => text.parse().or_else(|e: super::address::AddressError| fault(e.to_string())),
         other => fault(format!("expected an address, found {}", other.kind())),
     }
 }
 
-fn address_or_off(node: &Node) -> Result<Value, Vec<Objection>> {
+fn address_or_off(node: &Node) -> Result<Value, Vec<ValueError>> {
     match node {
         Node::Text(off) if off == "off" => Ok(Value::Text("off".into())),
         Node::Flag(false) => object("expected an address, found false", "use `off` to disable the listener"),
@@ -188,18 +188,18 @@ fn address_or_off(node: &Node) -> Result<Value, Vec<Objection>> {
 }
 
 /// Applies `read` to every list item and collects all errors.
-fn items<T>(list: &[Node], read: impl Fn(&Node) -> Result<T, Vec<Objection>>) -> Result<Vec<T>, Vec<Objection>> {
+fn items<T>(list: &[Node], read: impl Fn(&Node) -> Result<T, Vec<ValueError>>) -> Result<Vec<T>, Vec<ValueError>> {
     let (mut good, mut bad) = (Vec::new(), Vec::new());
     for (index, node) in list.iter().enumerate() {
         match read(node) {
             Ok(value) => good.push(value),
-            Err(objections) => bad.extend(objections.into_iter().map(|o| Objection { item: Some(index), ..o })),
+            Err(objections) => bad.extend(objections.into_iter().map(|o| ValueError { item: Some(index), ..o })),
         }
     }
     if bad.is_empty() { Ok(good) } else { Err(bad) }
 }
 
-fn addresses(node: &Node) -> Result<Value, Vec<Objection>> {
+fn addresses(node: &Node) -> Result<Value, Vec<ValueError>> {
     let Node::List(list) = node else {
         return object(format!("expected a list, found {}", shown(node)), "use a list: [zk1:2181, zk2:2181, zk3:2181]");
     };
@@ -211,37 +211,37 @@ fn addresses(node: &Node) -> Result<Value, Vec<Objection>> {
     for (index, one) in read.iter().enumerate() {
         if read[..index].contains(one) {
             let what = format!("`{one}` is listed twice");
-            return Err(vec![Objection { item: Some(index), what, mend: "remove one of them".into() }]);
+            return Err(vec![ValueError { item: Some(index), what, hint: "remove one of them".into() }]);
         }
     }
     Ok(Value::Addresses(read))
 }
 
-fn texts(node: &Node) -> Result<Vec<String>, Vec<Objection>> {
+fn texts(node: &Node) -> Result<Vec<String>, Vec<ValueError>> {
     match node {
         Node::List(list) => items(list, |item| text(item).map(str::to_owned)),
         other => object(format!("expected a list, found {}", shown(other)), "use a list: [one, two]"),
     }
 }
 
-fn readers(node: &Node) -> Result<Value, Vec<Objection>> {
-    const MEND: &str = "use world, or a list of ZooKeeper digest identities: [\"user:base64\"]";
+fn readers(node: &Node) -> Result<Value, Vec<ValueError>> {
+    const HINT: &str = "use world, or a list of ZooKeeper digest identities: [\"user:base64\"]";
     match node {
         Node::Text(world) if world == "world" => Ok(Value::Text("world".into())),
         Node::List(list) if !list.is_empty() => items(list, |item| {
             let identity = text(item)?;
             match identity.split_once(':') {
                 Some((user, digest)) if !user.is_empty() && !digest.is_empty() => Ok(identity.to_owned()),
-                _ => object(format!("`{identity}` is not a digest identity"), MEND),
+                _ => object(format!("`{identity}` is not a digest identity"), HINT),
             }
         })
         .map(Value::Texts),
-        other => object(format!("invalid value: {}", shown(other)), MEND),
+        other => object(format!("invalid value: {}", shown(other)), HINT),
     }
 }
 
 /// Parses a command. Rejects shell syntax in the string form, because commands run without a shell.
-fn command(node: &Node) -> Result<Vec<String>, Vec<Objection>> {
+fn command(node: &Node) -> Result<Vec<String>, Vec<ValueError>> {
     let words = match node {
         Node::List(_) => texts(node)?,
         other => {
@@ -261,7 +261,7 @@ fn command(node: &Node) -> Result<Vec<String>, Vec<Objection>> {
     Ok(words)
 }
 
-fn secret_from_file(path: &str) -> Result<Secret, Vec<Objection>> {
+fn secret_from_file(path: &str) -> Result<Secret, Vec<ValueError>> {
     let content = std::fs::read_to_string(path).or_else(|e| {
         object(format!("`{path}` cannot be read: {e}"), "create the file, readable only by the agent's user")
     })?;
@@ -273,7 +273,7 @@ fn secret_from_file(path: &str) -> Result<Secret, Vec<Objection>> {
     Ok(Secret::new(secret.to_owned(), SecretOrigin::File(path.to_owned())))
 }
 
-fn secret_from_environment(name: &str, env: Environment<'_>) -> Result<Secret, Vec<Objection>> {
+fn secret_from_environment(name: &str, env: Environment<'_>) -> Result<Secret, Vec<ValueError>> {
     match env(name).filter(|secret| !secret.is_empty()) {
         Some(secret) => Ok(Secret::new(secret, SecretOrigin::Environment(name.to_owned()))),
         None => object(

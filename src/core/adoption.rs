@@ -1,6 +1,6 @@
 //! Adopts or rejects a running replica set when no `topology` exists yet (`docs/protocol.md#adoption`).
 
-use super::context::Case;
+use super::context::Context;
 use super::decision::{Outcome, Ruling, try_rule};
 use super::local_state::LocalState;
 use super::message::with_hint;
@@ -22,11 +22,11 @@ pub struct Unadopted {
 
 impl Unadopted {
     /// Adopts the replica set, or reports what is missing.
-    pub fn step(&mut self, case: &Case<'_>, local: &mut LocalState) -> Ruling {
-        try_rule!(Rule::AwaitFirstProbe, await_first_probe(case));
-        try_rule!(Rule::SeveralWritable, several_writable(case));
-        try_rule!(Rule::Adopt, adopt(case, self, local));
-        wait_for_adoption(case).by(Rule::AwaitAdoption)
+    pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState) -> Ruling {
+        try_rule!(Rule::AwaitFirstProbe, await_first_probe(ctx));
+        try_rule!(Rule::SeveralWritable, several_writable(ctx));
+        try_rule!(Rule::Adopt, adopt(ctx, self, local));
+        wait_for_adoption(ctx).by(Rule::AwaitAdoption)
     }
 }
 
@@ -35,13 +35,13 @@ fn is_writable(agent: &AgentRecord) -> bool {
 }
 
 /// Delays adoption until the local server is healthy and our record is published.
-fn await_first_probe(case: &Case<'_>) -> Option<Outcome> {
-    if case.healthy() && case.view.ensemble.agents.contains_key(case.me()) {
+fn await_first_probe(ctx: &Context<'_>) -> Option<Outcome> {
+    if ctx.healthy() && ctx.view.snapshot.agents.contains_key(ctx.me()) {
         return None;
     }
-    let text = match &case.view.server.health {
+    let text = match &ctx.view.server.health {
         Health::Failed { why, .. } | Health::Unreachable { why } => {
-            with_hint(&format!("cannot use MySQL: {why}"), &format!("run 'mysql-ha-agent check' on {}", case.me()))
+            with_hint(&format!("cannot use MySQL: {why}"), &format!("run 'mysql-ha-agent check' on {}", ctx.me()))
         }
         _ => "waiting for the first response from the local MySQL server".to_owned(),
     };
@@ -49,11 +49,11 @@ fn await_first_probe(case: &Case<'_>) -> Option<Outcome> {
 }
 
 /// Refuses adoption if several servers are writable, since the right primary cannot be determined.
-fn several_writable(case: &Case<'_>) -> Option<Outcome> {
+fn several_writable(ctx: &Context<'_>) -> Option<Outcome> {
     let mut writable: Vec<&str> =
-        case.others().filter(|agent| is_writable(agent)).map(|agent| agent.name.as_str()).collect();
-    if case.writable() {
-        writable.push(case.me());
+        ctx.others().filter(|agent| is_writable(agent)).map(|agent| agent.name.as_str()).collect();
+    if ctx.writable() {
+        writable.push(ctx.me());
     }
     if writable.len() < 2 {
         return None;
@@ -68,23 +68,23 @@ fn several_writable(case: &Case<'_>) -> Option<Outcome> {
     let outcome = Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text.clone());
     // Only the writable servers' agents exit. The others continue once the problem is fixed. Publish that we are
     // writable first, or the other writable server would not know and would adopt the set.
-    let told = case.agent(case.me()).is_some_and(is_writable);
-    Some(if case.writable() && told { outcome.act(Action::Refuse(text)) } else { outcome })
+    let told = ctx.agent(ctx.me()).is_some_and(is_writable);
+    Some(if ctx.writable() && told { outcome.act(Action::Refuse(text)) } else { outcome })
 }
 
 /// Adopts the replica set if this server is writable and others replicate from it.
-fn adopt(case: &Case<'_>, state: &mut Unadopted, local: &mut LocalState) -> Option<Outcome> {
-    if !case.writable() {
+fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Option<Outcome> {
+    if !ctx.writable() {
         return None;
     }
-    let facts = case.facts()?;
+    let facts = ctx.facts()?;
     if facts.channel.is_some() {
         let text = "this server is writable but configured as a replica; \
              hint: run RESET REPLICA ALL if it is the primary, otherwise SET GLOBAL super_read_only=ON";
         return Some(Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text));
     }
     let followers: Vec<&AgentRecord> =
-        case.others().filter(|agent| topology::follows(agent, &facts.server_uuid)).collect();
+        ctx.others().filter(|agent| topology::follows(agent, &facts.server_uuid)).collect();
     if followers.is_empty() {
         let text = "this server is writable but has no replica with an agent; \
              hint: start the replicas' agents, or run 'mysql-ha-agent bootstrap' for a new cluster";
@@ -92,40 +92,40 @@ fn adopt(case: &Case<'_>, state: &mut Unadopted, local: &mut LocalState) -> Opti
     }
     // Give the agents of connected replicas one session timeout to appear, so that the first `topology` is complete.
     // Later ones join afterwards.
-    let (since, granted) = case.connected()?;
+    let (since, granted) = ctx.connected()?;
     let known = |uuid: &String| {
         followers.iter().any(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid))
     };
     let unknown = facts.replicas.iter().filter(|uuid| !known(uuid)).count();
-    if unknown > 0 && case.now < since + granted {
+    if unknown > 0 && ctx.now < since + granted {
         let text = format!("adoption is waiting for the agents of connected replicas ({unknown} missing)");
         return Some(Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text).urgent());
     }
     local.opened_incarnation = Some(facts.incarnation.clone());
-    state.adopting = Some(case.now);
+    state.adopting = Some(ctx.now);
     let text = format!("adopting the replica set with this server as primary (replicas: {})", followers.len());
     Some(
         Outcome::wait(Role::Unknown, Reason::Adopted, text)
-            .write(Purpose::Adopt, adoption_ops(case, Reason::Adopted)?)
+            .write(Purpose::Adopt, adoption_ops(ctx, Reason::Adopted)?)
             .urgent(),
     )
 }
 
 /// The transaction that makes us the primary of the first epoch.
-fn adoption_ops(case: &Case<'_>, reason: Reason) -> Option<Vec<Op>> {
-    let topology = topology::adopted(case, reason)?;
-    let lease = own_lease(case, topology.epoch, true)?;
+fn adoption_ops(ctx: &Context<'_>, reason: Reason) -> Option<Vec<Op>> {
+    let topology = topology::adopted(ctx, reason)?;
+    let lease = own_lease(ctx, topology.epoch, true)?;
     let mut ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology.clone())))];
     // We still hold `master` if someone deleted the `topology` of a running cluster.
-    ops.extend(case.own_master().map(|master| Op::Delete(Path::Master, master.version)));
-    ops.push(Op::Create(Path::Master, Record::Master(own_master(case, topology.epoch)?)));
-    ops.push(write_lease(case, lease));
+    ops.extend(ctx.own_master().map(|master| Op::Delete(Path::Master, master.version)));
+    ops.push(Op::Create(Path::Master, Record::Master(own_master(ctx, topology.epoch)?)));
+    ops.push(write_lease(ctx, lease));
     Some(ops)
 }
 
 /// Waits for the agent of a writable server to adopt the replica set.
-fn wait_for_adoption(case: &Case<'_>) -> Outcome {
-    match case.others().find(|agent| is_writable(agent)) {
+fn wait_for_adoption(ctx: &Context<'_>) -> Outcome {
+    match ctx.others().find(|agent| is_writable(agent)) {
         Some(primary) => Outcome::wait(
             Role::Unknown,
             Reason::WaitingForAdoption,

@@ -9,14 +9,14 @@ use crate::model::time::Moment;
 pub const TRIES: u32 = 5;
 
 /// The retry interval after giving up.
-const NOW_AND_THEN: Duration = Duration::from_secs(600);
+const SLOW_RETRY_INTERVAL: Duration = Duration::from_secs(600);
 
 /// How long a fault must be absent before a recurrence counts as a new fault.
-const MENDED: Duration = Duration::from_secs(60);
+const RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// The backoff state of one repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Bounds {
+pub struct Backoff {
     /// The number of attempts so far.
     pub tries: u32,
     /// The earliest time of the next attempt.
@@ -25,7 +25,7 @@ pub struct Bounds {
     seen: Moment,
 }
 
-impl Bounds {
+impl Backoff {
     /// Starts a backoff for a fault seen at `now`. The first attempt is due after `patience`.
     #[must_use]
     pub fn new(now: Moment, patience: Duration) -> Self {
@@ -33,7 +33,7 @@ impl Bounds {
     }
 
     /// Records that the fault persists.
-    pub fn see(&mut self, now: Moment) {
+    pub fn record_fault(&mut self, now: Moment) {
         self.seen = now;
     }
 
@@ -46,14 +46,15 @@ impl Bounds {
     /// Records an attempt and returns its number. `first` is the base of the exponential delay.
     pub fn count(&mut self, now: Moment, first: Duration) -> u32 {
         self.tries = self.tries.saturating_add(1);
-        let pause = if self.given_up() { NOW_AND_THEN } else { first.saturating_mul(1 << self.tries.min(TRIES)) };
+        let pause =
+            if self.is_exhausted() { SLOW_RETRY_INTERVAL } else { first.saturating_mul(1 << self.tries.min(TRIES)) };
         self.next = now + pause;
         self.tries
     }
 
     /// Returns whether the regular attempts are used up.
     #[must_use]
-    pub fn given_up(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.tries > TRIES
     }
 
@@ -61,6 +62,6 @@ impl Bounds {
     /// so something an operator stops right afterwards gets the full initial delay.
     #[must_use]
     pub fn is_over(&self, now: Moment) -> bool {
-        self.tries == 0 || now.since(self.seen) > MENDED
+        self.tries == 0 || now.since(self.seen) > RESET_AFTER
     }
 }

@@ -17,9 +17,9 @@ use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{
-    AgentRecord, Durability, DurabilityMode, Member, MemberState, Mode, ServerRecord, Terms, Topology,
+    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Member, MemberState, Mode, ServerRecord, Topology,
 };
-use crate::model::snapshot::{Ensemble, Node};
+use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::model::time::Wall;
 
 /// The configuration of the intended first primary.
@@ -36,23 +36,28 @@ pub struct Candidate {
     /// `failover.priority`.
     pub priority: u32,
     /// `failover.durability`, `failover.sync_replicas`.
-    pub terms: Terms,
+    pub durability_settings: DurabilitySettings,
 }
 
 /// Returns the first `topology`.
 ///
 /// # Errors
 /// The reason for refusing, usually with a hint.
-pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, since: Wall) -> Result<Topology, String> {
-    match &ensemble.topology {
+pub fn first(
+    candidate: &Candidate,
+    snapshot: &ClusterSnapshot,
+    facts: &ServerFacts,
+    since: Wall,
+) -> Result<Topology, String> {
+    match &snapshot.topology {
         Node::Absent => {}
-        Node::Here(seen) => {
+        Node::Present(seen) => {
             let primary = seen.record.primary.as_deref().unwrap_or("none");
             return Err(format!("the cluster already exists (primary: {primary}); hint: mysql-ha-agent status"));
         }
         Node::Unreadable { why, .. } => return Err(format!("the topology znode exists but is unreadable: {why}")),
     }
-    let own = ensemble
+    let own = snapshot
         .agents
         .get(&candidate.name)
         .ok_or("the agent is not running on this host; hint: systemctl start mysql-ha-agent")?;
@@ -64,7 +69,7 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
     if candidate.mode == Mode::Observe {
         return Err("failover.mode is observe, so this agent cannot promote its server".to_owned());
     }
-    if candidate.priority == 0 || own.record.fenced_by_hand || ensemble.pause.here().is_some() {
+    if candidate.priority == 0 || own.record.manually_fenced || snapshot.pause.present().is_some() {
         return Err(
             "this server cannot be promoted: failover.priority is 0, the server is manually fenced, or failover is \
              paused"
@@ -72,7 +77,7 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
         );
     }
     if let Some(lease) =
-        ensemble.lease.record().filter(|lease| lease.opened && !lease.released && lease.name != candidate.name)
+        snapshot.lease.record().filter(|lease| lease.opened && !lease.released && lease.name != candidate.name)
     {
         return Err(format!(
             "{} has not released its lease and may still be writable; \
@@ -83,11 +88,11 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
     if let Some(channel) = facts.channel.as_ref().filter(|channel| channel.io == IoThread::Yes) {
         return Err(format!("this server replicates from {}, which is still running", channel.source));
     }
-    let mut others = ensemble.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != candidate.name);
-    if let Some(why) = others.find_map(|agent| stands_in_the_way(agent, facts)) {
+    let mut others = snapshot.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != candidate.name);
+    if let Some(why) = others.find_map(|agent| bootstrap_blocker(agent, facts)) {
         return Err(why);
     }
-    if let Some(why) = left_behind(ensemble, facts) {
+    if let Some(why) = left_behind(snapshot, facts) {
         return Err(why);
     }
     let member =
@@ -96,7 +101,7 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
         format: Topology::FORMAT,
         cluster: candidate.cluster.clone(),
         // Never reuse an epoch if the cluster ran before. The claim increments it again.
-        epoch: ensemble.lease.record().map_or(0, |lease| lease.epoch + 1),
+        epoch: snapshot.lease.record().map_or(0, |lease| lease.epoch + 1),
         primary: None,
         since,
         reason: Reason::Bootstrap,
@@ -113,7 +118,7 @@ pub fn first(candidate: &Candidate, ensemble: &Ensemble, facts: &ServerFacts, si
 }
 
 /// Returns why another member prevents the bootstrap, if it does.
-fn stands_in_the_way(agent: &AgentRecord, facts: &ServerFacts) -> Option<String> {
+fn bootstrap_blocker(agent: &AgentRecord, facts: &ServerFacts) -> Option<String> {
     let Some(server): Option<&ServerRecord> = agent.server.as_ref() else {
         return Some(format!(
             "the agent on {} has not reached its server yet; hint: wait, or stop that agent",
@@ -140,8 +145,8 @@ fn stands_in_the_way(agent: &AgentRecord, facts: &ServerFacts) -> Option<String>
 }
 
 /// Returns an error message if this server lacks part of the last lease's watermark.
-fn left_behind(ensemble: &Ensemble, facts: &ServerFacts) -> Option<String> {
-    let lease = ensemble.lease.record()?;
+fn left_behind(snapshot: &ClusterSnapshot, facts: &ServerFacts) -> Option<String> {
+    let lease = snapshot.lease.record()?;
     let lacking = lease.watermark.subtract(&facts.received());
     (!lacking.is_empty()).then(|| {
         format!(
@@ -156,9 +161,10 @@ fn left_behind(ensemble: &Ensemble, facts: &ServerFacts) -> Option<String> {
 
 /// Returns the initial durability record: an empty sync set, and this server's current incarnation.
 fn alone(candidate: &Candidate, own: &AgentRecord, facts: &ServerFacts) -> Durability {
-    let lossless = candidate.terms.durability == DurabilityMode::Lossless;
-    let mut durability = Durability { degraded: lossless, ..Durability::without_members(candidate.terms) };
-    let life = own.server.as_ref().and_then(|server| server.incarnation.clone()).unwrap_or_default();
-    durability.note_own(&candidate.name, life, facts.synced_commits);
+    let lossless = candidate.durability_settings.durability == DurabilityMode::Lossless;
+    let mut durability =
+        Durability { degraded: lossless, ..Durability::without_members(candidate.durability_settings) };
+    let incarnation = own.server.as_ref().and_then(|server| server.incarnation.clone()).unwrap_or_default();
+    durability.record_own_incarnation(&candidate.name, incarnation, facts.synced_commits);
     durability
 }

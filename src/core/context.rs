@@ -6,14 +6,14 @@ use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Lease, Master, Member, Topology, Vote};
 use crate::model::server::{Heartbeat, Process};
-use crate::model::snapshot::{Seen, Session};
+use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::Moment;
 use crate::model::timing::lease_length;
-use crate::model::view::{Held, View};
+use crate::model::view::{LocalLease, View};
 
 /// A view and the time at which the rules evaluate it.
 #[derive(Debug, Clone, Copy)]
-pub struct Case<'a> {
+pub struct Context<'a> {
     /// The observed state.
     pub view: &'a View,
     /// The current time.
@@ -24,14 +24,14 @@ pub struct Case<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct Term<'a> {
     /// The `topology` of this epoch.
-    pub topology: &'a Seen<Topology>,
+    pub topology: &'a Versioned<Topology>,
     /// The local lease, which may have expired.
-    pub held: &'a Held,
+    pub held: &'a LocalLease,
     /// The session timeout that ZooKeeper granted.
     pub ttl: Duration,
 }
 
-impl<'a> Case<'a> {
+impl<'a> Context<'a> {
     /// Returns this agent's name.
     #[must_use]
     pub fn me(&self) -> &'a str {
@@ -42,17 +42,17 @@ impl<'a> Case<'a> {
     /// session has registered our name, because another agent may be using the name until then.
     #[must_use]
     pub fn connected(&self) -> Option<(Moment, Duration)> {
-        let ensemble = &self.view.ensemble;
-        match ensemble.session {
-            Session::Connected { since, granted, id } if ensemble.complete => {
-                ensemble.agent_in(self.me(), id).map(|_| (since, granted))
+        let snapshot = &self.view.snapshot;
+        match snapshot.session {
+            Session::Connected { since, granted, id } if snapshot.complete => {
+                snapshot.agent_in(self.me(), id).map(|_| (since, granted))
             }
             _ => None,
         }
     }
 
     fn session_id(&self) -> Option<i64> {
-        match self.view.ensemble.session {
+        match self.view.snapshot.session {
             Session::Connected { id, .. } => Some(id),
             Session::Lost { .. } => None,
         }
@@ -60,8 +60,8 @@ impl<'a> Case<'a> {
 
     /// Returns the `topology` node.
     #[must_use]
-    pub fn topology(&self) -> Option<&'a Seen<Topology>> {
-        self.view.ensemble.topology.here()
+    pub fn topology(&self) -> Option<&'a Versioned<Topology>> {
+        self.view.snapshot.topology.present()
     }
 
     /// Returns our entry in `topology`, unless its UUID differs from the local server's.
@@ -97,7 +97,7 @@ impl<'a> Case<'a> {
     /// released (`docs/hazards.md#2-early-release`). Our statement that enables writes may still be in flight (case 12
     /// in [`crate::core::fencing::tracking`]).
     #[must_use]
-    pub fn stays_closed(&self, held: &Held) -> bool {
+    pub fn stays_fenced(&self, held: &LocalLease) -> bool {
         held.opened && self.view.server.opening.is_none_or(|until| self.facts_at() > Some(until))
     }
 
@@ -124,31 +124,31 @@ impl<'a> Case<'a> {
 
     /// Returns whether the latest reading is obsolete: mysqld has exited, or has restarted and not answered yet.
     #[must_use]
-    pub fn unread(&self) -> bool {
+    pub fn reading_is_stale(&self) -> bool {
         matches!(self.view.server.process, Process::Exited { .. } | Process::Started)
     }
 
     /// Returns whether any client can write to the local server, as of the latest reading.
     #[must_use]
     pub fn writable(&self) -> bool {
-        !self.unread() && self.facts().is_some_and(ServerFacts::writable)
+        !self.reading_is_stale() && self.facts().is_some_and(ServerFacts::writable)
     }
 
     /// Returns whether unprivileged clients can write. `read_only` is enough to stop them.
     #[must_use]
-    pub fn takes_writes(&self) -> bool {
-        !self.unread() && self.facts().is_some_and(ServerFacts::takes_writes)
+    pub fn accepts_writes(&self) -> bool {
+        !self.reading_is_stale() && self.facts().is_some_and(ServerFacts::accepts_writes)
     }
 
     /// Returns whether the local server is up and has a valid reading.
     #[must_use]
     pub fn healthy(&self) -> bool {
-        self.view.server.health.is_up() && self.facts().is_some() && !self.unread()
+        self.view.server.health.is_up() && self.facts().is_some() && !self.reading_is_stale()
     }
 
     /// Returns our lease while it is usable. Fencing starts `fencing.budget` before it expires.
     #[must_use]
-    pub fn lease(&self) -> Option<&'a Held> {
+    pub fn lease(&self) -> Option<&'a LocalLease> {
         self.view.held.as_ref().filter(|held| self.now + self.view.own.fencing_budget < held.until)
     }
 
@@ -172,16 +172,16 @@ impl<'a> Case<'a> {
 
     /// Returns `master` if our session owns it.
     #[must_use]
-    pub fn own_master(&self) -> Option<&'a Seen<Master>> {
-        let master = self.view.ensemble.master.here()?;
+    pub fn own_master(&self) -> Option<&'a Versioned<Master>> {
+        let master = self.view.snapshot.master.present()?;
         (master.record.name == self.me() && Some(master.owner) == self.session_id()).then_some(master)
     }
 
     /// Returns `master` if an earlier session of this agent left it during the current boot.
     #[must_use]
-    pub fn predecessors_master(&self) -> Option<&'a Seen<Master>> {
+    pub fn predecessors_master(&self) -> Option<&'a Versioned<Master>> {
         let own = &self.view.own;
-        let master = self.view.ensemble.master.here()?;
+        let master = self.view.snapshot.master.present()?;
         let record = &master.record;
         let ours = record.name == own.name && record.boot_id == own.boot_id && Some(master.owner) != self.session_id();
         ours.then_some(master)
@@ -189,20 +189,20 @@ impl<'a> Case<'a> {
 
     /// Returns `master` if another agent holds it.
     #[must_use]
-    pub fn others_master(&self) -> Option<&'a Seen<Master>> {
-        self.view.ensemble.master.here().filter(|master| master.record.name != self.me())
+    pub fn others_master(&self) -> Option<&'a Versioned<Master>> {
+        self.view.snapshot.master.present().filter(|master| master.record.name != self.me())
     }
 
     /// Returns the `lease` node.
     #[must_use]
-    pub fn lease_node(&self) -> Option<&'a Seen<Lease>> {
-        self.view.ensemble.lease.here()
+    pub fn lease_node(&self) -> Option<&'a Versioned<Lease>> {
+        self.view.snapshot.lease.present()
     }
 
-    /// See `Ensemble::last_writer`.
+    /// See `ClusterSnapshot::last_writer`.
     #[must_use]
     pub fn last_writer(&self) -> Option<&'a str> {
-        self.view.ensemble.last_writer()
+        self.view.snapshot.last_writer()
     }
 
     /// Returns whether the current epoch was claimed but never enabled writes. If so, every acknowledged write is in
@@ -240,7 +240,7 @@ impl<'a> Case<'a> {
     ///   it again (simulation seed 304978).
     /// - GTIDs in the floor. The last claimer had them, even if an earlier claimer did not (seed 21001246).
     #[must_use]
-    pub fn counting_against(&self, errant: &GtidSet) -> GtidSet {
+    pub fn disqualifying_errant(&self, errant: &GtidSet) -> GtidSet {
         let floor = self.topology().map(|topology| &topology.record.durability.floor);
         let errant = &floor.map_or_else(|| errant.clone(), |floor| errant.subtract(floor));
         let writer = self.last_writer().and_then(|name| self.topology()?.record.members.get(name));
@@ -264,35 +264,35 @@ impl<'a> Case<'a> {
     /// Returns the records of the other registered agents.
     pub fn others(&self) -> impl Iterator<Item = &'a AgentRecord> {
         let me = self.me();
-        self.view.ensemble.agents.values().map(|seen| &seen.record).filter(move |agent| agent.name != me)
+        self.view.snapshot.agents.values().map(|seen| &seen.record).filter(move |agent| agent.name != me)
     }
 
     /// Returns the record of one agent.
     #[must_use]
     pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
-        self.view.ensemble.agents.get(name).map(|seen| &seen.record)
+        self.view.snapshot.agents.get(name).map(|seen| &seen.record)
     }
 
     /// Returns whether a member is known to be in our zone.
     #[must_use]
-    pub fn in_our_room(&self, name: &str) -> bool {
+    pub fn in_our_zone(&self, name: &str) -> bool {
         let ours = self.view.own.zone.as_ref();
         ours.is_some() && self.agent(name).is_some_and(|agent| agent.zone.as_ref() == ours)
     }
 
     /// Returns whether a member is known to be in another zone.
     #[must_use]
-    pub fn in_another_room(&self, name: &str) -> bool {
+    pub fn in_another_zone(&self, name: &str) -> bool {
         let ours = self.view.own.zone.as_ref();
         let theirs = self.agent(name).and_then(|agent| agent.zone.as_ref());
         ours.is_some() && theirs.is_some() && theirs != ours
     }
 
     /// Returns our election locks with their sequence numbers, lowest first.
-    pub fn own_locks(&self) -> impl Iterator<Item = (i64, &'a Seen<Vote>)> {
+    pub fn own_locks(&self) -> impl Iterator<Item = (i64, &'a Versioned<Vote>)> {
         let me = self.me();
         self.view
-            .ensemble
+            .snapshot
             .locks
             .iter()
             .filter(move |(_, lock)| lock.record.name == me)
@@ -302,15 +302,15 @@ impl<'a> Case<'a> {
 
 /// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
 #[must_use]
-pub fn failsafe_deadline(case: &Case<'_>) -> Option<Moment> {
-    let held = case.view.held.as_ref().filter(|held| held.opened && !held.inherited && !held.proof.is_zero())?;
-    let topology = &case.topology()?.record;
-    let server = &case.view.server;
+pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
+    let held = ctx.view.held.as_ref().filter(|held| held.opened && !held.inherited && !held.proof.is_zero())?;
+    let topology = &ctx.topology()?.record;
+    let server = &ctx.view.server;
     let beats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
     let beat = beats.take_while(|beat| beat.acknowledged_by.is_some()).find(|beat| is_acknowledged(topology, beat))?;
     // An unlogged heartbeat returns without an acknowledgement.
-    let logged = case.facts().is_none_or(|facts| facts.heartbeat_not_logged.is_none());
-    let counts = logged && case.view.own.failsafe && topology.epoch == held.epoch && case.others_master().is_none();
+    let logged = ctx.facts().is_none_or(|facts| facts.heartbeat_not_logged.is_none());
+    let counts = logged && ctx.view.own.failsafe && topology.epoch == held.epoch && ctx.others_master().is_none();
     counts.then(|| beat.sent + lease_length(held.proof))
 }
 
@@ -321,7 +321,7 @@ fn is_acknowledged(topology: &Topology, beat: &Heartbeat) -> bool {
         && !durability.degraded
         && !durability.sync.is_empty()
         && beat.epoch == topology.epoch
-        && member_acks(topology, beat) >= durability.k()
+        && member_acks(topology, beat) >= durability.ack_count()
 }
 
 /// How many members of the sync set have certainly acknowledged the heartbeat.

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use super::adoption::Unadopted;
-use super::context::{Case, Term, failsafe_deadline};
+use super::context::{Context, Term, failsafe_deadline};
 use super::decision::{Decision, Outcome, Ruling, try_rule};
 use super::durability::{acks, unmanaged};
-use super::election::state::{self, Race};
+use super::election::state::{self, Election};
 use super::election::{self, vacancy};
 use super::eligibility::problems;
 use super::hooks::pre_promote;
@@ -34,7 +34,7 @@ pub enum State {
     /// Another member is the primary, or no election may start yet. Every agent starts here.
     Replica(Replica),
     /// There is no primary.
-    Candidate(Race),
+    Candidate(Election),
     /// This agent holds the lease, and its server is not published as the primary yet.
     Promoting(Promotion),
     /// This agent's server is the primary.
@@ -69,16 +69,16 @@ impl State {
         enter!(self, Replica, Replica::default())
     }
 
-    fn become_candidate(&mut self, case: &Case<'_>, cause: Reason) -> &mut Race {
-        enter!(self, Candidate, Race::new(case, cause))
+    fn become_candidate(&mut self, ctx: &Context<'_>, cause: Reason) -> &mut Election {
+        enter!(self, Candidate, Election::new(ctx, cause))
     }
 
-    fn become_promoting(&mut self, case: &Case<'_>, term: Term<'_>) -> &mut Promotion {
+    fn become_promoting(&mut self, ctx: &Context<'_>, term: Term<'_>) -> &mut Promotion {
         // The waits of an earlier epoch's promotion do not apply to this one.
         if matches!(self, Self::Promoting(promotion) if promotion.epoch() != term.topology.record.epoch) {
             self.become_replica();
         }
-        enter!(self, Promoting, Promotion::new(case, term, self.candidate()))
+        enter!(self, Promoting, Promotion::new(ctx, term, self.candidate()))
     }
 
     fn become_primary(&mut self) -> &mut Primary {
@@ -94,8 +94,8 @@ impl State {
         enter!(self, Rebuilding, Rebuilding::default())
     }
 
-    fn candidate(&self) -> Option<&Race> {
-        if let Self::Candidate(race) = self { Some(race) } else { None }
+    fn candidate(&self) -> Option<&Election> {
+        if let Self::Candidate(election) = self { Some(election) } else { None }
     }
 }
 
@@ -123,8 +123,8 @@ impl Controller {
 
     /// Returns the remaining `failover.cooldown`, if any.
     #[must_use]
-    pub fn cooldown_left(&self, case: &Case<'_>) -> Option<Duration> {
-        policy::cooldown_left(case, &self.local.epochs)
+    pub fn cooldown_left(&self, ctx: &Context<'_>) -> Option<Duration> {
+        policy::cooldown_left(ctx, &self.local.epochs)
     }
 
     /// Lets tests start from a given state.
@@ -139,172 +139,172 @@ impl Controller {
     /// If the decision violates a safety invariant.
     pub fn step(&mut self, view: &View, now: Moment) -> Decision {
         if view.own.mode != Mode::Observe {
-            return self.decide(&Case { view, now });
+            return self.decide(&Context { view, now });
         }
         let assumed = observe::simulated_view(&mut self.simulated, view, now);
-        observe::report_only(self.decide(&Case { view: assumed.as_ref().unwrap_or(view), now }))
+        observe::report_only(self.decide(&Context { view: assumed.as_ref().unwrap_or(view), now }))
     }
 
-    fn decide(&mut self, case: &Case<'_>) -> Decision {
-        self.observe(case);
-        let ruling = self.check_safety(case).or_else(|| self.dispatch(case)).unwrap_or_else(|| {
+    fn decide(&mut self, ctx: &Context<'_>) -> Decision {
+        self.observe(ctx);
+        let ruling = self.check_safety(ctx).or_else(|| self.dispatch(ctx)).unwrap_or_else(|| {
             // `master` and `topology` have different epochs, or a vacancy is not confirmed yet.
             let text = "waiting to confirm which server is the primary";
             Outcome::wait(Role::Replica, Reason::WaitingForPrimary, text).urgent().by(Rule::AwaitRoles)
         });
-        let decision = self.complete(case, ruling);
-        assert_safe(case, &decision);
+        let decision = self.complete(ctx, ruling);
+        assert_safe(ctx, &decision);
         decision
     }
 
-    fn observe(&mut self, case: &Case<'_>) {
-        self.local.observe(case);
-        if let (State::Replica(replica), None) = (&mut self.state, &case.view.server.rejoin) {
+    fn observe(&mut self, ctx: &Context<'_>) {
+        self.local.observe(ctx);
+        if let (State::Replica(replica), None) = (&mut self.state, &ctx.view.server.rejoin) {
             replica.rejoining = None;
         }
     }
 
     /// Applies the rules that come before any role's. The role does not change while one of them applies.
-    fn check_safety(&mut self, case: &Case<'_>) -> Option<Ruling> {
+    fn check_safety(&mut self, ctx: &Context<'_>) -> Option<Ruling> {
         let Self { state, local, .. } = self;
         let adopting = if let State::Unadopted(unadopted) = state { unadopted.adopting } else { None };
-        try_rule!(Rule::UnsupportedServer, safety::unsupported(case));
-        try_rule!(Rule::DuplicateUuid, safety::duplicate_uuid(case));
-        try_rule!(Rule::WritableNonMember, safety::writable_non_member(case));
-        try_rule!(Rule::WritableWithoutLease, safety::writable_without_lease(case, local, adopting));
+        try_rule!(Rule::UnsupportedServer, safety::unsupported(ctx));
+        try_rule!(Rule::DuplicateUuid, safety::duplicate_uuid(ctx));
+        try_rule!(Rule::WritableNonMember, safety::writable_non_member(ctx));
+        try_rule!(Rule::WritableWithoutLease, safety::writable_without_lease(ctx, local, adopting));
         if !local.switchover.is_closing() {
-            try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(case, &local.unmanaged));
+            try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(ctx, &local.unmanaged));
         }
         if let State::Replica(replica) = state {
-            try_rule!(Rule::ProbePrimaryWithoutSession, probe::without_session(case, replica, local));
+            try_rule!(Rule::ProbePrimaryWithoutSession, probe::without_session(ctx, replica, local));
         }
-        try_rule!(Rule::AwaitZookeeper, safety::no_zookeeper(case, local));
-        try_rule!(Rule::UnreadableTopology, safety::unreadable_topology(case));
-        try_rule!(Rule::StrayMaster, safety::stray_master(case, local));
+        try_rule!(Rule::AwaitZookeeper, safety::no_zookeeper(ctx, local));
+        try_rule!(Rule::UnreadableTopology, safety::unreadable_topology(ctx));
+        try_rule!(Rule::StrayMaster, safety::stray_master(ctx, local));
         None
     }
 
     /// Enters the role that ZooKeeper's records give this agent, and runs its step. `None` while they give it none.
-    fn dispatch(&mut self, case: &Case<'_>) -> Option<Ruling> {
+    fn dispatch(&mut self, ctx: &Context<'_>) -> Option<Ruling> {
         let Self { state, local, .. } = self;
-        if case.topology().is_none() {
-            return Some(state.become_unadopted().step(case, local));
+        if ctx.topology().is_none() {
+            return Some(state.become_unadopted().step(ctx, local));
         }
-        try_rule!(Rule::ResumeAfterFailsafe, resume::after_failsafe(case));
-        try_rule!(Rule::ResumeAfterRestart, resume::after_restart(case));
-        try_rule!(Rule::ResumeDuringPause, resume::during_pause(case));
-        switchover::clear_if_finished(case, &mut local.switchover);
-        if let Some(term) = case.term() {
-            return Some(step_with_lease(case, state, local, term));
+        try_rule!(Rule::ResumeAfterFailsafe, resume::after_failsafe(ctx));
+        try_rule!(Rule::ResumeAfterRestart, resume::after_restart(ctx));
+        try_rule!(Rule::ResumeDuringPause, resume::during_pause(ctx));
+        switchover::clear_if_finished(ctx, &mut local.switchover);
+        if let Some(term) = ctx.term() {
+            return Some(step_with_lease(ctx, state, local, term));
         }
-        if case.own_master().is_some() {
+        if ctx.own_master().is_some() {
             // The local lease is dropped before its release is sent.
-            return switchover::hand_over(case, &mut local.switchover);
+            return switchover::hand_over(ctx, &mut local.switchover);
         }
-        if let Some(copy) = &case.view.server.copy {
-            return Some(state.become_rebuilding().step(case, local, copy));
+        if let Some(copy) = &ctx.view.server.clone_record {
+            return Some(state.become_rebuilding().step(ctx, local, copy));
         }
-        if let Some(cause) = vacancy::cause(case, &local.receiver.growth) {
-            return step_without_primary(case, state, local, cause);
+        if let Some(cause) = vacancy::cause(ctx, &local.receiver.growth) {
+            return step_without_primary(ctx, state, local, cause);
         }
-        let primary = case.other_primary()?;
-        try_rule!(Rule::LeaveElection, state.candidate().and_then(|race| state::stop_fetch(case, race)));
-        replica::step(case, state.become_replica(), local, primary)
+        let primary = ctx.other_primary()?;
+        try_rule!(Rule::LeaveElection, state.candidate().and_then(|election| state::stop_fetch(ctx, election)));
+        replica::step(ctx, state.become_replica(), local, primary)
     }
 
     /// Adds what the agent publishes and records in every role.
-    fn complete(&mut self, case: &Case<'_>, Ruling { rule, mut outcome }: Ruling) -> Decision {
+    fn complete(&mut self, ctx: &Context<'_>, Ruling { rule, mut outcome }: Ruling) -> Decision {
         // The hook runs alongside the other actions and does not delay them.
-        let hook = pre_promote::to_ask(case, self.state.candidate().and_then(Race::leading));
+        let hook = pre_promote::to_ask(ctx, self.state.candidate().and_then(Election::leading));
         outcome.actions.extend(hook.map(Action::AskHook));
-        failsafe::note_decided(case, &mut self.local.receiver, &outcome);
-        let held = case.view.held.as_ref();
+        failsafe::record_decision(ctx, &mut self.local.receiver, &outcome);
+        let held = ctx.view.held.as_ref();
         Decision {
-            row: rule.id(),
+            rule: rule.id(),
             epoch: held.map_or(0, |held| held.epoch),
-            heartbeat_write: case.may_write() && case.writable() && !self.local.switchover.is_closing(),
+            heartbeat_write: ctx.may_write() && ctx.writable() && !self.local.switchover.is_closing(),
             // The lease keeper never clears `opened` during a lease, so a decision that predates the lease is harmless.
             // An inherited lease must not count, or a new claim would be marked opened before the old lease expires.
             want_opened: outcome.opens_lease || held.is_some_and(|held| held.opened && !held.inherited),
-            may_acknowledge: acks::allowed(case),
+            may_acknowledge: acks::allowed(ctx),
             pause: self.local.pause.clone(),
-            read_in: policy::read_in(case, &self.local.epochs),
+            read_in: policy::read_in(ctx, &self.local.epochs),
             led_in: self.local.epochs.led_in,
-            proof: case.connected().map(|_| failsafe::length(case)),
-            acknowledged_until: failsafe_deadline(case),
-            unfit: problems::local_problems(case, &self.local.eligibility),
-            unmanaged: unmanaged::report(case),
-            permission: pre_promote::record(case),
+            proof: ctx.connected().map(|_| failsafe::length(ctx)),
+            acknowledged_until: failsafe_deadline(ctx),
+            ineligible: problems::local_problems(ctx, &self.local.eligibility),
+            unmanaged: unmanaged::report(ctx),
+            pre_promote_result: pre_promote::record(ctx),
             outcome,
         }
     }
 }
 
 /// Runs the step of an agent that holds the lease.
-fn step_with_lease(case: &Case<'_>, state: &mut State, local: &mut LocalState, term: Term<'_>) -> Ruling {
-    if promotion::is_needed(case, &term.topology.record) {
-        return state.become_promoting(case, term).step(case, local, term);
+fn step_with_lease(ctx: &Context<'_>, state: &mut State, local: &mut LocalState, term: Term<'_>) -> Ruling {
+    if promotion::is_needed(ctx, &term.topology.record) {
+        return state.become_promoting(ctx, term).step(ctx, local, term);
     }
     let history = match state {
-        State::Promoting(promotion) => promotion::record_history(case, promotion, term.topology),
+        State::Promoting(promotion) => promotion::record_history(ctx, promotion, term.topology),
         _ => None,
     };
     let primary = state.become_primary();
     try_rule!(Rule::RecordHistory, history);
-    primary.step(case, local, term)
+    primary.step(ctx, local, term)
 }
 
 /// Runs the step of an agent that sees no primary.
-fn step_without_primary(case: &Case<'_>, state: &mut State, local: &mut LocalState, cause: Reason) -> Option<Ruling> {
-    if let Some(outcome) = vacancy::paused(case) {
+fn step_without_primary(ctx: &Context<'_>, state: &mut State, local: &mut LocalState, cause: Reason) -> Option<Ruling> {
+    if let Some(outcome) = vacancy::paused(ctx) {
         state.become_replica();
         return Some(outcome.by(Rule::Paused));
     }
-    try_rule!(Rule::AwaitRenewal, vacancy::await_renewal(case, &local.receiver.growth));
-    if let Some(handover) = source::pending_handover(case, &local.switchover) {
-        return Some(source::await_handover(case, state.become_replica(), local, handover).by(Rule::AwaitHandover));
+    try_rule!(Rule::AwaitRenewal, vacancy::await_renewal(ctx, &local.receiver.growth));
+    if let Some(handover) = source::pending_handover(ctx, &local.switchover) {
+        return Some(source::await_handover(ctx, state.become_replica(), local, handover).by(Rule::AwaitHandover));
     }
-    let race = state.become_candidate(case, cause);
-    if let Some(ruling) = election::step_without_vote(case, race, local, cause) {
+    let election = state.become_candidate(ctx, cause);
+    if let Some(ruling) = election::step_without_vote(ctx, election, local, cause) {
         return Some(ruling);
     }
-    if let Some(outcome) = vacancy::await_permission(case, local) {
+    if let Some(outcome) = vacancy::await_permission(ctx, local) {
         // Any earlier progress as leader no longer counts.
         state.become_replica();
         return Some(outcome.by(Rule::AwaitPermission));
     }
-    election::step(case, race, local, cause)
+    election::step(ctx, election, local, cause)
 }
 
 /// Checks a decision's invariants, in release builds too. A violation stops the agent, which fences the server.
-fn assert_safe(case: &Case<'_>, decision: &Decision) {
+fn assert_safe(ctx: &Context<'_>, decision: &Decision) {
     for action in &decision.outcome.actions {
         if let Action::Mysql(MysqlAction::Open { not_after, .. }) = action {
-            let held = case.lease().expect("invariant: enabling writes requires a valid lease");
+            let held = ctx.lease().expect("invariant: enabling writes requires a valid lease");
             assert!(
                 held.opened && *not_after < held.until,
                 "invariant: enabling writes requires a lease marked opened and a deadline before its expiry"
             );
         }
         if *action == Action::StartUnit {
-            let server = &case.view.server;
+            let server = &ctx.view.server;
             assert!(
-                server.own_end.is_some() && server.is_down() && !policy::asked_to_pause(case),
+                server.termination.is_some() && server.is_down() && !policy::pause_requested(ctx),
                 "invariant: mysqld is started only after a fence or clone stopped it, and never during a pause"
             );
         }
         if let Action::Mysql(MysqlAction::Clone(_)) = action {
-            let counted = case.topology().is_none_or(|topology| preconditions::counted_on(case, &topology.record));
-            let closed = case.facts().is_some_and(|facts| facts.super_read_only);
-            let stands = case.own_master().is_some() || case.may_write() || case.own_locks().next().is_some();
+            let counted = ctx.topology().is_none_or(|topology| preconditions::counted_on(ctx, &topology.record));
+            let closed = ctx.facts().is_some_and(|facts| facts.super_read_only);
+            let stands = ctx.own_master().is_some() || ctx.may_write() || ctx.own_locks().next().is_some();
             assert!(
-                closed && !stands && (case.view.server.copy.is_some() || !counted),
+                closed && !stands && (ctx.view.server.clone_record.is_some() || !counted),
                 "invariant: a clone requires a read-only server outside the sync set, with no lease or vote"
             );
         }
     }
     assert!(
-        !decision.heartbeat_write || case.may_write(),
+        !decision.heartbeat_write || ctx.may_write(),
         "invariant: only a server that is allowed to be writable writes the heartbeat"
     );
 }

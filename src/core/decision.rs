@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::lease::{PauseTerm, Wanted};
 use crate::model::action::{Action, MysqlAction, Op, Purpose, Write};
 use crate::model::reason::Reason;
-use crate::model::records::{PermissionRecord, Report, Role, Unfit};
+use crate::model::records::{Ineligibility, PrePromoteRecord, Report, Role};
 use crate::model::rule::Rule;
 use crate::model::time::Moment;
-use crate::model::view::Held;
+use crate::model::view::LocalLease;
 
 /// The result of a rule.
 #[derive(Debug, Clone, PartialEq)]
@@ -108,7 +108,7 @@ pub(crate) use try_rule;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decision {
     /// The stable id of the rule that matched, for logs and tests.
-    pub row: &'static str,
+    pub rule: &'static str,
     /// The rule's result.
     pub outcome: Outcome,
     /// The epoch of our lease; 0 without one.
@@ -127,9 +127,9 @@ pub struct Decision {
     /// The last epoch in which the local server was read while it was the primary.
     pub led_in: Option<u64>,
     /// The local server's eligibility problems.
-    pub unfit: Vec<Unfit>,
+    pub ineligible: Vec<Ineligibility>,
     /// The `pre_promote` result for a switchover, or `None` if the hook is not configured.
-    pub permission: Option<PermissionRecord>,
+    pub pre_promote_result: Option<PrePromoteRecord>,
     /// Connected semi-sync replicas outside the sync set, if any.
     pub unmanaged: Option<Report>,
     /// The failsafe window to record in the lease. `None` keeps the current value.
@@ -148,15 +148,15 @@ impl Decision {
     /// Returns whether to renew the lease or publish the agent record now, because something waits for it. `last` is
     /// the previous decision.
     #[must_use]
-    pub fn needs_renewal(&self, last: Option<&Decision>, held: Option<&Held>) -> bool {
+    pub fn needs_renewal(&self, last: Option<&Decision>, held: Option<&LocalLease>) -> bool {
         // A promotion waits for `opened` to be recorded before it enables writes.
         let opened = held.is_some_and(|held| !held.inherited && self.want_opened != held.opened);
-        let changed = last.is_none_or(|last| last.row != self.row || last.outcome.reason != self.outcome.reason);
+        let changed = last.is_none_or(|last| last.rule != self.rule || last.outcome.reason != self.outcome.reason);
         let awaited = last.is_some_and(|last| {
             // The old primary's `prestart` waits for a reading from the new epoch.
             last.read_in != self.read_in
                 // In a switchover, the primary waits for our `pre_promote` result.
-                || last.permission != self.permission
+                || last.pre_promote_result != self.pre_promote_result
                 // A replica starts acknowledging only after its record announces it.
                 || last.may_acknowledge != self.may_acknowledge
                 || last.unmanaged != self.unmanaged
@@ -172,7 +172,7 @@ pub struct Reported(Option<(&'static str, Reason)>);
 impl Reported {
     /// Records a decision and returns true if it changes the state. Routine checks are ignored.
     pub fn update(&mut self, decision: &Decision) -> bool {
-        let state = (decision.row, decision.outcome.reason);
+        let state = (decision.rule, decision.outcome.reason);
         !decision.outcome.routine && self.0.replace(state) != Some(state)
     }
 }

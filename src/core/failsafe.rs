@@ -4,7 +4,7 @@
 //! Below, S is the sync set, k the ack count, T the lease TTL and P the failsafe window. If k members acknowledge a
 //! heartbeat sent at t, their IO threads were running at t. An election needs |S| − k + 1 members with stopped threads,
 //! so at least one voter stopped after t. The primary may therefore write until t + P − drift(P), and a winner waits
-//! until P after its quorum stopped. P comes from `timing::proof_length`, and all agents use the value in
+//! until P after its quorum stopped. P comes from `timing::failsafe_window`, and all agents use the value in
 //! `lease` (`proof_ms`). The model check in `tests/model/failsafe.rs` shows that each of its fourteen rules is needed.
 //!
 //! # Race conditions, case by case
@@ -57,7 +57,7 @@
 
 use std::time::Duration;
 
-use super::context::Case;
+use super::context::Context;
 use super::decision::Outcome;
 use super::quorum::{self, Lock};
 use crate::model::action::{Action, MysqlKind};
@@ -65,13 +65,13 @@ use crate::model::facts::IoThread;
 use crate::model::gtid::GtidSet;
 use crate::model::records::DurabilityMode;
 use crate::model::time::{Moment, milliseconds};
-use crate::model::timing::proof_length;
+use crate::model::timing::failsafe_window;
 
 /// When this primary relied on the failsafe.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FailsafeState {
     /// When it entered the failsafe. Cleared once its lease is valid again.
-    pub on_acknowledgements: Option<Moment>,
+    pub entered_at: Option<Moment>,
     /// When the lease became valid again after the failsafe.
     pub resumed: Option<Moment>,
 }
@@ -84,7 +84,7 @@ pub struct Receiver {
     /// Since when this agent has kept the thread stopped.
     pub frozen: Frozen,
     /// Reachability checks of a primary that has stopped renewing its lease.
-    pub early: Option<Early>,
+    pub early: Option<ReachabilityChecks>,
 }
 
 /// Tracks when the received set last grew, on the local clock. Growth shows that the primary is alive.
@@ -126,7 +126,7 @@ pub struct Frozen {
 
 /// Reachability checks of a primary that has stopped renewing its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Early {
+pub struct ReachabilityChecks {
     /// The unchanged version of `lease`.
     pub lease: i32,
     /// When the last check was requested.
@@ -140,88 +140,92 @@ pub struct Early {
 }
 
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.
-pub(super) fn length(case: &Case<'_>) -> Duration {
-    let own = &case.view.own;
-    let lossless = case.topology().is_some_and(|topology| topology.record.durability.mode == DurabilityMode::Lossless);
-    let (true, true, Some((_, granted))) = (own.failsafe, lossless, case.connected()) else { return Duration::ZERO };
-    proof_length(granted, own.heartbeat_interval, own.heartbeat_timeout, own.fencing_budget).unwrap_or_default()
+pub(super) fn length(ctx: &Context<'_>) -> Duration {
+    let own = &ctx.view.own;
+    let lossless = ctx.topology().is_some_and(|topology| topology.record.durability.mode == DurabilityMode::Lossless);
+    let (true, true, Some((_, granted))) = (own.failsafe, lossless, ctx.connected()) else { return Duration::ZERO };
+    failsafe_window(granted, own.heartbeat_interval, own.heartbeat_timeout, own.fencing_budget).unwrap_or_default()
 }
 
 /// Returns `proof_ms` for a claim. It covers the window of the old primary too, which may still be writable.
-pub(super) fn claimed(case: &Case<'_>) -> u64 {
-    let replaced = case.lease_node().filter(|lease| !lease.record.released).map_or(0, |lease| lease.record.proof_ms);
-    milliseconds(length(case)).max(replaced)
+pub(super) fn claimed(ctx: &Context<'_>) -> u64 {
+    let replaced = ctx.lease_node().filter(|lease| !lease.record.released).map_or(0, |lease| lease.record.proof_ms);
+    milliseconds(length(ctx)).max(replaced)
 }
 
 /// Returns when the lease holder's failsafe window ends, according to the votes. The caller must also wait for the
 /// lease to expire.
-pub(super) fn over_at(case: &Case<'_>, counted: &[Lock<'_>]) -> Moment {
-    let Some(lease) = case.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0) else {
+pub(super) fn over_at(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
+    let Some(lease) = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0) else {
         return Moment(0);
     };
     // The last writer's vote proves that it is read-only, and no other server can be using the failsafe.
-    if case.last_writer().is_some_and(|last| counted.iter().any(|(_, lock)| lock.record.name == last)) {
+    if ctx.last_writer().is_some_and(|last| counted.iter().any(|(_, lock)| lock.record.name == last)) {
         return Moment(0);
     }
     let proof = Duration::from_millis(lease.record.proof_ms);
-    let Some(durability) = &case.counted_by() else { return case.now + proof };
+    let Some(durability) = &ctx.counted_by() else { return ctx.now + proof };
     // In a forced promotion, members that did not vote keep acknowledging until they see the claim and change their
     // source (found by simulation).
     if quorum::quorum_missing(counted, durability, None).is_some() {
-        return case.now + proof + case.view.own.op_timeout * 2;
+        return ctx.now + proof + ctx.view.own.op_timeout * 2;
     }
     let frozen = counted
         .iter()
         .filter(|(_, lock)| durability.sync.contains(&lock.record.name))
         .map(|(_, lock)| lock.first_seen - Duration::from_millis(lock.record.frozen_ms));
-    frozen.max().unwrap_or(case.now) + proof
+    frozen.max().unwrap_or(ctx.now) + proof
 }
 
 /// Returns how long the local IO thread is known to have been stopped.
-pub(super) fn frozen_for(case: &Case<'_>, receiver: &Receiver) -> Duration {
-    receiver.frozen.since.as_ref().map_or(Duration::ZERO, |(since, _)| case.now.since(*since))
+pub(super) fn io_stopped_for(ctx: &Context<'_>, receiver: &Receiver) -> Duration {
+    receiver.frozen.since.as_ref().map_or(Duration::ZERO, |(since, _)| ctx.now.since(*since))
 }
 
 /// Before a decision, records  whether the primary has entered the failsafe.
-pub(super) fn note(case: &Case<'_>, state: &mut FailsafeState) {
-    if case.lease().is_none() && case.may_write() && case.writable() {
-        state.on_acknowledgements.get_or_insert(case.now);
-    } else if case.lease().is_none() {
+pub(super) fn note(ctx: &Context<'_>, state: &mut FailsafeState) {
+    if ctx.lease().is_none() && ctx.may_write() && ctx.writable() {
+        state.entered_at.get_or_insert(ctx.now);
+    } else if ctx.lease().is_none() {
         // The server is fenced or has lost the role, which is reported separately.
-        state.on_acknowledgements = None;
+        state.entered_at = None;
     }
 }
 
 /// Before a decision, records whether the IO thread has received anything, and whether it is stopped.
-pub(super) fn observe_receiver(case: &Case<'_>, receiver: &mut Receiver) {
-    if let Some((facts, at)) = &case.view.server.facts {
+pub(super) fn observe_receiver(ctx: &Context<'_>, receiver: &mut Receiver) {
+    if let Some((facts, at)) = &ctx.view.server.facts {
         receiver.growth.note(|| facts.received(), *at);
     }
-    note_frozen(case, &mut receiver.frozen);
+    record_io_stopped(ctx, &mut receiver.frozen);
 }
 
-fn note_frozen(case: &Case<'_>, frozen: &mut Frozen) {
-    let Some((facts, at)) = &case.view.server.facts else { return };
+fn record_io_stopped(ctx: &Context<'_>, frozen: &mut Frozen) {
+    let Some((facts, at)) = &ctx.view.server.facts else { return };
     let runs = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
     if runs {
         frozen.thawed = frozen.thawed.max(Some(*at));
     }
-    let lives = |(since, life): &(Moment, String)| {
-        !case.unread() && *life == facts.incarnation && frozen.thawed.is_none_or(|thawed| thawed < *since)
+    let lives = |(since, incarnation): &(Moment, String)| {
+        !ctx.reading_is_stale()
+            && *incarnation == facts.incarnation
+            && frozen.thawed.is_none_or(|thawed| thawed < *since)
     };
     if frozen.since.as_ref().is_some_and(|since| !lives(since)) {
         frozen.since = None;
         // A restarted server or thread needs a new stop.
-        frozen.thawed = frozen.thawed.max(Some(case.now));
+        frozen.thawed = frozen.thawed.max(Some(ctx.now));
     }
-    let stopped = case.view.server.done.filter(|(kind, _)| *kind == MysqlKind::StopIo).map(|(_, at)| at);
-    if let Some(stopped) = stopped.filter(|stopped| !case.unread() && frozen.thawed.is_none_or(|at| at < *stopped)) {
+    let stopped = ctx.view.server.done.filter(|(kind, _)| *kind == MysqlKind::StopIo).map(|(_, at)| at);
+    if let Some(stopped) =
+        stopped.filter(|stopped| !ctx.reading_is_stale() && frozen.thawed.is_none_or(|at| at < *stopped))
+    {
         frozen.since.get_or_insert_with(|| (stopped, facts.incarnation.clone()));
     }
 }
 
 /// After a decision, resets the stop time if any action may start the IO thread.
-pub(super) fn note_decided(case: &Case<'_>, receiver: &mut Receiver, outcome: &Outcome) {
+pub(super) fn record_decision(ctx: &Context<'_>, receiver: &mut Receiver, outcome: &Outcome) {
     let starts = |action: &Action| {
         let Action::Mysql(action) = action else { return false };
         matches!(
@@ -230,6 +234,6 @@ pub(super) fn note_decided(case: &Case<'_>, receiver: &mut Receiver, outcome: &O
         )
     };
     if outcome.actions.iter().any(starts) {
-        receiver.frozen = Frozen { since: None, thawed: Some(case.now) };
+        receiver.frozen = Frozen { since: None, thawed: Some(ctx.now) };
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Safety decisions use fresh data from ZooKeeper and the server, so a restarted agent needs only [`DurableState`].
 
-use super::context::Case;
+use super::context::Context;
 use super::durability::plugins::Loading;
 use super::durability::unmanaged::Tracker;
 use super::eligibility::problems::Eligibility;
@@ -45,7 +45,7 @@ pub struct LocalState {
     /// A pending start of `mysql.service_unit`.
     pub restart: Option<Restart>,
     /// The last requested clone attempt.
-    pub copying: Option<Attempt>,
+    pub cloning: Option<Attempt>,
     /// The last known errant transactions.
     pub diverged: Option<Diverged>,
 }
@@ -84,24 +84,24 @@ impl LocalState {
     }
 
     /// Updates the state from the latest observations. Runs before every decision.
-    pub fn observe(&mut self, case: &Case<'_>) {
-        self.had_lease |= case.view.held.as_ref().is_some_and(|held| held.opened && !held.inherited);
-        policy::note_opened(case, &mut self.epochs);
-        policy::note_led(case, &mut self.epochs);
-        self.pause = policy::acknowledge(case, self.pause.as_ref());
-        failsafe::note(case, &mut self.failsafe);
-        failsafe::observe_receiver(case, &mut self.receiver);
-        self.eligibility.progress.note(case);
-        self.unmanaged.observe(case);
-        clone::clear_if_finished(case, &mut self.copying);
-        restart::reset_backoff(case, &mut self.restart);
+    pub fn observe(&mut self, ctx: &Context<'_>) {
+        self.had_lease |= ctx.view.held.as_ref().is_some_and(|held| held.opened && !held.inherited);
+        policy::record_opened_epoch(ctx, &mut self.epochs);
+        policy::record_led_epoch(ctx, &mut self.epochs);
+        self.pause = policy::acknowledge(ctx, self.pause.as_ref());
+        failsafe::note(ctx, &mut self.failsafe);
+        failsafe::observe_receiver(ctx, &mut self.receiver);
+        self.eligibility.progress.observe(ctx);
+        self.unmanaged.observe(ctx);
+        clone::clear_if_finished(ctx, &mut self.cloning);
+        restart::reset_backoff(ctx, &mut self.restart);
     }
 
     /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then
     /// still succeed, even if `super_read_only` reads ON.
     #[must_use]
-    pub fn may_still_commit(&self, case: &Case<'_>) -> bool {
-        let incarnation = case.facts().map(|facts| facts.incarnation.as_str());
-        incarnation.is_some() && self.opened_incarnation.as_deref() == incarnation && case.view.server.fenced.is_none()
+    pub fn may_still_commit(&self, ctx: &Context<'_>) -> bool {
+        let incarnation = ctx.facts().map(|facts| facts.incarnation.as_str());
+        incarnation.is_some() && self.opened_incarnation.as_deref() == incarnation && ctx.view.server.fenced.is_none()
     }
 }

@@ -1,15 +1,15 @@
 //! Helpers for the messages and incidents that rules produce.
 
-use super::context::Case;
+use super::context::Context;
 use crate::model::action::{Op, Path, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::Incident;
 
 /// Returns the operation that records an incident.
-pub(super) fn incident(case: &Case<'_>, kind: Reason, subject: &str, detail: String) -> Op {
-    let at = case.view.wall.clone();
-    let record = Incident { at, kind, subject: subject.to_owned(), noticed_by: case.me().to_owned(), detail };
+pub(super) fn incident(ctx: &Context<'_>, kind: Reason, subject: &str, detail: String) -> Op {
+    let at = ctx.view.wall.clone();
+    let record = Incident { at, kind, subject: subject.to_owned(), noticed_by: ctx.me().to_owned(), detail };
     Op::Create(Path::NewIncident, Record::Incident(record))
 }
 

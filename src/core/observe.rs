@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::context::Case;
+use super::context::Context;
 use super::decision::Decision;
 use super::topology;
 use crate::core::durability::eviction;
@@ -20,13 +20,13 @@ use crate::model::action::{Action, MysqlAction};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, Lease, Master, Member, MemberState, Topology};
-use crate::model::snapshot::{Node, Seen, Session};
+use crate::model::snapshot::{Node, Session, Versioned};
 use crate::model::time::{Moment, milliseconds};
-use crate::model::view::{Held, View};
+use crate::model::view::{LocalLease, View};
 
 /// Strips a decision of everything that has an effect.
 pub(super) fn report_only(mut decision: Decision) -> Decision {
-    let would: Vec<String> = decision.outcome.actions.drain(..).map(|action| in_words(&action)).collect();
+    let would: Vec<String> = decision.outcome.actions.drain(..).map(|action| describe(&action)).collect();
     let said = if would.is_empty() { "nothing".to_owned() } else { would.join(", ") };
     decision.outcome.detail = format!("observe mode; would do: {said}; decision: {}", decision.outcome.detail);
     // No action runs, so there is no result to poll for.
@@ -43,7 +43,7 @@ pub(super) fn report_only(mut decision: Decision) -> Decision {
     }
 }
 
-fn in_words(action: &Action) -> String {
+fn describe(action: &Action) -> String {
     match action {
         Action::Fence(_) => "make this server read-only".to_owned(),
         Action::Mysql(MysqlAction::Follow { address, .. }) => format!("replicate from {address}"),
@@ -58,12 +58,12 @@ fn in_words(action: &Action) -> String {
 
 /// Returns the view as it would be after adoption. `None` if `topology` exists or there is nothing to adopt.
 pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now: Moment) -> Option<View> {
-    let case = Case { view, now };
-    case.connected()?;
-    if view.ensemble.topology != Node::Absent {
+    let ctx = Context { view, now };
+    ctx.connected()?;
+    if view.snapshot.topology != Node::Absent {
         return None;
     }
-    let agents: Vec<&AgentRecord> = view.ensemble.agents.values().map(|seen| &seen.record).collect();
+    let agents: Vec<&AgentRecord> = view.snapshot.agents.values().map(|seen| &seen.record).collect();
     let writable: Vec<&AgentRecord> =
         agents.iter().copied().filter(|agent| agent.server.as_ref().is_some_and(|server| server.writable)).collect();
     if let [primary] = writable[..] {
@@ -85,7 +85,7 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
     let alive =
         agents.iter().any(|agent| agent.name == name && agent.server.as_ref().is_some_and(|server| server.healthy));
     if alive || mine {
-        let owner = match view.ensemble.session {
+        let owner = match view.snapshot.session {
             Session::Connected { id, .. } if mine => id,
             _ => 0,
         };
@@ -98,10 +98,10 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
             boot_id: view.own.boot_id.clone(),
             instance: view.own.instance.clone(),
         };
-        next.ensemble.master = Node::Here(seen(master, owner, now));
-        next.ensemble.lease = Node::Here(seen(just_renewed(&name, topology.epoch, view), 0, now));
+        next.snapshot.master = Node::Present(seen(master, owner, now));
+        next.snapshot.lease = Node::Present(seen(just_renewed(&name, topology.epoch, view), 0, now));
         let until = now + view.own.cooldown.max(view.own.fencing_budget * 4);
-        next.held = mine.then_some(Held {
+        next.held = mine.then_some(LocalLease {
             epoch: topology.epoch,
             until,
             opened: true,
@@ -112,7 +112,7 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
         topology.primary = None;
         topology.reason = Reason::MysqlDown;
     }
-    next.ensemble.topology = Node::Here(seen(topology, 0, now));
+    next.snapshot.topology = Node::Present(seen(topology, 0, now));
     Some(next)
 }
 
@@ -132,8 +132,8 @@ fn just_renewed(name: &str, epoch: u64, view: &View) -> Lease {
     }
 }
 
-fn seen<T>(record: T, owner: i64, now: Moment) -> Seen<T> {
-    Seen { record, version: 0, owner, created: 0, first_seen: now }
+fn seen<T>(record: T, owner: i64, now: Moment) -> Versioned<T> {
+    Versioned { record, version: 0, owner, created: 0, first_seen: now }
 }
 
 /// The first `topology` as the agent of `primary` would write it.
@@ -165,7 +165,7 @@ fn adopted(
         reason: Reason::Adopted,
         durability: Durability {
             sync: members.keys().filter(|name| **name != primary.name).cloned().collect(),
-            ..Durability::without_members(view.own.terms())
+            ..Durability::without_members(view.own.durability_settings())
         },
         members,
         last_writer: Some(primary.name.clone()),

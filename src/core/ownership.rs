@@ -1,21 +1,21 @@
 //! Builds the `master` and `lease` records with which an agent takes, keeps and releases the primary role.
 
-use super::context::Case;
+use super::context::Context;
 use super::{failsafe, topology};
 use crate::model::action::{Op, Path, Record};
-use crate::model::node_config::Own;
+use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{Lease, Master, Topology};
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 use crate::model::time::{Moment, milliseconds};
 
 /// Our `master` node for an epoch.
-pub(super) fn own_master(case: &Case<'_>, epoch: u64) -> Option<Master> {
-    Some(master_of(&case.view.own, epoch, case.facts()?.server_uuid.clone()))
+pub(super) fn own_master(ctx: &Context<'_>, epoch: u64) -> Option<Master> {
+    Some(master_of(&ctx.view.own, epoch, ctx.facts()?.server_uuid.clone()))
 }
 
 /// Returns our `master` node with an explicit `server_uuid`.
-pub(super) fn master_of(own: &Own, epoch: u64, server_uuid: String) -> Master {
+pub(super) fn master_of(own: &NodeConfig, epoch: u64, server_uuid: String) -> Master {
     Master {
         name: own.name.clone(),
         epoch,
@@ -28,24 +28,24 @@ pub(super) fn master_of(own: &Own, epoch: u64, server_uuid: String) -> Master {
 
 /// Returns the renewed lease, with our session's granted timeout as its TTL unless paused. `session_timeout` may have
 /// changed across a restart, and the old TTL could then expire between renewals.
-pub(super) fn next_lease(case: &Case<'_>) -> Option<Lease> {
-    let (_, granted) = case.connected()?;
-    let lease = &case.lease_node()?.record;
+pub(super) fn next_lease(ctx: &Context<'_>) -> Option<Lease> {
+    let (_, granted) = ctx.connected()?;
+    let lease = &ctx.lease_node()?.record;
     let ttl_ms = if lease.paused.is_some() { lease.ttl_ms } else { milliseconds(granted) };
     Some(Lease { sequence: lease.sequence + 1, ttl_ms, ..lease.clone() })
 }
 
 /// Returns a new lease for this server. The watermark is our executed set, which later candidates must have.
-pub(super) fn own_lease(case: &Case<'_>, epoch: u64, opened: bool) -> Option<Lease> {
-    let (_, granted) = case.connected()?;
+pub(super) fn own_lease(ctx: &Context<'_>, epoch: u64, opened: bool) -> Option<Lease> {
+    let (_, granted) = ctx.connected()?;
     Some(Lease {
-        name: case.me().to_owned(),
+        name: ctx.me().to_owned(),
         epoch,
         sequence: 0,
         ttl_ms: u64::try_from(granted.as_millis()).unwrap_or(u64::MAX),
-        proof_ms: milliseconds(failsafe::length(case)),
+        proof_ms: milliseconds(failsafe::length(ctx)),
         opened,
-        watermark: case.facts()?.executed.clone(),
+        watermark: ctx.facts()?.executed.clone(),
         released: false,
         paused: None,
         // The lease keeper sets this when it sends the record.
@@ -54,38 +54,43 @@ pub(super) fn own_lease(case: &Case<'_>, epoch: u64, opened: bool) -> Option<Lea
 }
 
 /// Returns a write that replaces only the observed version of `lease`, or creates the node.
-pub(super) fn write_lease(case: &Case<'_>, lease: Lease) -> Op {
-    match case.lease_node() {
+pub(super) fn write_lease(ctx: &Context<'_>, lease: Lease) -> Op {
+    match ctx.lease_node() {
         Some(seen) => Op::Set(Path::Lease, Record::Lease(lease), seen.version),
         None => Op::Create(Path::Lease, Record::Lease(lease)),
     }
 }
 
 /// Returns the lease for a claim. If no wait is needed it is already `opened`, which saves a renewal.
-pub(super) fn claim_lease(case: &Case<'_>, epoch: u64, wait_until: Moment) -> Option<Lease> {
-    let lease = own_lease(case, epoch, case.now >= wait_until)?;
-    Some(Lease { proof_ms: failsafe::claimed(case), ..lease })
+pub(super) fn claim_lease(ctx: &Context<'_>, epoch: u64, wait_until: Moment) -> Option<Lease> {
+    let lease = own_lease(ctx, epoch, ctx.now >= wait_until)?;
+    Some(Lease { proof_ms: failsafe::claimed(ctx), ..lease })
 }
 
 /// Gives up the role. `proven` means that this server had writes enabled and is now certainly read-only or dead
 /// (`docs/hazards.md#2-early-release`).
-pub(super) fn release_ops(case: &Case<'_>, topology: &Seen<Topology>, reason: Reason, proven: bool) -> Option<Vec<Op>> {
-    let master = case.own_master()?;
-    let next = topology::without_primary(&topology.record, case, reason);
+pub(super) fn release_ops(
+    ctx: &Context<'_>,
+    topology: &Versioned<Topology>,
+    reason: Reason,
+    proven: bool,
+) -> Option<Vec<Op>> {
+    let master = ctx.own_master()?;
+    let next = topology::without_primary(&topology.record, ctx, reason);
     let mut ops = vec![Op::set_topology(next, topology.version), Op::Delete(Path::Master, master.version)];
     // A dead or killed mysqld (perhaps still stuck in disk I/O) restarts writable unless read-only is persisted. In
     // that case let the lease expire, and fence the server when it returns.
-    let ends = case.exited() || case.view.server.own_end.is_some();
-    if proven && (!ends || case.facts().is_some_and(|facts| facts.persisted_read_only)) {
-        ops.push(released_lease(case)?);
+    let ends = ctx.exited() || ctx.view.server.termination.is_some();
+    if proven && (!ends || ctx.facts().is_some_and(|facts| facts.persisted_read_only)) {
+        ops.push(released_lease(ctx)?);
     }
     Some(ops)
 }
 
 /// Returns the write that releases the lease. The lease keeper substitutes its own version, since a renewal may be in
 /// flight.
-pub(super) fn released_lease(case: &Case<'_>) -> Option<Op> {
-    let lease = case.lease_node()?;
+pub(super) fn released_lease(ctx: &Context<'_>) -> Option<Op> {
+    let lease = ctx.lease_node()?;
     let released = Lease { released: true, sequence: lease.record.sequence + 1, ..lease.record.clone() };
     Some(Op::Set(Path::Lease, Record::Lease(released), lease.version))
 }

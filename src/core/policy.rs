@@ -43,18 +43,18 @@
 
 use std::time::Duration;
 
-use super::context::Case;
+use super::context::Context;
 use super::lease::PauseTerm;
 use crate::model::reason::Reason;
 use crate::model::records::{Lease, Mode, Pause, Progress, SwitchoverRequest};
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// The maximum validity of a statement that enables writes, however long the lease is.
 pub const OPEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// Why this agent must not promote its server now.
-pub type Bar = (Reason, String);
+pub type Blocker = (Reason, String);
 
 /// What this agent has seen of recent epochs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -79,60 +79,60 @@ pub struct OpenedEpoch {
 }
 
 /// Returns the pending manual promotion that needs an election, because no primary can hand over.
-pub(super) fn by_hand<'a>(case: &Case<'a>) -> Option<&'a Seen<SwitchoverRequest>> {
-    let request = case.view.ensemble.switchover.here()?;
+pub(super) fn manual_promotion<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<SwitchoverRequest>> {
+    let request = ctx.view.snapshot.switchover.present()?;
     let pending = request.record.after_loss
         && request.record.progress == Progress::Requested
-        && request.record.epoch == case.topology()?.record.epoch
-        && case.now < request.first_seen + Duration::from_millis(request.record.timeout_ms);
+        && request.record.epoch == ctx.topology()?.record.epoch
+        && ctx.now < request.first_seen + Duration::from_millis(request.record.timeout_ms);
     pending.then_some(request)
 }
 
 /// Returns the pending manual promotion if it targets this server.
-pub(super) fn told<'a>(case: &Case<'a>) -> Option<&'a Seen<SwitchoverRequest>> {
-    by_hand(case).filter(|request| request.record.to == case.me())
+pub(super) fn promotion_for_us<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<SwitchoverRequest>> {
+    manual_promotion(ctx).filter(|request| request.record.to == ctx.me())
 }
 
 /// Returns whether the lease records a pause and its holder may still rely on it.
 #[must_use]
-pub fn paused_lease(case: &Case<'_>) -> bool {
-    case.lease_node()
-        .is_some_and(|lease| lease.record.paused.is_some() && !lease.record.released && case.now < case.lease_over_at())
+pub fn paused_lease(ctx: &Context<'_>) -> bool {
+    ctx.lease_node()
+        .is_some_and(|lease| lease.record.paused.is_some() && !lease.record.released && ctx.now < ctx.lease_over_at())
 }
 
 /// Returns when a pause expires. Counts from when we first saw it, so the result is never too early.
-fn end_of(pause: &Seen<Pause>) -> Moment {
+fn end_of(pause: &Versioned<Pause>) -> Moment {
     let ms = pause.record.for_ms.map_or(Lease::FOREVER_MS, |ms| ms.min(Lease::FOREVER_MS));
     pause.first_seen + Duration::from_millis(ms)
 }
 
 /// Returns whether the requested duration of a pause has elapsed.
-pub(super) fn is_over(case: &Case<'_>, pause: &Seen<Pause>) -> bool {
-    case.now >= end_of(pause)
+pub(super) fn is_over(ctx: &Context<'_>, pause: &Versioned<Pause>) -> bool {
+    ctx.now >= end_of(pause)
 }
 
 /// Returns whether an unexpired pause request exists, even if it has not taken effect.
-pub(super) fn asked_to_pause(case: &Case<'_>) -> bool {
-    case.view.ensemble.pause.here().is_some_and(|pause| !is_over(case, pause))
+pub(super) fn pause_requested(ctx: &Context<'_>) -> bool {
+    ctx.view.snapshot.pause.present().is_some_and(|pause| !is_over(ctx, pause))
 }
 
 /// Returns a description of the pause that is in effect, if any.
-pub(super) fn paused(case: &Case<'_>) -> Option<String> {
-    let lease = &case.lease_node()?.record;
+pub(super) fn paused(ctx: &Context<'_>) -> Option<String> {
+    let lease = &ctx.lease_node()?.record;
     let operation = lease.paused.as_ref()?;
-    let asked = case.view.ensemble.pause.here().filter(|pause| pause.record.operation == *operation);
+    let asked = ctx.view.snapshot.pause.present().filter(|pause| pause.record.operation == *operation);
     match asked {
         // A lease released during a pause has no expiry. Use the pause's, or elections would be blocked forever.
-        Some(pause) if paused_lease(case) || (lease.released && !is_over(case, pause)) => {
-            Some(in_words(lease, Some(&pause.record)))
+        Some(pause) if paused_lease(ctx) || (lease.released && !is_over(ctx, pause)) => {
+            Some(describe(lease, Some(&pause.record)))
         }
-        None if paused_lease(case) => Some(in_words(lease, None)),
+        None if paused_lease(ctx) => Some(describe(lease, None)),
         _ => None,
     }
 }
 
 /// Describes a paused lease. `pause` is the request, or `None` if it has been withdrawn.
-pub(super) fn in_words(lease: &Lease, pause: Option<&Pause>) -> String {
+pub(super) fn describe(lease: &Lease, pause: Option<&Pause>) -> String {
     let Some(pause) = pause else {
         return format!(
             "failover was resumed, but {} has not renewed its lease since and may still be writable; \
@@ -147,21 +147,21 @@ pub(super) fn in_words(lease: &Lease, pause: Option<&Pause>) -> String {
 }
 
 /// Returns what prevents an automatic promotion of this server, if anything. Manual promotions ignore it.
-pub(super) fn barred(case: &Case<'_>, epochs: &Epochs) -> Option<Bar> {
-    let own = &case.view.own;
-    if let Some(why) = paused(case) {
+pub(super) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Blocker> {
+    let own = &ctx.view.own;
+    if let Some(why) = paused(ctx) {
         return Some((Reason::Paused, why));
     }
-    if case.view.server.fenced_by_hand {
+    if ctx.view.server.manually_fenced {
         return Some((Reason::FencedByHand, "the server is manually fenced; hint: mysql-ha-agent unfence".to_owned()));
     }
-    if case.last_writer() == Some(case.me()) {
+    if ctx.last_writer() == Some(ctx.me()) {
         // This applies only until another member takes over and becomes the last writer.
-        return (case.view.server.fenced == Some(Reason::ReadOnlyByHand)).then(|| {
+        return (ctx.view.server.fenced == Some(Reason::ReadOnlyByHand)).then(|| {
             let text = format!(
                 "the server was manually set read-only and no other member took over; \
                  hint: SET GLOBAL super_read_only=OFF, read_only=OFF, or run 'promote {}'",
-                case.me()
+                ctx.me()
             );
             (Reason::ReadOnlyByHand, text)
         });
@@ -170,7 +170,7 @@ pub(super) fn barred(case: &Case<'_>, epochs: &Epochs) -> Option<Bar> {
         let text = "failover.mode is manual; hint: mysql-ha-agent promote NAME".to_owned();
         return Some((Reason::NotAutomatic, text));
     }
-    let left = cooldown_left(case, epochs)?;
+    let left = cooldown_left(ctx, epochs)?;
     let text = format!(
         "failover.cooldown allows the next failover in {} s; hint: run 'promote NAME' to skip the wait",
         left.as_secs_f64().ceil()
@@ -179,25 +179,25 @@ pub(super) fn barred(case: &Case<'_>, epochs: &Epochs) -> Option<Bar> {
 }
 
 /// Returns the remaining `failover.cooldown`, if any.
-pub(super) fn cooldown_left(case: &Case<'_>, epochs: &Epochs) -> Option<Duration> {
-    let topology = &case.topology()?.record;
+pub(super) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Duration> {
+    let topology = &ctx.topology()?.record;
     let opened = epochs.opened.as_ref()?;
     // The cooldown guards against faults that move with the primary role. Skip it after a manual fence, and if the
     // primary served few or no writes: it could not enable them, or failed before it was published.
-    let unnamed = case.last_writer() != topology.last_writer.as_deref();
+    let unnamed = ctx.last_writer() != topology.last_writer.as_deref();
     let given_up = matches!(topology.reason, Reason::FencedByHand | Reason::CannotOpen);
     let at_once = topology.primary.is_none() && (unnamed || given_up);
-    let left = (opened.at + case.view.own.cooldown).until(case.now);
+    let left = (opened.at + ctx.view.own.cooldown).until(ctx.now);
     (opened.failover && !at_once && !left.is_zero()).then_some(left)
 }
 
 /// Records when this agent first sees that an epoch has enabled writes.
-pub(super) fn note_opened(case: &Case<'_>, epochs: &mut Epochs) {
-    let Some(topology) = case.connected().and_then(|_| case.topology()) else { return };
+pub(super) fn record_opened_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
+    let Some(topology) = ctx.connected().and_then(|_| ctx.topology()) else { return };
     let topology = &topology.record;
     let known = epochs.opened.as_ref();
     // A winner that died before it was published still recorded `opened` in its lease.
-    let lease = case.lease_node().map(|lease| &lease.record);
+    let lease = ctx.lease_node().map(|lease| &lease.record);
     let unnamed = lease.filter(|lease| lease.opened && lease.epoch == topology.epoch).map(|lease| &lease.name);
     let who = topology.primary.as_ref().or(unnamed);
     if known.is_some_and(|known| known.epoch >= topology.epoch || who.is_none()) {
@@ -209,33 +209,33 @@ pub(super) fn note_opened(case: &Case<'_>, epochs: &mut Epochs) {
     epochs.opened = Some(OpenedEpoch {
         epoch: topology.epoch,
         primary: who.cloned().unwrap_or_default(),
-        at: case.now,
+        at: ctx.now,
         failover: failover && !same,
     });
 }
 
 /// Returns the newest writable epoch, if this agent saw it before the latest reading of its server.
-pub(super) fn read_in(case: &Case<'_>, epochs: &Epochs) -> Option<u64> {
-    epochs.opened.as_ref().filter(|opened| case.facts_at() >= Some(opened.at)).map(|opened| opened.epoch)
+pub(super) fn read_in(ctx: &Context<'_>, epochs: &Epochs) -> Option<u64> {
+    epochs.opened.as_ref().filter(|opened| ctx.facts_at() >= Some(opened.at)).map(|opened| opened.epoch)
 }
 
 /// Records that the local server was read while it was the primary of the newest epoch.
-pub(super) fn note_led(case: &Case<'_>, epochs: &mut Epochs) {
-    let led = epochs.opened.as_ref().is_some_and(|opened| opened.primary == *case.me());
-    if let Some(epoch) = read_in(case, epochs).filter(|_| led) {
+pub(super) fn record_led_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
+    let led = epochs.opened.as_ref().is_some_and(|opened| opened.primary == *ctx.me());
+    if let Some(epoch) = read_in(ctx, epochs).filter(|_| led) {
         epochs.led_in = Some(epoch);
     }
 }
 
 /// Returns why a failed primary keeps its role: a pause or manual mode rules out an automatic replacement.
-pub(super) fn role_stays(case: &Case<'_>) -> Option<Bar> {
-    if by_hand(case).is_some() || case.view.server.fenced_by_hand {
+pub(super) fn failover_blocker(ctx: &Context<'_>) -> Option<Blocker> {
+    if manual_promotion(ctx).is_some() || ctx.view.server.manually_fenced {
         return None;
     }
-    if let Some(why) = paused(case) {
+    if let Some(why) = paused(ctx) {
         return Some((Reason::Paused, why));
     }
-    let manual = case.view.own.mode == Mode::Manual;
+    let manual = ctx.view.own.mode == Mode::Manual;
     let text = "failover.mode is manual, so this server remains the primary; \
          hint: wait for the server to recover, or run 'promote NAME'";
     manual.then(|| (Reason::NotAutomatic, text.to_owned()))
@@ -243,19 +243,19 @@ pub(super) fn role_stays(case: &Case<'_>) -> Option<Bar> {
 
 /// Returns the unexpired pause from `control/pause` that our lease should record. Only a complete view changes the
 /// result, so that a ZooKeeper disconnect does not cancel a pause.
-pub(super) fn acknowledge(case: &Case<'_>, recorded: Option<&PauseTerm>) -> Option<PauseTerm> {
-    if case.connected().is_none() {
+pub(super) fn acknowledge(ctx: &Context<'_>, recorded: Option<&PauseTerm>) -> Option<PauseTerm> {
+    if ctx.connected().is_none() {
         return recorded.cloned();
     }
-    let lease = case.lease_node().filter(|lease| lease.record.name == case.me() && !lease.record.released);
+    let lease = ctx.lease_node().filter(|lease| lease.record.name == ctx.me() && !lease.record.released);
     lease.and_then(|lease| {
-        let pause = case.view.ensemble.pause.here()?;
+        let pause = ctx.view.snapshot.pause.present()?;
         let asked = end_of(pause);
         // If the previous agent process recorded this pause, continue with the remaining time.
         let carried = lease.record.paused.as_ref() == Some(&pause.record.operation);
-        let until = if carried { asked.min(case.lease_over_at()) } else { asked };
+        let until = if carried { asked.min(ctx.lease_over_at()) } else { asked };
         let known = recorded.filter(|known| known.operation == pause.record.operation);
         let until = known.map_or(until, |known| known.until);
-        (case.now < until).then(|| PauseTerm { operation: pause.record.operation.clone(), until })
+        (ctx.now < until).then(|| PauseTerm { operation: pause.record.operation.clone(), until })
     })
 }

@@ -13,13 +13,13 @@
 
 use std::collections::BTreeSet;
 
-use super::context::Case;
+use super::context::Context;
 use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Topology, Vote};
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 
 /// A vote and the sequence number of its lock.
-pub type Lock<'a> = (i64, &'a Seen<Vote>);
+pub type Lock<'a> = (i64, &'a Versioned<Vote>);
 
 /// Returns the valid votes for this `topology` version, lowest sequence first. If a candidate has requeued and has
 /// several locks, only the highest counts.
@@ -73,7 +73,7 @@ pub(super) fn quorum_missing(
         return None;
     }
     let vote = |name: &str| counted.iter().find(|(_, lock)| lock.record.name == name).map(|(_, lock)| &lock.record);
-    let counts = |name: &str| vote(name).is_some_and(|vote| durability.kept_all(name, &vote.incarnation));
+    let counts = |name: &str| vote(name).is_some_and(|vote| durability.retains_all(name, &vote.incarnation));
     if last_writer.is_some_and(counts) {
         return None;
     }
@@ -101,7 +101,7 @@ pub(super) fn quorum_missing(
 /// Returns how many votes count towards the quorum.
 pub(super) fn sync_set_votes(counted: &[Lock<'_>], durability: &Durability) -> usize {
     let counts =
-        |vote: &&Vote| durability.sync.contains(&vote.name) && durability.kept_all(&vote.name, &vote.incarnation);
+        |vote: &&Vote| durability.sync.contains(&vote.name) && durability.retains_all(&vote.name, &vote.incarnation);
     counted.iter().map(|(_, lock)| &lock.record).filter(counts).count()
 }
 
@@ -111,7 +111,7 @@ fn not_counted(counted: &[Lock<'_>], durability: &Durability, last_writer: Optio
     let all: Vec<&str> = counted
         .iter()
         .map(|(_, lock)| &lock.record)
-        .filter(|vote| asked(&vote.name) && !durability.kept_all(&vote.name, &vote.incarnation))
+        .filter(|vote| asked(&vote.name) && !durability.retains_all(&vote.name, &vote.incarnation))
         .map(|vote| vote.name.as_str())
         .collect();
     if all.is_empty() {
@@ -132,14 +132,14 @@ fn not_counted(counted: &[Lock<'_>], durability: &Durability, last_writer: Optio
 
 /// Returns how many candidates rank ahead of us by published received set, then priority, then name. Each rank delays
 /// the vote slightly, so that the best replica usually votes first and needs no fetch.
-pub(super) fn rank(me: &Standing<'_>, others: &[Standing<'_>]) -> u32 {
+pub(super) fn rank(me: &Ranking<'_>, others: &[Ranking<'_>]) -> u32 {
     let ahead = others.iter().filter(|other| other.is_ahead_of(me)).count();
     u32::try_from(ahead).unwrap_or(u32::MAX)
 }
 
 /// A replica's published state before the election.
 #[derive(Debug, Clone)]
-pub struct Standing<'a> {
+pub struct Ranking<'a> {
     /// Its agent's name.
     pub name: &'a str,
     /// `failover.priority`.
@@ -148,7 +148,7 @@ pub struct Standing<'a> {
     pub received: GtidSet,
 }
 
-impl<'a> Standing<'a> {
+impl<'a> Ranking<'a> {
     /// Returns an agent's standing. `no_ops` are ignored, because they say nothing about who is ahead.
     #[must_use]
     pub fn of(agent: &'a AgentRecord, no_ops: &GtidSet) -> Option<Self> {
@@ -156,22 +156,22 @@ impl<'a> Standing<'a> {
         Some(Self { name: &agent.name, priority: agent.priority, received })
     }
 
-    fn is_ahead_of(&self, other: &Standing<'_>) -> bool {
-        let key = |s: &Standing<'_>| (s.priority > 0, s.received.count(), s.priority);
+    fn is_ahead_of(&self, other: &Ranking<'_>) -> bool {
+        let key = |s: &Ranking<'_>| (s.priority > 0, s.received.count(), s.priority);
         key(self).cmp(&key(other)).then_with(|| other.name.cmp(self.name)).is_gt()
     }
 }
 
 /// Returns the currently valid votes, and `topology`.
-pub(super) fn current_votes<'a>(case: &Case<'a>) -> Option<(Vec<Lock<'a>>, &'a Seen<Topology>)> {
-    let topology = case.topology()?;
-    let locks = case.view.ensemble.locks.iter().map(|(sequence, lock)| (*sequence, lock));
+pub(super) fn current_votes<'a>(ctx: &Context<'a>) -> Option<(Vec<Lock<'a>>, &'a Versioned<Topology>)> {
+    let topology = ctx.topology()?;
+    let locks = ctx.view.snapshot.locks.iter().map(|(sequence, lock)| (*sequence, lock));
     Some((counted(locks, topology.version), topology))
 }
 
 /// Applies [`quorum_missing`] with the effective durability settings. `None` without a `topology`.
-pub(super) fn votes_missing(case: &Case<'_>, counted: &[Lock<'_>]) -> Option<String> {
-    quorum_missing(counted, &case.counted_by()?, case.last_writer())
+pub(super) fn votes_missing(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Option<String> {
+    quorum_missing(counted, &ctx.counted_by()?, ctx.last_writer())
 }
 
 #[cfg(test)]
@@ -183,7 +183,7 @@ mod tests {
 
     const A: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
 
-    fn vote(name: &str, received: u64, version: i32) -> Seen<Vote> {
+    fn vote(name: &str, received: u64, version: i32) -> Versioned<Vote> {
         let record = Vote {
             name: name.into(),
             received: format!("{A}:1-{received}").parse().unwrap(),
@@ -193,7 +193,7 @@ mod tests {
             frozen: true,
             frozen_ms: 0,
         };
-        Seen { record, version: 0, owner: 1, created: 1, first_seen: Moment(0) }
+        Versioned { record, version: 0, owner: 1, created: 1, first_seen: Moment(0) }
     }
 
     fn lossless(sync: &[&str], k: u32) -> Durability {
@@ -204,7 +204,7 @@ mod tests {
             sync_replicas: k,
             retiring: Vec::new(),
             accounts: Default::default(),
-            shut_out: Default::default(),
+            evicted: Default::default(),
             floor: GtidSet::new(),
             incarnations: BTreeMap::new(),
         }
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_requeued_candidate_stands_at_its_last_lock_and_priority_zero_never_leads() {
+    fn requeued_candidate_uses_its_last_lock_and_priority_zero_never_leads() {
         let mut never = vote("z", 9, 4);
         never.record.priority = 0;
         let all = [vote("a", 5, 4), never, vote("b", 7, 4), vote("a", 5, 4)];
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_is_all_but_k_minus_one_of_s() {
+    fn quorum_intersects_every_set_of_acknowledgers() {
         let all = [vote("b", 5, 4), vote("c", 7, 4)];
         let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
         assert_eq!(quorum_missing(&locks, &lossless(&["b", "c"], 1), Some("a")), None);
@@ -251,34 +251,35 @@ mod tests {
     }
 
     #[test]
-    fn interleaving_07_a_vote_from_another_life_does_not_count() {
+    fn interleaving_07_vote_from_another_incarnation_does_not_count() {
         let all = [vote("b", 5, 4), vote("c", 7, 4)];
         let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
-        let in_lives = |lives: &[(&str, &str)]| {
-            let incarnations = lives.iter().map(|(name, life)| ((*name).to_owned(), (*life).to_owned())).collect();
+        let in_incarnations = |lives: &[(&str, &str)]| {
+            let incarnations =
+                lives.iter().map(|(name, incarnation)| ((*name).to_owned(), (*incarnation).to_owned())).collect();
             Durability { incarnations, ..lossless(&["b", "c"], 1) }
         };
-        assert_eq!(quorum_missing(&locks, &in_lives(&[("b", "life"), ("c", "life")]), Some("a")), None);
-        let missing = quorum_missing(&locks, &in_lives(&[("b", "life"), ("c", "earlier")]), Some("a")).unwrap();
+        assert_eq!(quorum_missing(&locks, &in_incarnations(&[("b", "life"), ("c", "life")]), Some("a")), None);
+        let missing = quorum_missing(&locks, &in_incarnations(&[("b", "life"), ("c", "earlier")]), Some("a")).unwrap();
         for part in ["1 of 2", "not counted: c (", "last primary (a) back", "--allow-data-loss"] {
             assert!(missing.contains(part), "{missing}");
         }
         assert!(!missing.contains("missing"), "it is there: {missing}");
         assert_eq!(received(&locks).count(), 7, "fetched from all the same");
         assert_eq!(
-            quorum_missing(&locks, &in_lives(&[("c", "earlier")]), Some("b")),
+            quorum_missing(&locks, &in_incarnations(&[("c", "earlier")]), Some("b")),
             None,
             "the last writer needs nobody"
         );
-        let unsynced = in_lives(&[("c", "earlier"), ("b", "earlier")]);
+        let unsynced = in_incarnations(&[("c", "earlier"), ("b", "earlier")]);
         assert!(quorum_missing(&locks, &unsynced, Some("b")).is_some(), "unless it may have lost commits");
-        let two = Durability { sync_replicas: 2, ..in_lives(&[("c", "earlier")]) };
+        let two = Durability { sync_replicas: 2, ..in_incarnations(&[("c", "earlier")]) };
         assert_eq!(quorum_missing(&locks, &two, Some("a")), None, "one vote of two is enough, and b's counts");
     }
 
     #[test]
     fn rank_orders_by_received_then_priority_then_name() {
-        let standing = |name, priority, n| Standing { name, priority, received: format!("{A}:1-{n}").parse().unwrap() };
+        let standing = |name, priority, n| Ranking { name, priority, received: format!("{A}:1-{n}").parse().unwrap() };
         let me = standing("b", 100, 5);
         assert_eq!(
             rank(&me, &[standing("a", 100, 5), standing("c", 200, 5), standing("d", 1, 6), standing("e", 0, 9)]),

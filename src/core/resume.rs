@@ -1,6 +1,6 @@
 //! Lets the primary's agent recreate `master` in the same epoch after it has lost its session.
 
-use super::context::Case;
+use super::context::Context;
 use super::decision::Outcome;
 use super::ownership::{master_of, next_lease, own_master};
 use super::{failsafe, policy, topology};
@@ -13,49 +13,49 @@ use crate::model::time::milliseconds;
 /// Recreates `master` if ZooKeeper returns without it, or with the one from our previous session. Only the current
 /// epoch's primary does so, and only while it may still write. Rewriting `topology` invalidates the votes and claims of
 /// any election in progress (`docs/hazards.md#3-stale-votes`).
-pub(super) fn after_failsafe(case: &Case<'_>) -> Option<Outcome> {
-    case.connected()?;
-    case.member()?;
-    let topology = case.topology()?;
-    let lease = case.lease_node()?;
+pub(super) fn after_failsafe(ctx: &Context<'_>) -> Option<Outcome> {
+    ctx.connected()?;
+    ctx.member()?;
+    let topology = ctx.topology()?;
+    let lease = ctx.lease_node()?;
     let record = &lease.record;
-    let ours = record.name == case.me()
+    let ours = record.name == ctx.me()
         && record.epoch == topology.record.epoch
         && record.opened
         && !record.released
         && record.paused.is_none()
         && record.proof_ms > 0
-        && case.last_writer() == Some(case.me());
-    let old = case.predecessors_master();
+        && ctx.last_writer() == Some(ctx.me());
+    let old = ctx.predecessors_master();
     // If `master` and the lease survived, only the session was lost. P1 handles that without rewriting `topology`.
-    let lost = case.view.ensemble.master.here().is_none() || (old.is_some() && !case.leased());
-    if !ours || !lost || !case.may_write() || !case.writable() {
+    let lost = ctx.view.snapshot.master.present().is_none() || (old.is_some() && !ctx.leased());
+    if !ours || !lost || !ctx.may_write() || !ctx.writable() {
         return None;
     }
-    let next = Lease { proof_ms: milliseconds(failsafe::length(case)), ..next_lease(case)? };
-    let mut ops = vec![Op::set_topology(topology::taken_back(&topology.record, case), topology.version)];
+    let next = Lease { proof_ms: milliseconds(failsafe::length(ctx)), ..next_lease(ctx)? };
+    let mut ops = vec![Op::set_topology(topology::reclaimed(&topology.record, ctx), topology.version)];
     ops.extend(old.map(|master| Op::Delete(Path::Master, master.version)));
-    ops.push(Op::Create(Path::Master, Record::Master(own_master(case, topology.record.epoch)?)));
+    ops.push(Op::Create(Path::Master, Record::Master(own_master(ctx, topology.record.epoch)?)));
     ops.push(Op::Set(Path::Lease, Record::Lease(next), lease.version));
     let text = "ZooKeeper is available again; recreating the master node in the same epoch";
     Some(Outcome::wait(Role::Primary, Reason::Failsafe, text).write(Purpose::TakeBack, ops).urgent())
 }
 
 /// Takes over `master` and the lease from this agent's previous session.
-pub(super) fn after_restart(case: &Case<'_>) -> Option<Outcome> {
-    let master = case.predecessors_master()?;
-    let topology = case.topology()?;
-    let lease = case.lease_node()?;
-    let ours = lease.record.name == case.me() && lease.record.epoch == topology.record.epoch && !lease.record.released;
-    if !ours || master.record.epoch != topology.record.epoch || case.now >= case.lease_over_at() {
+pub(super) fn after_restart(ctx: &Context<'_>) -> Option<Outcome> {
+    let master = ctx.predecessors_master()?;
+    let topology = ctx.topology()?;
+    let lease = ctx.lease_node()?;
+    let ours = lease.record.name == ctx.me() && lease.record.epoch == topology.record.epoch && !lease.record.released;
+    if !ours || master.record.epoch != topology.record.epoch || ctx.now >= ctx.lease_over_at() {
         return None;
     }
     // A rejected login or a slow server must not cause a failover. Reuse the UUID recorded earlier in this boot.
     let refused =
-        case.facts().is_none() && matches!(case.view.server.health, Health::Unreachable { .. } | Health::Slow { .. });
+        ctx.facts().is_none() && matches!(ctx.view.server.health, Health::Unreachable { .. } | Health::Slow { .. });
     let own = match refused {
-        true => master_of(&case.view.own, topology.record.epoch, master.record.server_uuid.clone()),
-        false => own_master(case, topology.record.epoch)?,
+        true => master_of(&ctx.view.own, topology.record.epoch, master.record.server_uuid.clone()),
+        false => own_master(ctx, topology.record.epoch)?,
     };
     Some(
         Outcome::wait(
@@ -70,7 +70,7 @@ pub(super) fn after_restart(case: &Case<'_>) -> Option<Outcome> {
                 Op::Check(Path::Topology, topology.version),
                 Op::Delete(Path::Master, master.version),
                 Op::Create(Path::Master, Record::Master(own)),
-                Op::Set(Path::Lease, Record::Lease(next_lease(case)?), lease.version),
+                Op::Set(Path::Lease, Record::Lease(next_lease(ctx)?), lease.version),
             ],
         )
         .urgent(),
@@ -78,20 +78,20 @@ pub(super) fn after_restart(case: &Case<'_>) -> Option<Outcome> {
 }
 
 /// Recreates `master` after a session loss, while a pause keeps our lease valid.
-pub(super) fn during_pause(case: &Case<'_>) -> Option<Outcome> {
-    case.connected()?;
-    case.member()?;
-    let topology = case.topology()?;
-    let lease = case.lease_node().filter(|lease| lease.record.name == case.me())?;
-    let ours = policy::paused_lease(case) && lease.record.epoch == topology.record.epoch;
-    if !ours || case.view.ensemble.master.here().is_some() {
+pub(super) fn during_pause(ctx: &Context<'_>) -> Option<Outcome> {
+    ctx.connected()?;
+    ctx.member()?;
+    let topology = ctx.topology()?;
+    let lease = ctx.lease_node().filter(|lease| lease.record.name == ctx.me())?;
+    let ours = policy::paused_lease(ctx) && lease.record.epoch == topology.record.epoch;
+    if !ours || ctx.view.snapshot.master.present().is_some() {
         return None;
     }
     let ops = vec![
         // Ensures that no other epoch has begun.
         Op::Check(Path::Topology, topology.version),
-        Op::Create(Path::Master, Record::Master(own_master(case, topology.record.epoch)?)),
-        Op::Set(Path::Lease, Record::Lease(next_lease(case)?), lease.version),
+        Op::Create(Path::Master, Record::Master(own_master(ctx, topology.record.epoch)?)),
+        Op::Set(Path::Lease, Record::Lease(next_lease(ctx)?), lease.version),
     ];
     let text = "paused: recreating the master node after losing the ZooKeeper session";
     Some(Outcome::wait(Role::Primary, Reason::Paused, text).write(Purpose::TakeOver, ops).urgent())

@@ -1,6 +1,6 @@
 //! The highest-priority rules: unsupported servers, writes without a lease, and an unusable ZooKeeper.
 
-use super::context::{Case, failsafe_deadline};
+use super::context::{Context, failsafe_deadline};
 use super::decision::Outcome;
 use super::durability::plugins;
 use super::eligibility::problems;
@@ -13,52 +13,53 @@ use crate::model::snapshot::Node;
 use crate::model::time::Moment;
 
 /// Exits without changing anything if the agent cannot manage this server.
-pub(super) fn unsupported(case: &Case<'_>) -> Option<Outcome> {
-    let unsuited =
-        || problems::settings(case.facts()?, case.view.own.durability).into_iter().next().map(|unfit| unfit.why);
-    let why = case.view.server.unsupported.clone().or_else(unsuited)?;
+pub(super) fn unsupported(ctx: &Context<'_>) -> Option<Outcome> {
+    let unsuited = || {
+        problems::settings(ctx.facts()?, ctx.view.own.durability).into_iter().next().map(|ineligible| ineligible.why)
+    };
+    let why = ctx.view.server.unsupported.clone().or_else(unsuited)?;
     let outcome = Outcome::wait(Role::Unknown, Reason::Unsupported, why.clone());
     // An existing member still needs its agent, to renew the lease or to fence.
-    if case.member().is_some() { None } else { Some(outcome.act(Action::Refuse(why))) }
+    if ctx.member().is_some() { None } else { Some(outcome.act(Action::Refuse(why))) }
 }
 
 /// Exits if another server has our `server_uuid`, because their GTIDs would collide.
-pub(super) fn duplicate_uuid(case: &Case<'_>) -> Option<Outcome> {
-    let uuid = &case.facts()?.server_uuid;
-    case.connected()?;
-    let recorded = case.topology().and_then(|topology| {
+pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
+    let uuid = &ctx.facts()?.server_uuid;
+    ctx.connected()?;
+    let recorded = ctx.topology().and_then(|topology| {
         topology
             .record
             .members
             .iter()
-            .find(|(name, member)| *name != case.me() && member.server_uuid == *uuid)
+            .find(|(name, member)| *name != ctx.me() && member.server_uuid == *uuid)
             .map(|(name, _)| name.clone())
     });
     let present = || {
-        let twin = case.others().find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid));
+        let twin = ctx.others().find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid));
         twin.map(|agent| agent.name.clone())
     };
-    if case.member().is_some() && recorded.is_none() {
+    if ctx.member().is_some() && recorded.is_none() {
         return None; // the newcomer must exit instead
     }
     let twin = recorded.or_else(present)?;
     let copy = "stop mysqld, remove auto.cnf from the copied data directory, then start mysqld and the agent";
-    let mend = match case.agent(&twin) {
-        Some(agent) if agent.boot_id == case.view.own.boot_id => {
+    let hint = match ctx.agent(&twin) {
+        Some(agent) if agent.boot_id == ctx.view.own.boot_id => {
             "two agents on one host manage the same server; stop one of them".to_owned()
         }
         Some(_) => copy.to_owned(),
         None => format!("if this server was renamed, set name: {twin} in agent.yaml; otherwise {copy}"),
     };
-    let text = format!("server_uuid {uuid} is already used by {twin}; nothing was changed; hint: {mend}");
+    let text = format!("server_uuid {uuid} is already used by {twin}; nothing was changed; hint: {hint}");
     Some(Outcome::wait(Role::Unknown, Reason::DuplicateUuid, text.clone()).act(Action::Refuse(text)))
 }
 
 /// Exits if this server is writable but was never a member. An operator must decide its role.
-pub(super) fn writable_non_member(case: &Case<'_>) -> Option<Outcome> {
-    let topology = &case.topology()?.record;
+pub(super) fn writable_non_member(ctx: &Context<'_>) -> Option<Outcome> {
+    let topology = &ctx.topology()?.record;
     // A clone disables `super_read_only` while it drops tables. S4 handles that case.
-    if case.member().is_some() || !case.writable() || case.view.own.managed || case.view.server.copy.is_some() {
+    if ctx.member().is_some() || !ctx.writable() || ctx.view.own.managed || ctx.view.server.clone_record.is_some() {
         return None;
     }
     let text = format!(
@@ -74,27 +75,31 @@ pub(super) fn writable_non_member(case: &Case<'_>) -> Option<Outcome> {
 /// Fences a managed server that is writable without a valid lease, in any state (`docs/protocol.md#guarantees`). The
 /// fencing task handles lease expiry independently. This rule covers the other causes: a restart after expiry, an
 /// operator's `SET GLOBAL`, or a lease that another agent took.
-pub(super) fn writable_without_lease(case: &Case<'_>, local: &LocalState, adopting: Option<Moment>) -> Option<Outcome> {
+pub(super) fn writable_without_lease(
+    ctx: &Context<'_>,
+    local: &LocalState,
+    adopting: Option<Moment>,
+) -> Option<Outcome> {
     // We manage this server if the marker file says so, we have held a lease, or our name is registered. Otherwise we
     // may be a second agent on the lease holder's server. The lease must count before a new session registers the name,
     // because its first read may show a new epoch, which ends the failsafe.
 
-    let ours = case.view.own.managed || local.had_lease || (case.topology().is_some() && case.connected().is_some());
+    let ours = ctx.view.own.managed || local.had_lease || (ctx.topology().is_some() && ctx.connected().is_some());
     // `offline_mode` is not enough: CONNECTION_ADMIN accounts can still write, and commits waiting for semi-sync block
     // read-only until the fence escalates. Ignore a previous incarnation's facts, or we could kill a starting mysqld.
-    let read_only = case.unread() || case.facts().is_none_or(|facts| facts.super_read_only);
+    let read_only = ctx.reading_is_stale() || ctx.facts().is_none_or(|facts| facts.super_read_only);
     // Our own actions briefly disable `super_read_only` but keep `read_only`.
-    let lifts = clone::may_clear_super_read_only(case, local.copying.as_ref())
-        || plugins::is_loading(case, local.loading.as_ref());
-    let lifted = lifts && case.facts().is_some_and(|facts| facts.read_only);
-    if !ours || read_only || case.may_write() || lifted {
+    let lifts = clone::may_clear_super_read_only(ctx, local.cloning.as_ref())
+        || plugins::is_loading(ctx, local.loading.as_ref());
+    let lifted = lifts && ctx.facts().is_some_and(|facts| facts.read_only);
+    if !ours || read_only || ctx.may_write() || lifted {
         return None;
     }
-    if has_begun_epoch(case) || has_adopted(case, local, adopting) {
+    if has_begun_epoch(ctx) || has_adopted(ctx, local, adopting) {
         let text = "started a new epoch; waiting for ZooKeeper to confirm the lease";
         return Some(Outcome::wait(Role::Primary, Reason::Adopted, text).urgent());
     }
-    let (reason, why) = match (&case.view.held, case.topology()) {
+    let (reason, why) = match (&ctx.view.held, ctx.topology()) {
         (Some(held), Some(topology)) if held.epoch != topology.record.epoch => (
             Reason::LeaseLost,
             format!("epoch {} has started, but this agent's lease is for epoch {}", topology.record.epoch, held.epoch),
@@ -111,24 +116,24 @@ pub(super) fn writable_without_lease(case: &Case<'_>, local: &LocalState, adopti
 ///
 /// The snapshot can show the new epoch before our write is confirmed, and a fence would then reject clients needlessly.
 /// Only our session can have created this `master`, and our previous lease is still valid.
-fn has_begun_epoch(case: &Case<'_>) -> bool {
-    let epoch = case.topology().map(|topology| topology.record.epoch);
-    let ours = case.own_master().map(|master| master.record.epoch);
-    epoch.is_some() && epoch == ours && case.lease().is_some_and(|held| held.opened && Some(held.epoch) < epoch)
+fn has_begun_epoch(ctx: &Context<'_>) -> bool {
+    let epoch = ctx.topology().map(|topology| topology.record.epoch);
+    let ours = ctx.own_master().map(|master| master.record.epoch);
+    epoch.is_some() && epoch == ours && ctx.lease().is_some_and(|held| held.opened && Some(held.epoch) < epoch)
 }
 
 /// Returns true while a first adoption may be awaiting confirmation. The other members respect the lease it wrote.
-fn has_adopted(case: &Case<'_>, local: &LocalState, adopting: Option<Moment>) -> bool {
-    let lately = adopting.is_some_and(|at| case.now < at + case.view.own.op_timeout * 2);
-    lately && !local.had_lease && case.view.held.is_none() && case.others_master().is_none()
+fn has_adopted(ctx: &Context<'_>, local: &LocalState, adopting: Option<Moment>) -> bool {
+    let recent = adopting.is_some_and(|at| ctx.now < at + ctx.view.own.op_timeout * 2);
+    recent && !local.had_lease && ctx.view.held.is_none() && ctx.others_master().is_none()
 }
 
 /// Suspends all later rules while ZooKeeper is unavailable.
-pub(super) fn no_zookeeper(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
-    if case.connected().is_some() {
+pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
+    if ctx.connected().is_some() {
         return None;
     }
-    Some(match case.lease() {
+    Some(match ctx.lease() {
         Some(held) if held.opened => Outcome::wait(
             Role::Primary,
             Reason::NoZookeeper,
@@ -136,18 +141,18 @@ pub(super) fn no_zookeeper(case: &Case<'_>, local: &LocalState) -> Option<Outcom
                 Some(_) => "paused: ZooKeeper is unavailable, but the primary stays writable".to_owned(),
                 None => format!(
                     "waiting for ZooKeeper; the lease allows writes for another {:.1} s; if it expires, {}",
-                    (held.until - case.view.own.fencing_budget).until(case.now).as_secs_f64(),
-                    match failsafe_deadline(case) {
+                    (held.until - ctx.view.own.fencing_budget).until(ctx.now).as_secs_f64(),
+                    match failsafe_deadline(ctx) {
                         Some(_) => "writes continue while replicas acknowledge them (failover.failsafe)",
                         None => "the server is fenced",
                     }
                 ),
             },
         ),
-        _ if case.may_write() && case.writable() => {
-            Outcome::wait(Role::Primary, Reason::Failsafe, describe_failsafe(case))
+        _ if ctx.may_write() && ctx.writable() => {
+            Outcome::wait(Role::Primary, Reason::Failsafe, describe_failsafe(ctx))
         }
-        _ if case.view.ensemble.complete => {
+        _ if ctx.view.snapshot.complete => {
             // Not urgent: we will see the registration when it appears, and it may never succeed.
             Outcome::wait(Role::Unknown, Reason::Starting, "registering this agent in ZooKeeper")
         }
@@ -156,9 +161,9 @@ pub(super) fn no_zookeeper(case: &Case<'_>, local: &LocalState) -> Option<Outcom
 }
 
 /// Describes a primary that the failsafe keeps writable after its lease expired.
-fn describe_failsafe(case: &Case<'_>) -> String {
-    let sync = case.topology().map(|topology| topology.record.durability.sync.join(", ")).unwrap_or_default();
-    let left = failsafe_deadline(case).map(|until| (until - case.view.own.fencing_budget).until(case.now));
+fn describe_failsafe(ctx: &Context<'_>) -> String {
+    let sync = ctx.topology().map(|topology| topology.record.durability.sync.join(", ")).unwrap_or_default();
+    let left = failsafe_deadline(ctx).map(|until| (until - ctx.view.own.fencing_budget).until(ctx.now));
     format!(
         "ZooKeeper is unavailable; writes continue while the sync set ({sync}) acknowledges them \
          (failover.failsafe); fencing in {:.1} s without another acknowledgement",
@@ -167,9 +172,9 @@ fn describe_failsafe(case: &Case<'_>) -> String {
 }
 
 /// Suspends role changes while `topology` is unreadable.
-pub(super) fn unreadable_topology(case: &Case<'_>) -> Option<Outcome> {
-    let Node::Unreadable { why, .. } = &case.view.ensemble.topology else { return None };
-    let role = if case.may_write() { Role::Primary } else { Role::Unknown };
+pub(super) fn unreadable_topology(ctx: &Context<'_>) -> Option<Outcome> {
+    let Node::Unreadable { why, .. } = &ctx.view.snapshot.topology else { return None };
+    let role = if ctx.may_write() { Role::Primary } else { Role::Unknown };
     Some(Outcome::wait(
         role,
         Reason::UnreadableRecord,
@@ -179,25 +184,25 @@ pub(super) fn unreadable_topology(case: &Case<'_>) -> Option<Outcome> {
 
 /// Removes a `master` that our session owns without a lease, because it blocks the other members. A transaction that
 /// timed out and was applied later can leave one (`docs/hazards.md#20-ambiguous-write`).
-pub(super) fn stray_master(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
-    let master = case.own_master()?;
+pub(super) fn stray_master(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
+    let master = ctx.own_master()?;
     // Our pending release will delete the node.
-    if local.switchover.is_handing_over(case.now) {
+    if local.switchover.is_handing_over(ctx.now) {
         return None;
     }
-    let epoch = case.topology().map(|topology| topology.record.epoch);
+    let epoch = ctx.topology().map(|topology| topology.record.epoch);
     let ours =
-        case.view.held.as_ref().is_some_and(|held| Some(held.epoch) == epoch && master.record.epoch == held.epoch);
+        ctx.view.held.as_ref().is_some_and(|held| Some(held.epoch) == epoch && master.record.epoch == held.epoch);
     if ours {
         return None;
     }
-    if may_still_hold_lease(case) {
+    if may_still_hold_lease(ctx) {
         let text = "this agent owns the master node; waiting for ZooKeeper to confirm the lease";
         return Some(Outcome::wait(Role::Replica, Reason::StrayMaster, text).urgent());
     }
     // Every claim rewrites `topology`, but each new `master` has version 0. Without the `topology` check, this could
     // delete the next holder's node (`docs/hazards.md#1-stale-renewal`).
-    let topology = case.topology()?;
+    let topology = ctx.topology()?;
     // Let the lease expire. Only a holder that enabled writes and is proven read-only may release it
     // (`docs/hazards.md#2-early-release`).
     Some(
@@ -218,11 +223,11 @@ pub(super) fn stray_master(case: &Case<'_>, local: &LocalState) -> Option<Outcom
 ///
 /// The reply to a claim, takeover or release may have been lost. The keeper drops its local lease before sending a
 /// release, and may have to repeat it. Removing `master` now would make the next primary wait for the full TTL.
-fn may_still_hold_lease(case: &Case<'_>) -> bool {
-    let own = &case.view.own;
-    let epoch = case.topology().map(|topology| topology.record.epoch);
+fn may_still_hold_lease(ctx: &Context<'_>) -> bool {
+    let own = &ctx.view.own;
+    let epoch = ctx.topology().map(|topology| topology.record.epoch);
     let ours = |lease: &Lease| lease.name == own.name && Some(lease.epoch) == epoch && !lease.released;
     // Allow for that transaction and one renewal, each with a read to verify it.
     let patience = (own.renew_interval + own.op_timeout) * 2;
-    case.lease_node().is_some_and(|lease| ours(&lease.record) && case.now < lease.first_seen + patience)
+    ctx.lease_node().is_some_and(|lease| ours(&lease.record) && ctx.now < lease.first_seen + patience)
 }

@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use super::context::Case;
+use super::context::Context;
 use super::decision::{Outcome, Ruling, try_rule};
 use super::eligibility::candidates;
 use super::message::describe_errant;
@@ -25,7 +25,7 @@ use crate::model::reason::Reason;
 use crate::model::records::{Handover, Progress, Role, SwitchoverRequest, Topology};
 use crate::model::rule::Rule;
 use crate::model::server::Health;
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// How long one attempt to disable writes may block them.
@@ -49,7 +49,7 @@ pub struct Switchover {
     /// The switchover in progress.
     pub switch: Option<ActiveSwitchover>,
     /// When a switchover demoted this server, if its clients must still be disconnected.
-    pub clients_to_end: Option<Moment>,
+    pub demoted_at: Option<Moment>,
 }
 
 impl Switchover {
@@ -103,37 +103,42 @@ pub struct FailedAttempt {
 }
 
 /// Returns the pending switchover request if we are the primary.
-fn pending<'a>(case: &Case<'a>) -> Option<(&'a Seen<SwitchoverRequest>, &'a Seen<Topology>)> {
-    case.own_master()?;
-    let request = case.view.ensemble.switchover.here()?;
-    let topology = case.topology()?;
-    let ours = request.record.progress == Progress::Requested && topology.record.primary.as_deref() == Some(case.me());
+fn pending<'a>(ctx: &Context<'a>) -> Option<(&'a Versioned<SwitchoverRequest>, &'a Versioned<Topology>)> {
+    ctx.own_master()?;
+    let request = ctx.view.snapshot.switchover.present()?;
+    let topology = ctx.topology()?;
+    let ours = request.record.progress == Progress::Requested && topology.record.primary.as_deref() == Some(ctx.me());
     ours.then_some((request, topology))
 }
 
-fn answer(seen: &Seen<SwitchoverRequest>, progress: Progress, detail: String) -> Op {
+fn answer(seen: &Versioned<SwitchoverRequest>, progress: Progress, detail: String) -> Op {
     let record = SwitchoverRequest { progress, detail, ..seen.record.clone() };
     Op::Set(Path::Switchover, Record::Switchover(record), seen.version)
 }
 
 /// Ends a request as refused if writes were never blocked, and otherwise as rolled back.
-fn refuse(state: &mut Switchover, seen: &Seen<SwitchoverRequest>, why: String) -> Outcome {
+fn refuse(state: &mut Switchover, seen: &Versioned<SwitchoverRequest>, why: String) -> Outcome {
     let switch = state.switch.take();
     let tries = switch.as_ref().and_then(|switch| switch.failed.as_ref()).map_or(0, |failed| failed.tries);
     // Keep the count so that a repeated answer is the same. `forget` clears it once the answer is visible.
     state.switch = switch.filter(|_| tries > 0);
-    let (progress, reason, word) = match tries {
+    let (progress, reason, fence_report) = match tries {
         0 => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
         _ => (Progress::Undone, Reason::SwitchoverUndone, "rolled back"),
     };
-    Outcome::wait(Role::Primary, reason, format!("switchover to {} {word}: {why}", seen.record.to))
+    Outcome::wait(Role::Primary, reason, format!("switchover to {} {fence_report}: {why}", seen.record.to))
         .write(Purpose::Progress, vec![answer(seen, progress, why)])
         .urgent()
 }
 
 /// Waits until the request times out, then refuses it. Writes continue meanwhile.
-fn wait_or_refuse(case: &Case<'_>, state: &mut Switchover, seen: &Seen<SwitchoverRequest>, why: String) -> Outcome {
-    if state.switch.as_ref().is_none_or(|switch| case.now >= switch.deadline) {
+fn wait_or_refuse(
+    ctx: &Context<'_>,
+    state: &mut Switchover,
+    seen: &Versioned<SwitchoverRequest>,
+    why: String,
+) -> Outcome {
+    if state.switch.as_ref().is_none_or(|switch| ctx.now >= switch.deadline) {
         return refuse(state, seen, why);
     }
     Outcome::wait(Role::Primary, Reason::Switchover, format!("switchover to {} is waiting: {why}", seen.record.to))
@@ -151,32 +156,32 @@ pub struct Obstacle {
 
 /// Returns why `to` cannot take over now. Also used by `promote --dry-run`.
 #[must_use]
-pub fn obstacle(case: &Case<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Obstacle> {
+pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Obstacle> {
     let lasting = |why| Obstacle { why, passes: false };
-    permanent_obstacle(case, topology, to, allow_newer)
+    permanent_obstacle(ctx, topology, to, allow_newer)
         .map(lasting)
-        .or_else(|| unclassified_errant(case, to))
-        .or_else(|| not_replicating(case, topology, to))
+        .or_else(|| unclassified_errant(ctx, to))
+        .or_else(|| not_replicating(ctx, topology, to))
 }
 
 /// The target has extra transactions that its agent has not classified yet. It will report them as errant or as no-ops.
 /// Transactions too recent to show here are caught by the target itself, against the final set.
-fn unclassified_errant(case: &Case<'_>, to: &str) -> Option<Obstacle> {
-    let extra = topology::held_beyond_ours(case, to).filter(|extra| !extra.is_empty())?;
+fn unclassified_errant(ctx: &Context<'_>, to: &str) -> Option<Obstacle> {
+    let extra = topology::held_beyond_ours(ctx, to).filter(|extra| !extra.is_empty())?;
     Some(Obstacle { why: format!("{to} has {}", describe_errant(&extra)), passes: true })
 }
 
 /// Returns an obstacle that waiting will not resolve.
-fn permanent_obstacle(case: &Case<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
+fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
     if topology.primary.as_deref() == Some(to) {
         return Some(format!("{to} is already the primary"));
     }
-    if let Some(why) = candidates::why_not_promotable(&case.view.ensemble, topology, to, allow_newer) {
+    if let Some(why) = candidates::why_not_promotable(&ctx.view.snapshot, topology, to, allow_newer) {
         return Some(why);
     }
-    let server = case.agent(to)?.server.as_ref()?;
-    if let Some(unfit) = server.unfit.first() {
-        return Some(format!("{to} cannot be promoted: {}", unfit.why));
+    let server = ctx.agent(to)?.server.as_ref()?;
+    if let Some(ineligible) = server.ineligible.first() {
+        return Some(format!("{to} cannot be promoted: {}", ineligible.why));
     }
     let error = server.source.as_ref()?.error.as_ref()?;
     Some(format!("replication on {to} has failed: {error}"))
@@ -184,8 +189,8 @@ fn permanent_obstacle(case: &Case<'_>, topology: &Topology, to: &str, allow_newe
 
 /// Returns an obstacle if the target is not replicating, which is transient after a restart or role change. This uses
 /// its agent's record, because the rule that updates its state in `topology` does not run while we wait.
-fn not_replicating(case: &Case<'_>, topology: &Topology, to: &str) -> Option<Obstacle> {
-    let (agent, primary) = (case.agent(to)?, topology.members.get(topology.primary.as_ref()?)?);
+fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<Obstacle> {
+    let (agent, primary) = (ctx.agent(to)?, topology.members.get(topology.primary.as_ref()?)?);
     if topology::follows(agent, &primary.server_uuid) && topology::receives(agent) {
         return None;
     }
@@ -199,14 +204,14 @@ fn not_replicating(case: &Case<'_>, topology: &Topology, to: &str) -> Option<Obs
 }
 
 /// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval.
-pub fn max_target_lag(case: &Case<'_>) -> Duration {
-    case.view.own.heartbeat_interval * 2 + Duration::from_secs(1)
+pub fn max_target_lag(ctx: &Context<'_>) -> Duration {
+    ctx.view.own.heartbeat_interval * 2 + Duration::from_secs(1)
 }
 
 /// Validates a request. Refuses it if it cannot succeed, and waits if the target is not ready yet.
-pub(super) fn validate(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
-    let (request, topology) = pending(case)?;
-    let outcome = check_request(case, state, request, topology)?;
+pub(super) fn validate(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
+    let (request, topology) = pending(ctx)?;
+    let outcome = check_request(ctx, state, request, topology)?;
     // Send the answer first. Later rules clean up.
     if !outcome.actions.is_empty() {
         return Some(outcome);
@@ -219,13 +224,13 @@ pub(super) fn validate(case: &Case<'_>, state: &mut Switchover) -> Option<Outcom
 }
 
 fn check_request(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     state: &mut Switchover,
-    request: &Seen<SwitchoverRequest>,
-    topology: &Seen<Topology>,
+    request: &Versioned<SwitchoverRequest>,
+    topology: &Versioned<Topology>,
 ) -> Option<Outcome> {
     let wanted = &request.record;
-    if wanted.epoch != topology.record.epoch || wanted.from != case.me() {
+    if wanted.epoch != topology.record.epoch || wanted.from != ctx.me() {
         return Some(refuse(
             state,
             request,
@@ -237,7 +242,7 @@ fn check_request(
         state.switch = Some(ActiveSwitchover {
             operation: wanted.operation.clone(),
             to: wanted.to.clone(),
-            started: case.now,
+            started: ctx.now,
             // Count from first sight, so that a request made while we were not primary cannot run much later.
             deadline: request.first_seen + Duration::from_millis(wanted.timeout_ms),
             preparing: None,
@@ -250,22 +255,22 @@ fn check_request(
         return None;
     }
     // A restart, fence or operator disabled writes. Refuse now, so that rule P6 can handle it.
-    if !case.writable() {
+    if !ctx.writable() {
         let failed = switch.failed.as_ref().map(|failed| failed.why.clone());
-        let why = failed.unwrap_or_else(|| format!("the primary {} is currently read-only", case.me()));
+        let why = failed.unwrap_or_else(|| format!("the primary {} is currently read-only", ctx.me()));
         return Some(refuse(state, request, why));
     }
-    if let Some(against) = obstacle(case, &topology.record, &wanted.to, wanted.allow_newer) {
+    if let Some(against) = obstacle(ctx, &topology.record, &wanted.to, wanted.allow_newer) {
         return Some(match against.passes {
-            true => wait_or_refuse(case, state, request, against.why),
+            true => wait_or_refuse(ctx, state, request, against.why),
             false => refuse(state, request, against.why),
         });
     }
-    if let Some(outcome) = await_hook(case, state, request) {
+    if let Some(outcome) = await_hook(ctx, state, request) {
         return Some(outcome);
     }
     let switch = state.switch.as_ref()?;
-    if case.now >= switch.deadline
+    if ctx.now >= switch.deadline
         && let Some(failed) = &switch.failed
     {
         let times = if failed.tries > 1 { format!("tried {} times: ", failed.tries) } else { String::new() };
@@ -273,36 +278,40 @@ fn check_request(
         return Some(refuse(state, request, why));
     }
     // Check this first: if our heartbeat is blocked, the target only appears to lag.
-    if let Health::Blocked { by } | Health::Slow { why: by } = &case.view.server.health {
-        let why = format!("a write on {} is blocked: {by}", case.me());
-        return Some(wait_or_refuse(case, state, request, why));
+    if let Health::Blocked { by } | Health::Slow { why: by } = &ctx.view.server.health {
+        let why = format!("a write on {} is blocked: {by}", ctx.me());
+        return Some(wait_or_refuse(ctx, state, request, why));
     }
-    await_catch_up(case, state, request)
+    await_catch_up(ctx, state, request)
 }
 
 /// Waits for the target's `pre_promote` hook while writes continue. Returns `None` if it approved or there is no hook.
-fn await_hook(case: &Case<'_>, state: &mut Switchover, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
-    let (to, said) = (&request.record.to, case.agent(&request.record.to)?.pre_promote.as_ref()?);
+fn await_hook(ctx: &Context<'_>, state: &mut Switchover, request: &Versioned<SwitchoverRequest>) -> Option<Outcome> {
+    let (to, said) = (&request.record.to, ctx.agent(&request.record.to)?.pre_promote.as_ref()?);
     if said.operation != request.record.operation {
         let why = format!("hooks.pre_promote on {to} has not finished");
-        return Some(wait_or_refuse(case, state, request, why));
+        return Some(wait_or_refuse(ctx, state, request, why));
     }
     let why = format!("hooks.pre_promote on {to} refused the promotion: {}", said.refused.as_ref()?);
     Some(refuse(state, request, why))
 }
 
 /// Waits for the target to catch up. Returns `None` once it has.
-fn await_catch_up(case: &Case<'_>, state: &mut Switchover, request: &Seen<SwitchoverRequest>) -> Option<Outcome> {
+fn await_catch_up(
+    ctx: &Context<'_>,
+    state: &mut Switchover,
+    request: &Versioned<SwitchoverRequest>,
+) -> Option<Outcome> {
     let (to, switch) = (&request.record.to, state.switch.as_ref()?);
     // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
-    let fresh = switch.started + case.view.own.heartbeat_interval;
-    let late = case.now >= switch.deadline;
-    if case.view.ensemble.agents.get(to).is_none_or(|seen| seen.first_seen <= fresh) && !late {
+    let fresh = switch.started + ctx.view.own.heartbeat_interval;
+    let late = ctx.now >= switch.deadline;
+    if ctx.view.snapshot.agents.get(to).is_none_or(|seen| seen.first_seen <= fresh) && !late {
         let text = format!("switchover: waiting for a status update from {to}");
         return Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent());
     }
-    let lag = case.agent(to)?.server.as_ref()?.lag_ms.map(Duration::from_millis);
-    if lag.is_some_and(|lag| lag <= max_target_lag(case)) {
+    let lag = ctx.agent(to)?.server.as_ref()?.lag_ms.map(Duration::from_millis);
+    if lag.is_some_and(|lag| lag <= max_target_lag(ctx)) {
         let why = "the request timed out before the switchover could start".to_owned();
         return late.then(|| refuse(state, request, why));
     }
@@ -313,28 +322,28 @@ fn await_catch_up(case: &Case<'_>, state: &mut Switchover, request: &Seen<Switch
         }
         None => "its lag is unknown".to_owned(),
     };
-    Some(wait_or_refuse(case, state, request, format!("{to} has not caught up: {behind}")))
+    Some(wait_or_refuse(ctx, state, request, format!("{to} has not caught up: {behind}")))
 }
 
 /// Tells clients to drain, after checking that no session would block read-only.
-pub(super) fn drain_clients(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
-    let (request, topology) = pending(case)?;
+pub(super) fn drain_clients(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
+    let (request, topology) = pending(ctx)?;
     let switch = state.switch.as_mut()?;
-    if switch.closing.is_some() || switch.failed.as_ref().is_some_and(|failed| case.now < failed.again) {
+    if switch.closing.is_some() || switch.failed.as_ref().is_some_and(|failed| ctx.now < failed.again) {
         return None;
     }
     let says = |text: &str| {
         let text = format!("switchover to {}: {text}", request.record.to);
         Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent())
     };
-    let since = *switch.preparing.get_or_insert(case.now);
-    match case.view.server.came_of(MysqlKind::LookBeforeClose, since) {
+    let since = *switch.preparing.get_or_insert(ctx.now);
+    match ctx.view.server.result_since(MysqlKind::LookBeforeClose, since) {
         // Once `closing` is set the check has passed, even if a later action replaced its result.
         None if !topology.record.closing => {
             return says("checking for blocking sessions").map(|outcome| outcome.mysql(MysqlAction::LookBeforeClose));
         }
         Some(Err(failure)) => {
-            schedule_retry(switch, &failure.why, false, case.now);
+            schedule_retry(switch, &failure.why, false, ctx.now);
             return None;
         }
         _ => {}
@@ -342,35 +351,35 @@ pub(super) fn drain_clients(case: &Case<'_>, state: &mut Switchover) -> Option<O
     if !topology.record.closing {
         return says("draining clients").map(|outcome| set_closing(outcome, topology, true));
     }
-    if case.now < topology.first_seen + DRAIN_TIME { says("waiting for clients to finish") } else { None }
+    if ctx.now < topology.first_seen + DRAIN_TIME { says("waiting for clients to finish") } else { None }
 }
 
-fn set_closing(outcome: Outcome, topology: &Seen<Topology>, closing: bool) -> Outcome {
+fn set_closing(outcome: Outcome, topology: &Versioned<Topology>, closing: bool) -> Outcome {
     let next = Topology { closing, ..topology.record.clone() };
     outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)])
 }
 
 /// Disables writes and releases the lease. The release is repeated until ZooKeeper shows it.
-pub(super) fn hand_over(case: &Case<'_>, state: &mut Switchover) -> Option<Ruling> {
-    try_rule!(Rule::DisableWrites, disable_writes(case, state));
-    try_rule!(Rule::HandOver, release(case, state));
+pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Ruling> {
+    try_rule!(Rule::DisableWrites, disable_writes(ctx, state));
+    try_rule!(Rule::HandOver, release(ctx, state));
     None
 }
 
 /// Disables writes, retrying until the timeout. The role is not released before this succeeds.
-fn disable_writes(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
-    let (request, topology) = pending(case)?;
+fn disable_writes(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
+    let (request, topology) = pending(ctx)?;
     let switch = state.switch.as_mut()?;
     match switch.closing {
         Some(closing) => {
-            let failure = case.view.server.failure.as_ref();
+            let failure = ctx.view.server.failure.as_ref();
             if let Some(failure) = failure.filter(|failure| failure.kind == MysqlKind::Close && failure.at >= closing) {
-                schedule_retry(switch, &failure.why, failure.touched, case.now);
-            } else if final_facts(case, switch).is_some() {
+                schedule_retry(switch, &failure.why, failure.touched, ctx.now);
+            } else if final_facts(ctx, switch).is_some() {
                 return None;
             }
         }
-        None if switch.failed.as_ref().is_none_or(|failed| case.now >= failed.again) => switch.closing = Some(case.now),
+        None if switch.failed.as_ref().is_none_or(|failed| ctx.now >= failed.again) => switch.closing = Some(ctx.now),
         None => {}
     }
     let to = &request.record.to;
@@ -378,10 +387,10 @@ fn disable_writes(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
         let text = format!("switchover to {to}: retrying until the timeout: {}", failed.why);
         let outcome = Outcome::wait(Role::Primary, Reason::Switchover, text).urgent();
         // If the server is still read-only, writes must be enabled first. P11 then clears `closing`.
-        let may_come_back = topology.record.closing && case.writable();
+        let may_come_back = topology.record.closing && ctx.writable();
         return Some(if may_come_back { set_closing(outcome, topology, false) } else { outcome });
     }
-    let limit = (switch.deadline.until(case.now) / 2).min(DISABLE_WRITES_TIMEOUT);
+    let limit = (switch.deadline.until(ctx.now) / 2).min(DISABLE_WRITES_TIMEOUT);
     let text = format!("switchover to {to}: disabling writes");
     Some(Outcome::wait(Role::Primary, Reason::Switchover, text).mysql(MysqlAction::Close { limit }).urgent())
 }
@@ -398,23 +407,23 @@ fn schedule_retry(switch: &mut ActiveSwitchover, why: &str, touched: bool, now: 
 ///
 /// `super_read_only` already reads ON while `SET GLOBAL` waits for in-flight commits (seen on 9.7). An earlier probe
 /// could omit those commits from the final set.
-fn final_facts<'a>(case: &Case<'a>, switch: &ActiveSwitchover) -> Option<&'a ServerFacts> {
-    case.view.server.fenced?;
-    let facts = case.facts().filter(|facts| facts.super_read_only && case.read_since_fence())?;
-    (case.facts_at()? > switch.closing?).then_some(facts)
+fn final_facts<'a>(ctx: &Context<'a>, switch: &ActiveSwitchover) -> Option<&'a ServerFacts> {
+    ctx.view.server.fenced?;
+    let facts = ctx.facts().filter(|facts| facts.super_read_only && ctx.read_since_fence())?;
+    (ctx.facts_at()? > switch.closing?).then_some(facts)
 }
 
 /// Releases the lease to the target with the final GTID set, in one transaction.
-fn release(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
-    let (request, topology) = pending(case)?;
+fn release(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
+    let (request, topology) = pending(ctx)?;
     let switch = state.switch.as_mut()?;
-    let facts = final_facts(case, switch)?;
+    let facts = final_facts(ctx, switch)?;
     switch.deadline = switch.deadline.min(switch.closing? + HANDOVER_TIMEOUT);
-    if case.now >= switch.deadline {
+    if ctx.now >= switch.deadline {
         // We still hold `master`, so `read_only_primary` will re-enable writes.
         let why = "the deadline passed before the role could be released".to_owned();
         // Record that writes were blocked, so that W1 gives the same answer if this one is lost.
-        schedule_retry(switch, &why, true, case.now);
+        schedule_retry(switch, &why, true, ctx.now);
         let ops = vec![answer(request, Progress::Undone, why)];
         return Some(
             Outcome::wait(Role::Primary, Reason::SwitchoverUndone, "switchover rolled back: timed out")
@@ -422,20 +431,20 @@ fn release(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
                 .urgent(),
         );
     }
-    let rest = switch.deadline.until(case.now);
+    let rest = switch.deadline.until(ctx.now);
     // The others wait a little longer than we do, so a rollback needs no election.
-    let hold = rest + case.view.own.op_timeout * 2;
+    let hold = rest + ctx.view.own.op_timeout * 2;
     let handover = Handover {
         operation: switch.operation.clone(),
         to: switch.to.clone(),
         final_set: facts.executed.clone(),
         hold_ms: u64::try_from(hold.as_millis()).unwrap_or(u64::MAX),
     };
-    let next = topology::handed_over(&topology.record, case, handover);
+    let next = topology::handed_over(&topology.record, ctx, handover);
     let ops = vec![
         Op::set_topology(next, topology.version),
-        Op::Delete(Path::Master, case.own_master()?.version),
-        released_lease(case)?,
+        Op::Delete(Path::Master, ctx.own_master()?.version),
+        released_lease(ctx)?,
         answer(request, Progress::Released, String::new()),
     ];
     let text = format!("switchover: writes are disabled; handing over to {}", switch.to);
@@ -443,26 +452,26 @@ fn release(case: &Case<'_>, state: &mut Switchover) -> Option<Outcome> {
 }
 
 /// Clears the state of a finished or abandoned switchover.
-pub(super) fn clear_if_finished(case: &Case<'_>, state: &mut Switchover) {
+pub(super) fn clear_if_finished(ctx: &Context<'_>, state: &mut Switchover) {
     let Some(switch) = &state.switch else { return };
-    let named = case.topology().is_some_and(|topology| topology.record.primary.as_deref() == Some(case.me()));
-    if !named && switch.closing.is_none() && case.own_master().is_some() {
+    let named = ctx.topology().is_some_and(|topology| topology.record.primary.as_deref() == Some(ctx.me()));
+    if !named && switch.closing.is_none() && ctx.own_master().is_some() {
         // The server became read-only for another reason, which rule P6 handles.
         state.switch = None;
         return;
     }
-    let request = case.view.ensemble.switchover.record();
+    let request = ctx.view.snapshot.switchover.record();
     let over = request.is_none_or(|request| {
         request.operation != switch.operation
             || matches!(request.progress, Progress::Done | Progress::Refused | Progress::Undone)
     });
     if over {
         // Disconnect clients only now, so that they find the new primary at once and do not slow its promotion.
-        let another = case
+        let another = ctx
             .topology()
-            .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != case.me()));
-        let to_end = another && switch.closing.is_some() && case.view.own.kill_connections;
-        state.clients_to_end = to_end.then_some(case.now);
+            .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != ctx.me()));
+        let to_end = another && switch.closing.is_some() && ctx.view.own.kill_connections;
+        state.demoted_at = to_end.then_some(ctx.now);
         state.switch = None;
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::context::Case;
+use super::context::Context;
 use super::eligibility::{filters, no_ops, problems};
 use super::quorum::{self, Lock};
 use crate::model::action::{Op, Path, Record};
@@ -13,21 +13,21 @@ use crate::model::records::{AgentRecord, Durability, DurabilityMode, Handover, M
 use crate::model::time::Moment;
 
 /// Returns the first topology of a running replica set, with this server as the primary.
-pub(super) fn adopted(case: &Case<'_>, reason: Reason) -> Option<Topology> {
-    let own = &case.view.own;
-    let facts = case.facts()?;
-    let mut members: BTreeMap<String, Member> = case
+pub(super) fn adopted(ctx: &Context<'_>, reason: Reason) -> Option<Topology> {
+    let own = &ctx.view.own;
+    let facts = ctx.facts()?;
+    let mut members: BTreeMap<String, Member> = ctx
         .others()
         .filter_map(|agent| Some((agent.name.clone(), replica_member(agent, &facts.server_uuid)?)))
         .collect();
-    members.insert(own.name.clone(), own_member(case, MemberState::ReadWrite)?);
+    members.insert(own.name.clone(), own_member(ctx, MemberState::ReadWrite)?);
     let mut topology = Topology {
         format: Topology::FORMAT,
         cluster: own.cluster.clone(),
         // If an earlier `topology` was deleted, continue from its lease. Epochs and `history` nodes must be unique.
-        epoch: case.lease_node().map_or(1, |lease| lease.record.epoch + 1),
+        epoch: ctx.lease_node().map_or(1, |lease| lease.record.epoch + 1),
         primary: Some(own.name.clone()),
-        since: case.view.wall.clone(),
+        since: ctx.view.wall.clone(),
         reason,
         members,
         last_writer: Some(own.name.clone()),
@@ -35,7 +35,7 @@ pub(super) fn adopted(case: &Case<'_>, reason: Reason) -> Option<Topology> {
             // Until semi-sync is enforced, acknowledged writes may exist only on this server.
             degraded: own.durability == DurabilityMode::Lossless
                 && !facts.semi_sync.waits_for(own.sync_replicas.max(1)),
-            ..Durability::without_members(own.terms())
+            ..Durability::without_members(own.durability_settings())
         },
         handover: None,
         forced: None,
@@ -44,17 +44,17 @@ pub(super) fn adopted(case: &Case<'_>, reason: Reason) -> Option<Topology> {
         closing: false,
         lost: GtidSet::new(),
     };
-    topology.filters = filters::to_record(&topology, case);
+    topology.filters = filters::to_record(&topology, ctx);
     // An operator may have enabled semi-sync on any replica.
     if own.durability == DurabilityMode::Lossless {
         topology.durability.sync = topology.members.keys().filter(|name| **name != own.name).cloned().collect();
-        note_incarnations(&mut topology.durability, case);
+        record_incarnations(&mut topology.durability, ctx);
     }
     Some(topology)
 }
 
 /// Returns the topology after the primary fails or steps down. Keeps the sync set, floor and last writer.
-pub(super) fn without_primary(topology: &Topology, case: &Case<'_>, reason: Reason) -> Topology {
+pub(super) fn without_primary(topology: &Topology, ctx: &Context<'_>, reason: Reason) -> Topology {
     let mut next = topology.clone();
     if let Some(primary) = next.primary.take() {
         // The primary was published, so its `history` record already lists the lost transactions.
@@ -63,7 +63,7 @@ pub(super) fn without_primary(topology: &Topology, case: &Case<'_>, reason: Reas
             lost.state = MemberState::Na;
         }
     }
-    next.since = case.view.wall.clone();
+    next.since = ctx.view.wall.clone();
     next.reason = reason;
     next.handover = None;
     next.closing = false;
@@ -75,7 +75,7 @@ pub(super) fn without_primary(topology: &Topology, case: &Case<'_>, reason: Reas
 pub fn removed(mut topology: Topology, name: &str) -> Topology {
     topology.members.remove(name);
     // Its account must never be unlocked, even if the cluster returns to `lossless`.
-    topology.durability.shut_out.remove(name);
+    topology.durability.evicted.remove(name);
     topology.durability.forget(name);
     topology
 }
@@ -87,7 +87,7 @@ pub fn left(mut topology: Topology, name: &str, floor: &GtidSet) -> Topology {
     let durability = &mut topology.durability;
     durability.forget(name);
     // Account locks on that server no longer concern the cluster.
-    durability.shut_out.retain(|_, by| {
+    durability.evicted.retain(|_, by| {
         by.remove(name);
         !by.is_empty()
     });
@@ -96,9 +96,9 @@ pub fn left(mut topology: Topology, name: &str, floor: &GtidSet) -> Topology {
 }
 
 /// Returns the topology after the primary has disabled writes for a switchover.
-pub(super) fn handed_over(topology: &Topology, case: &Case<'_>, handover: Handover) -> Topology {
-    let mut next = without_primary(topology, case, Reason::Switchover);
-    if let Some(own) = next.members.get_mut(case.me()) {
+pub(super) fn handed_over(topology: &Topology, ctx: &Context<'_>, handover: Handover) -> Topology {
+    let mut next = without_primary(topology, ctx, Reason::Switchover);
+    if let Some(own) = next.members.get_mut(ctx.me()) {
         own.state = MemberState::Read;
     }
     // Join the sync set if the target would otherwise have too few replicas to acknowledge. This is safe for the
@@ -106,7 +106,7 @@ pub(super) fn handed_over(topology: &Topology, case: &Case<'_>, handover: Handov
     let durability = &mut next.durability;
     let others = durability.sync.iter().filter(|name| **name != handover.to).count();
     if durability.mode == DurabilityMode::Lossless && !durability.is_enough(others) {
-        durability.sync.push(case.me().to_owned());
+        durability.sync.push(ctx.me().to_owned());
         durability.floor = handover.final_set.clone();
     }
     next.handover = Some(handover);
@@ -115,17 +115,17 @@ pub(super) fn handed_over(topology: &Topology, case: &Case<'_>, handover: Handov
 
 /// Returns the topology after the primary reclaims `master` in the same epoch. Membership, sync set and floor stay
 /// unchanged until its lease is valid again.
-pub(super) fn taken_back(topology: &Topology, case: &Case<'_>) -> Topology {
+pub(super) fn reclaimed(topology: &Topology, ctx: &Context<'_>) -> Topology {
     let mut next = topology.clone();
     if next.primary.is_none() {
-        next.since = case.view.wall.clone();
+        next.since = ctx.view.wall.clone();
         next.reason = Reason::Failsafe;
     }
-    next.primary = Some(case.me().to_owned());
+    next.primary = Some(ctx.me().to_owned());
     next.last_writer = next.primary.clone();
     next.handover = None;
     next.closing = false;
-    if let Some(own) = next.members.get_mut(case.me()) {
+    if let Some(own) = next.members.get_mut(ctx.me()) {
         own.state = MemberState::ReadWrite;
     }
     next
@@ -134,25 +134,25 @@ pub(super) fn taken_back(topology: &Topology, case: &Case<'_>) -> Topology {
 /// Returns the topology for the next epoch, in which we hold `master` but are not writable yet. The last writer is
 /// unchanged, because it may still be the only server with all writes (`docs/hazards.md#13-last-writer-lockout`). Its
 /// name is copied from the lease, which the same transaction replaces.
-pub(super) fn claimed(topology: &Topology, case: &Case<'_>, reason: Reason) -> Topology {
+pub(super) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) -> Topology {
     let mut next = topology.clone();
     next.epoch += 1;
     next.primary = None;
-    next.since = case.view.wall.clone();
+    next.since = ctx.view.wall.clone();
     next.reason = reason;
     next.handover = None;
-    next.last_writer = case.last_writer().map(str::to_owned);
+    next.last_writer = ctx.last_writer().map(str::to_owned);
     // `mark_forced` clears this for a forced promotion.
     next.kept_since = match topology.durability.mode {
         DurabilityMode::Lossless => topology.kept_since.or(Some(topology.epoch)),
         DurabilityMode::Async => None,
     };
-    next.durability.sync.extend(shut_out_by_others(topology, case));
-    if let Some(facts) = case.facts() {
+    next.durability.sync.extend(evicted_by_others(topology, ctx));
+    if let Some(facts) = ctx.facts() {
         // Any later candidate must have at least what the winner has (`docs/hazards.md#5-quorum-change`).
         next.durability.floor = facts.executed.clone();
-        note_lives_at_claim(&mut next.durability, case);
-        next.lost = expected(topology, case).subtract(&facts.executed);
+        record_incarnations_at_claim(&mut next.durability, ctx);
+        next.lost = expected(topology, ctx).subtract(&facts.executed);
     }
     next
 }
@@ -160,51 +160,51 @@ pub(super) fn claimed(topology: &Topology, case: &Case<'_>, reason: Reason) -> T
 /// Returns the members that an earlier primary evicted and that may still acknowledge. Their accounts are locked only
 /// on that primary, so a stalled member may resume and acknowledge to us (found by simulation). They rejoin the sync
 /// set before we enable writes, and stay until we evict them ourselves.
-fn shut_out_by_others(topology: &Topology, case: &Case<'_>) -> Vec<String> {
+fn evicted_by_others(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
     let durability = &topology.durability;
     let silent = |name: &String| {
-        let server = case.agent(name).and_then(|agent| agent.server.as_ref());
+        let server = ctx.agent(name).and_then(|agent| agent.server.as_ref());
         server.is_some_and(|server| server.acknowledges == Some(false))
     };
     let counts = |name: &&String| {
-        topology.members.contains_key(*name) && *name != case.me() && !durability.sync.contains(name) && !silent(name)
+        topology.members.contains_key(*name) && *name != ctx.me() && !durability.sync.contains(name) && !silent(name)
     };
     match durability.mode {
-        DurabilityMode::Lossless => durability.shut_out.keys().filter(counts).cloned().collect(),
+        DurabilityMode::Lossless => durability.evicted.keys().filter(counts).cloned().collect(),
         DurabilityMode::Async => Vec::new(),
     }
 }
 
 /// Returns the GTIDs known to be acknowledged: the watermark and the floor.
-pub(super) fn acknowledged(topology: &Topology, case: &Case<'_>) -> GtidSet {
-    let watermark = case.lease_node().map(|lease| lease.record.watermark.clone()).unwrap_or_default();
+pub(super) fn acknowledged(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
+    let watermark = ctx.lease_node().map(|lease| lease.record.watermark.clone()).unwrap_or_default();
     watermark.union(&topology.durability.floor)
 }
 
 /// Returns the GTIDs known to be acknowledged that no voter has received.
 #[must_use]
-pub fn not_received(topology: &Topology, case: &Case<'_>, counted: &[Lock<'_>]) -> GtidSet {
-    acknowledged(topology, case).subtract(&quorum::received(counted))
+pub fn not_received(topology: &Topology, ctx: &Context<'_>, counted: &[Lock<'_>]) -> GtidSet {
+    acknowledged(topology, ctx).subtract(&quorum::received(counted))
 }
 
 /// Returns the acknowledged GTIDs, plus those that `topology` records as lost.
-pub(super) fn expected(topology: &Topology, case: &Case<'_>) -> GtidSet {
-    acknowledged(topology, case).union(&topology.lost)
+pub(super) fn expected(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
+    acknowledged(topology, ctx).union(&topology.lost)
 }
 
 /// Returns the GTIDs on this replica that the primary has not published, or `None` if unknown. Excludes no-ops, and the
 /// primary's own GTIDs, which reach a replica before they are published.
-pub(super) fn held_beyond_published(case: &Case<'_>) -> Option<GtidSet> {
-    let topology = &case.topology()?.record;
-    let primary = &case.others_master()?.record;
+pub(super) fn held_beyond_published(ctx: &Context<'_>) -> Option<GtidSet> {
+    let topology = &ctx.topology()?.record;
+    let primary = &ctx.others_master()?.record;
     // The lease may still be the previous primary's.
-    let current = primary.epoch == topology.epoch && case.lease_node()?.record.epoch == topology.epoch;
-    let facts = case.facts().filter(|_| current && topology.primary.is_some())?;
+    let current = primary.epoch == topology.epoch && ctx.lease_node()?.record.epoch == topology.epoch;
+    let facts = ctx.facts().filter(|_| current && topology.primary.is_some())?;
     Some(
         facts
             .received()
-            .subtract(&acknowledged(topology, case))
-            .subtract(&no_ops::known(case))
+            .subtract(&acknowledged(topology, ctx))
+            .subtract(&no_ops::known(ctx))
             .of_others(&primary.server_uuid),
     )
 }
@@ -212,9 +212,9 @@ pub(super) fn held_beyond_published(case: &Case<'_>) -> Option<GtidSet> {
 /// Returns the GTIDs that a replica reports and this primary lacks. Returns `None` if the report is newer than our
 /// reading, because they may have committed here since. Excludes our own GTIDs, which reach replicas before they
 /// commit.
-pub(super) fn held_beyond_ours(case: &Case<'_>, name: &str) -> Option<GtidSet> {
-    let (own, asked) = case.view.server.facts.as_ref()?;
-    let told = case.view.ensemble.agents.get(name)?;
+pub(super) fn held_beyond_ours(ctx: &Context<'_>, name: &str) -> Option<GtidSet> {
+    let (own, asked) = ctx.view.server.facts.as_ref()?;
+    let told = ctx.view.snapshot.agents.get(name)?;
     // Include commits that still wait for an acknowledgement, possibly from this replica.
     let ours = own.executed.union(&own.committing);
     let replica = told.record.server.as_ref()?;
@@ -224,8 +224,8 @@ pub(super) fn held_beyond_ours(case: &Case<'_>, name: &str) -> Option<GtidSet> {
 
 /// Returns whether a replica is known to have no errant transactions, which would keep it from voting. The primary
 /// checks this itself, because a newly started agent may not have compared its GTIDs yet.
-pub(super) fn holds_only_ours(case: &Case<'_>, name: &str) -> bool {
-    held_beyond_ours(case, name).is_some_and(|extra| extra.is_empty())
+pub(super) fn holds_only_ours(ctx: &Context<'_>, name: &str) -> bool {
+    held_beyond_ours(ctx, name).is_some_and(|extra| extra.is_empty())
 }
 
 /// Marks the epoch that `ops` starts as forced, meaning that it may lack acknowledged writes.
@@ -239,39 +239,39 @@ pub(super) fn mark_forced(ops: &mut [Op], epoch: u64) {
 }
 
 /// Returns the topology that names this now writable server as the primary.
-pub(super) fn published(topology: &Topology, case: &Case<'_>) -> Topology {
+pub(super) fn published(topology: &Topology, ctx: &Context<'_>) -> Topology {
     let mut next = topology.clone();
-    next.primary = Some(case.me().to_owned());
+    next.primary = Some(ctx.me().to_owned());
     next.last_writer = next.primary.clone();
-    next.since = case.view.wall.clone();
-    next.members = members_now(topology, case, &BTreeSet::new());
+    next.since = ctx.view.wall.clone();
+    next.members = members_now(topology, ctx, &BTreeSet::new());
     // Keep the inherited sync set. Any other replica is recorded before it may acknowledge.
-    next.durability.forget(case.me());
+    next.durability.forget(ctx.me());
     next.durability.retiring.clear();
-    note_incarnations(&mut next.durability, case);
+    record_incarnations(&mut next.durability, ctx);
     next
 }
 
 /// Records the incarnation of each sync set member (`docs/hazards.md#7-relay-log-loss`). A new member's current
 /// incarnation is safe to record, because no commit depends on its earlier acknowledgements. Only rule D12 changes an
 /// existing entry.
-pub(super) fn note_incarnations(durability: &mut Durability, case: &Case<'_>) {
+pub(super) fn record_incarnations(durability: &mut Durability, ctx: &Context<'_>) {
     if durability.mode == DurabilityMode::Async {
         durability.incarnations.clear();
         return;
     }
-    let Durability { sync, incarnations, shut_out, .. } = durability;
-    incarnations.retain(|name, _| sync.contains(name) || shut_out.contains_key(name));
-    for name in sync.iter().filter(|name| *name != case.me()) {
-        match case.agent(name).and_then(|agent| agent.server.as_ref()).map(|server| &server.incarnation) {
-            Some(Some(life)) => drop(incarnations.entry(name.clone()).or_insert_with(|| life.clone())),
+    let Durability { sync, incarnations, evicted, .. } = durability;
+    incarnations.retain(|name, _| sync.contains(name) || evicted.contains_key(name));
+    for name in sync.iter().filter(|name| *name != ctx.me()) {
+        match ctx.agent(name).and_then(|agent| agent.server.as_ref()).map(|server| &server.incarnation) {
+            Some(Some(incarnation)) => drop(incarnations.entry(name.clone()).or_insert_with(|| incarnation.clone())),
             // An older agent reports no incarnation, so its vote always counts.
             Some(None) => drop(incarnations.remove(name)),
             None => {}
         }
     }
-    if let Some(facts) = case.facts() {
-        durability.note_own(case.me(), facts.life(), facts.synced_commits);
+    if let Some(facts) = ctx.facts() {
+        durability.record_own_incarnation(ctx.me(), facts.data_incarnation(), facts.synced_commits);
     }
 }
 
@@ -282,13 +282,13 @@ pub(super) fn note_incarnations(durability: &mut Durability, case: &Case<'_>) {
 ///
 /// A member without an entry or an agent gets an empty entry, because it could return, acknowledge and crash unnoticed.
 /// Its vote counts once it has caught up (rule D12).
-fn note_lives_at_claim(durability: &mut Durability, case: &Case<'_>) {
-    note_incarnations(durability, case);
+fn record_incarnations_at_claim(durability: &mut Durability, ctx: &Context<'_>) {
+    record_incarnations(durability, ctx);
     if durability.mode == DurabilityMode::Async {
         return;
     }
     let Durability { sync, incarnations, .. } = durability;
-    for name in sync.iter().filter(|name| *name != case.me() && case.agent(name).is_none()) {
+    for name in sync.iter().filter(|name| *name != ctx.me() && ctx.agent(name).is_none()) {
         incarnations.entry(name.clone()).or_default();
     }
 }
@@ -297,76 +297,76 @@ fn note_lives_at_claim(durability: &mut Durability, case: &Case<'_>) {
 /// that enough sync set members in other zones acknowledge, so that none from our zone should join.
 pub(super) fn members_changed(
     topology: &Topology,
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     silent: &mut BTreeMap<String, Moment>,
     elsewhere: bool,
 ) -> Option<Topology> {
     let mut next = topology.clone();
     // The announced switchover did not happen.
     next.closing = false;
-    next.members = members_now(topology, case, &quiet(topology, case, silent));
-    next.filters = filters::to_record(&next, case);
-    let own = next.members.get(case.me()).map(|member| member.server_uuid.clone());
+    next.members = members_now(topology, ctx, &silent_members(topology, ctx, silent));
+    next.filters = filters::to_record(&next, ctx);
+    let own = next.members.get(ctx.me()).map(|member| member.server_uuid.clone());
     let durability = &mut next.durability;
     if durability.mode == DurabilityMode::Lossless {
         // Adding members is safe: the quorum grows with the sync set, so it still covers every earlier write.
         let joins = |(name, member): (&String, &Member)| {
-            let knows = case.agent(name).is_some_and(|agent| {
+            let knows = ctx.agent(name).is_some_and(|agent| {
                 let acknowledges = agent.server.as_ref().and_then(|server| server.acknowledges);
                 // An observing agent never enables semi-sync, so its server joins only if an operator did.
                 if agent.mode == Mode::Observe { acknowledges == Some(true) } else { acknowledges.is_some() }
             });
             // A replica that cannot receive (purged logs) never acknowledges, yet elections would wait for its vote.
-            let receives = case.agent(name).is_some_and(receives);
-            let left_out = elsewhere && case.in_our_room(name);
-            let whole = !case.agent(name).is_some_and(problems::lacks_data);
-            let wanted = knows && receives && whole && !left_out;
+            let receives = ctx.agent(name).is_some_and(receives);
+            let filtered = elsewhere && ctx.in_our_zone(name);
+            let whole = !ctx.agent(name).is_some_and(problems::lacks_data);
+            let wanted = knows && receives && whole && !filtered;
             // Right after a claim, a member can be readable without replicating from us yet.
-            let follows = case.agent(name).zip(own.as_ref()).is_some_and(|(agent, own)| follows(agent, own));
+            let follows = ctx.agent(name).zip(own.as_ref()).is_some_and(|(agent, own)| follows(agent, own));
             let joins = member.state == MemberState::Read && follows && wanted && !durability.sync.contains(name);
-            (name != case.me() && joins && holds_only_ours(case, name)).then(|| name.clone())
+            (name != ctx.me() && joins && holds_only_ours(ctx, name)).then(|| name.clone())
         };
         let joining: Vec<String> = next.members.iter().filter_map(joins).collect();
         durability.sync.extend(joining);
-        note_incarnations(durability, case);
+        record_incarnations(durability, ctx);
     }
     (next != *topology).then_some(next)
 }
 
 /// How long after a claim a replica stays readable without replicating from the new primary. Changing the source takes
 /// tenths of a second, which does not justify disconnecting its readers.
-const POINTED_WITHIN: Duration = Duration::from_secs(5);
+const SOURCE_CHANGE_GRACE: Duration = Duration::from_secs(5);
 
 /// How long a member stays readable without a report from its agent. A restart or upgrade of the agent takes tenths of
 /// a second, which does not justify disconnecting readers.
-const RESTARTS_WITHIN: Duration = Duration::from_secs(3);
+const AGENT_RESTART_GRACE: Duration = Duration::from_secs(3);
 
-/// Returns the members whose server report has been missing for less than `RESTARTS_WITHIN`.
-fn quiet(topology: &Topology, case: &Case<'_>, silent: &mut BTreeMap<String, Moment>) -> BTreeSet<String> {
-    let tells = |name: &String| case.agent(name).is_some_and(|agent| agent.server.is_some());
+/// Returns the members whose server report has been missing for less than `AGENT_RESTART_GRACE`.
+fn silent_members(topology: &Topology, ctx: &Context<'_>, silent: &mut BTreeMap<String, Moment>) -> BTreeSet<String> {
+    let tells = |name: &String| ctx.agent(name).is_some_and(|agent| agent.server.is_some());
     silent.retain(|name, _| topology.members.contains_key(name) && !tells(name));
     for name in topology.members.keys().filter(|name| !tells(name)) {
-        silent.entry(name.clone()).or_insert(case.now);
+        silent.entry(name.clone()).or_insert(ctx.now);
     }
-    let lately = silent.iter().filter(|(_, since)| case.now.since(**since) < RESTARTS_WITHIN);
-    lately.map(|(name, _)| name.clone()).collect()
+    let recent = silent.iter().filter(|(_, since)| ctx.now.since(**since) < AGENT_RESTART_GRACE);
+    recent.map(|(name, _)| name.clone()).collect()
 }
 
-fn members_now(topology: &Topology, case: &Case<'_>, quiet: &BTreeSet<String>) -> BTreeMap<String, Member> {
+fn members_now(topology: &Topology, ctx: &Context<'_>, quiet: &BTreeSet<String>) -> BTreeMap<String, Member> {
     let mut members = topology.members.clone();
-    let Some(own) = own_member(case, MemberState::ReadWrite) else { return members };
+    let Some(own) = own_member(ctx, MemberState::ReadWrite) else { return members };
     let own_uuid = own.server_uuid.clone();
-    let claimed = case.own_master().is_some_and(|master| case.now.since(master.first_seen) < POINTED_WITHIN);
+    let claimed = ctx.own_master().is_some_and(|master| ctx.now.since(master.first_seen) < SOURCE_CHANGE_GRACE);
     for (name, member) in &mut members {
         let stays = claimed && member.state == MemberState::Read;
         // Without an agent, the server's state is unknown.
-        member.state = match case.agent(name) {
+        member.state = match ctx.agent(name) {
             _ if quiet.contains(name) => member.state,
             Some(agent) if follows(agent, &own_uuid) || (stays && is_readable(agent)) => MemberState::Read,
             _ => MemberState::Na,
         };
     }
-    for agent in case.others().filter(|agent| follows(agent, &own_uuid)) {
+    for agent in ctx.others().filter(|agent| follows(agent, &own_uuid)) {
         let Some(member) = replica_member(agent, &own_uuid) else { continue };
         // Rule S2 refuses an agent with a duplicate server UUID, so never record one. Its entry would lock out the real
         // member, and every election would wait for it.
@@ -375,7 +375,7 @@ fn members_now(topology: &Topology, case: &Case<'_>, quiet: &BTreeSet<String>) -
             members.insert(agent.name.clone(), member);
         }
     }
-    members.insert(case.me().to_owned(), own);
+    members.insert(ctx.me().to_owned(), own);
     members
 }
 
@@ -404,7 +404,7 @@ fn replica_member(agent: &AgentRecord, primary_uuid: &str) -> Option<Member> {
     Some(Member { address: agent.address.clone(), server_uuid: server.server_uuid.clone(), state })
 }
 
-fn own_member(case: &Case<'_>, state: MemberState) -> Option<Member> {
-    let facts = case.facts()?;
-    Some(Member { address: case.view.own.address.clone(), server_uuid: facts.server_uuid.clone(), state })
+fn own_member(ctx: &Context<'_>, state: MemberState) -> Option<Member> {
+    let facts = ctx.facts()?;
+    Some(Member { address: ctx.view.own.address.clone(), server_uuid: facts.server_uuid.clone(), state })
 }

@@ -14,14 +14,14 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
 
 use super::error::is_read_only;
-use super::reading::Reading;
+use super::reading::ReadOnlyScope;
 use super::scope::Route;
 use super::server::ZkStateDataSource;
-use super::statement::{Shown, shown};
+use super::statement::{StatementClass, classify};
 use crate::driver::contained;
 
 /// The timeout for a graceful disconnect.
-const CLOSING: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a retry, unless the server is lost first.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -53,15 +53,15 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// ```
 pub struct Connection {
     /// `None` only during drop.
-    held: Option<Held>,
+    held: Option<Inner>,
     ends_when_lost: bool,
     /// Set if obtained in a read-only scope.
-    reading: Option<Reading>,
+    reading: Option<ReadOnlyScope>,
     /// The routing data source whose key is pinned during a transaction on this connection.
     route: Option<Route>,
 }
 
-enum Held {
+enum Inner {
     Own(Opened),
     Pooled(Box<dyn Checkout>),
 }
@@ -139,34 +139,34 @@ impl Origin {
     /// Whether the server has stayed available, and writable if required, since the connection was opened.
     #[must_use]
     pub fn is_good(&self) -> bool {
-        let pictures = self.source.watcher().picture();
-        pictures.borrow().still_good(self.source.member(), self.opened, self.writes)
+        let snapshots = self.source.watcher().snapshot();
+        snapshots.borrow().still_good(self.source.member(), self.opened, self.writes)
     }
 
     /// Waits until `is_good` becomes false.
     pub async fn lost(&self) {
-        self.no_good_any_more(self.writes).await;
+        self.until_invalid(self.writes).await;
     }
 
     /// Waits until the server becomes unavailable, so that pending statements may never be answered. Unlike `lost`, it
     /// ignores a change to read-only.
     pub async fn gone(&self) {
-        self.no_good_any_more(false).await;
+        self.until_invalid(false).await;
     }
 
     /// Waits until a read connection should move from the primary to a replica. Either its server was promoted, or it
     /// fell back to the primary and a replica has appeared. Readers that never move accumulate on the primary with each
     /// failure. Never returns for a write connection.
     pub async fn outgrown(&self) {
-        let mut pictures = self.source.watcher().picture();
-        let outgrown = pictures.wait_for(|now| !self.writes && now.outgrown(self.source.member(), self.opened));
+        let mut snapshots = self.source.watcher().snapshot();
+        let outgrown = snapshots.wait_for(|now| !self.writes && now.outgrown(self.source.member(), self.opened));
         // Cannot fail: see `no_good_any_more`.
         let _ = outgrown.await.map(drop);
     }
 
-    async fn no_good_any_more(&self, for_writes: bool) {
-        let mut pictures = self.source.watcher().picture();
-        let lost = pictures.wait_for(|now| !now.still_good(self.source.member(), self.opened, for_writes));
+    async fn until_invalid(&self, for_writes: bool) {
+        let mut snapshots = self.source.watcher().snapshot();
+        let lost = snapshots.wait_for(|now| !now.still_good(self.source.member(), self.opened, for_writes));
         // Cannot fail, because our own source keeps the watcher alive.
         let _ = lost.await.map(drop);
     }
@@ -189,21 +189,21 @@ impl Origin {
 
 impl Connection {
     pub(super) fn new(conn: Conn, origin: Option<Origin>) -> Self {
-        Self::of(Held::Own(Opened { conn, origin, since: Instant::now() }), false)
+        Self::of(Inner::Own(Opened { conn, origin, since: Instant::now() }), false)
     }
 
     pub(super) fn of_pool(object: impl Checkout + 'static, ends_when_lost: bool) -> Self {
-        Self::of(Held::Pooled(Box::new(object)), ends_when_lost)
+        Self::of(Inner::Pooled(Box::new(object)), ends_when_lost)
     }
 
-    fn of(held: Held, ends_when_lost: bool) -> Self {
+    fn of(held: Inner, ends_when_lost: bool) -> Self {
         Self { held: Some(held), ends_when_lost, reading: None, route: None }
     }
 
     /// Marks the connection as obtained from `route`. `reading` is the key of the read-only scope, if any.
     pub(super) fn routed(mut self, route: &Route, reading: Option<Arc<str>>) -> Self {
         self.route = Some(route.clone());
-        self.reading = reading.map(Reading::new);
+        self.reading = reading.map(ReadOnlyScope::new);
         self
     }
 
@@ -228,16 +228,16 @@ impl Connection {
 
     /// Unwraps the connection for a pool, detaching it from any other pool.
     pub(super) fn into_opened(mut self) -> Opened {
-        match self.held.take().expect(HELD) {
-            Held::Own(opened) => opened,
-            Held::Pooled(object) => object.detach(),
+        match self.held.take().expect(INNER_PRESENT) {
+            Inner::Own(opened) => opened,
+            Inner::Pooled(object) => object.detach(),
         }
     }
 
     fn opened(&self) -> &Opened {
-        match self.held.as_ref().expect(HELD) {
-            Held::Own(opened) => opened,
-            Held::Pooled(object) => object,
+        match self.held.as_ref().expect(INNER_PRESENT) {
+            Inner::Own(opened) => opened,
+            Inner::Pooled(object) => object,
         }
     }
 
@@ -262,23 +262,23 @@ impl Connection {
     }
 
     /// Classifies a statement. Only read-only scopes need that.
-    fn look(&self, statement: &[u8]) -> Shown {
-        if self.reading.is_some() { shown(statement) } else { Shown::Read }
+    fn classify(&self, statement: &[u8]) -> StatementClass {
+        if self.reading.is_some() { classify(statement) } else { StatementClass::Read }
     }
 
     /// Runs one call, enforcing a read-only scope and watching for server loss. `shown` classifies its statement.
     fn call<'a: 's, 's, T: 's, F>(
         &'a mut self,
-        shown: Shown,
+        shown: StatementClass,
         call: impl FnOnce(&'a mut Conn) -> F + Send + 's,
     ) -> Call<'s, T>
     where
         F: Future<Output = mysql_async::Result<T>> + Send + 's,
     {
         let (ends, reading) = (self.ends_when_lost, self.reading.as_mut());
-        let Opened { conn, origin, .. } = match self.held.as_mut().expect(HELD) {
-            Held::Own(opened) => opened,
-            Held::Pooled(object) => &mut ***object,
+        let Opened { conn, origin, .. } = match self.held.as_mut().expect(INNER_PRESENT) {
+            Inner::Own(opened) => opened,
+            Inner::Pooled(object) => &mut ***object,
         };
         let origin = origin.as_ref();
         let call = async move {
@@ -303,19 +303,19 @@ impl Connection {
     }
 }
 
-const HELD: &str = "a connection is held until it is dropped";
+const INNER_PRESENT: &str = "a connection is held until it is dropped";
 
 type Call<'a, T> = Pin<Box<dyn Future<Output = mysql_async::Result<T>> + Send + 'a>>;
 impl Queryable for Connection {
     fn ping(&mut self) -> Call<'_, ()> {
-        self.call(Shown::Read, Conn::ping)
+        self.call(StatementClass::Read, Conn::ping)
     }
 
     fn query_iter<'a, Q>(&'a mut self, query: Q) -> Call<'a, QueryResult<'a, 'static, TextProtocol>>
     where
         Q: AsQuery + 'a,
     {
-        self.call(self.look(&query.as_query()), |conn| conn.query_iter(query))
+        self.call(self.classify(&query.as_query()), |conn| conn.query_iter(query))
     }
 
     // Override the methods that collect rows too: the server may be lost in the middle of a large result.
@@ -325,7 +325,7 @@ impl Queryable for Connection {
         Q: AsQuery + 'a,
         T: FromRow + Send + 'static,
     {
-        self.call(self.look(&query.as_query()), |conn| conn.query(query))
+        self.call(self.classify(&query.as_query()), |conn| conn.query(query))
     }
 
     fn query_first<'a, T, Q>(&'a mut self, query: Q) -> Call<'a, Option<T>>
@@ -333,7 +333,7 @@ impl Queryable for Connection {
         Q: AsQuery + 'a,
         T: FromRow + Send + 'static,
     {
-        self.call(self.look(&query.as_query()), |conn| conn.query_first(query))
+        self.call(self.classify(&query.as_query()), |conn| conn.query_first(query))
     }
 
     fn query_fold<'a, T, F, Q, U>(&'a mut self, query: Q, init: U, fold: F) -> Call<'a, U>
@@ -343,14 +343,14 @@ impl Queryable for Connection {
         F: FnMut(U, T) -> U + Send + 'a,
         U: Send + 'a,
     {
-        self.call(self.look(&query.as_query()), |conn| conn.query_fold(query, init, fold))
+        self.call(self.classify(&query.as_query()), |conn| conn.query_fold(query, init, fold))
     }
 
     fn query_drop<'a, Q>(&'a mut self, query: Q) -> Call<'a, ()>
     where
         Q: AsQuery + 'a,
     {
-        self.call(self.look(&query.as_query()), |conn| conn.query_drop(query))
+        self.call(self.classify(&query.as_query()), |conn| conn.query_drop(query))
     }
 
     // `StatementLike` hides its text, so these are always sent. In a read-only scope the server rejects writes.
@@ -361,7 +361,7 @@ impl Queryable for Connection {
         P: Into<Params> + Send + 'b,
         T: FromRow + Send + 'static,
     {
-        self.call(Shown::Hidden, |conn| conn.exec(statement, params))
+        self.call(StatementClass::Hidden, |conn| conn.exec(statement, params))
     }
 
     fn exec_first<'a: 'b, 'b, T, S, P>(&'a mut self, statement: S, params: P) -> Call<'b, Option<T>>
@@ -370,7 +370,7 @@ impl Queryable for Connection {
         P: Into<Params> + Send + 'b,
         T: FromRow + Send + 'static,
     {
-        self.call(Shown::Hidden, |conn| conn.exec_first(statement, params))
+        self.call(StatementClass::Hidden, |conn| conn.exec_first(statement, params))
     }
 
     fn exec_fold<'a: 'b, 'b, T, S, P, U, F>(&'a mut self, statement: S, params: P, init: U, fold: F) -> Call<'b, U>
@@ -381,7 +381,7 @@ impl Queryable for Connection {
         F: FnMut(U, T) -> U + Send + 'a,
         U: Send + 'a,
     {
-        self.call(Shown::Hidden, |conn| conn.exec_fold(statement, params, init, fold))
+        self.call(StatementClass::Hidden, |conn| conn.exec_fold(statement, params, init, fold))
     }
 
     fn exec_drop<'a: 'b, 'b, S, P>(&'a mut self, statement: S, params: P) -> Call<'b, ()>
@@ -389,18 +389,18 @@ impl Queryable for Connection {
         S: StatementLike + 'b,
         P: Into<Params> + Send + 'b,
     {
-        self.call(Shown::Hidden, |conn| conn.exec_drop(statement, params))
+        self.call(StatementClass::Hidden, |conn| conn.exec_drop(statement, params))
     }
 
     fn prep<'a, Q>(&'a mut self, query: Q) -> Call<'a, Statement>
     where
         Q: AsQuery + 'a,
     {
-        self.call(self.look(&query.as_query()), |conn| conn.prep(query))
+        self.call(self.classify(&query.as_query()), |conn| conn.prep(query))
     }
 
     fn close(&mut self, statement: Statement) -> Call<'_, ()> {
-        self.call(Shown::Read, |conn| conn.close(statement))
+        self.call(StatementClass::Read, |conn| conn.close(statement))
     }
 
     fn exec_iter<'a: 's, 's, Q, P>(
@@ -413,7 +413,7 @@ impl Queryable for Connection {
         P: Into<Params>,
     {
         let params = params.into();
-        self.call(Shown::Hidden, |conn| conn.exec_iter(statement, params))
+        self.call(StatementClass::Hidden, |conn| conn.exec_iter(statement, params))
     }
 
     fn exec_batch<'a: 'b, 'b, S, P, I>(&'a mut self, statement: S, all_params: I) -> Call<'b, ()>
@@ -423,7 +423,7 @@ impl Queryable for Connection {
         I::IntoIter: Send,
         P: Into<Params> + Send,
     {
-        self.call(Shown::Hidden, |conn| conn.exec_batch(statement, all_params))
+        self.call(StatementClass::Hidden, |conn| conn.exec_batch(statement, all_params))
     }
 }
 
@@ -439,8 +439,8 @@ impl Deref for Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         match self.held.take() {
-            Some(Held::Own(opened)) => close(opened.conn),
-            Some(Held::Pooled(object)) => object.check_in(),
+            Some(Inner::Own(opened)) => close(opened.conn),
+            Some(Inner::Pooled(object)) => object.check_in(),
             None => {}
         }
     }
@@ -451,7 +451,7 @@ impl Drop for Connection {
 pub(super) fn close(conn: Conn) {
     // Spawn nothing during a panic. The socket is simply closed.
     if let Some(runtime) = Handle::try_current().ok().filter(|_| !std::thread::panicking()) {
-        runtime.spawn(timeout(CLOSING, contained(conn.disconnect())));
+        runtime.spawn(timeout(CLOSE_TIMEOUT, contained(conn.disconnect())));
     }
 }
 

@@ -93,7 +93,7 @@ pub(super) fn is_read_only(error: &Mysql) -> bool {
 
 /// Whether a role change or server loss could explain the error, so that a retry may succeed. Errors about the account
 /// or the statement would recur.
-pub(super) fn may_pass(error: &Mysql) -> bool {
+pub(super) fn is_transient(error: &Mysql) -> bool {
     match error {
         Mysql::Io(_) => true,
         Mysql::Driver(error) => matches!(error, DriverError::ConnectionClosed | DriverError::PoolDisconnected),
@@ -106,7 +106,7 @@ pub(super) fn may_pass(error: &Mysql) -> bool {
 }
 
 /// Whether every server would reject this account. Any other error may be specific to one server.
-pub(super) fn is_of_the_account(error: &Mysql) -> bool {
+pub(super) fn is_account_error(error: &Mysql) -> bool {
     match error {
         // No access to the database, wrong password, no such database, no password, password expired, account locked.
         Mysql::Server(refusal) => matches!(refusal.code, 1044 | 1045 | 1049 | 1698 | 1862 | 3118),
@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_role_change_can_be_behind_is_told_from_what_it_cannot() {
+    fn classifies_errors_that_a_role_change_can_cause() {
         let server = |code: u16, message: &str| {
             Mysql::Server(mysql_async::ServerError { code, message: message.into(), state: "HY000".into() })
         };
@@ -137,7 +137,7 @@ mod tests {
             (DriverError::ConnectionClosed.into(), true, false),
             (Mysql::Other("anything".into()), false, false),
         ] {
-            assert_eq!((may_pass(&error), is_read_only(&error)), (passes, refuses_writes), "{error}");
+            assert_eq!((is_transient(&error), is_read_only(&error)), (passes, refuses_writes), "{error}");
         }
     }
 }

@@ -12,13 +12,13 @@ use mysql_async::{Opts, OptsBuilder};
 use tokio::runtime::Handle;
 
 use super::connection::{Connection, Origin};
-use super::doubts::Doubts;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener, Listeners, locked};
 use super::search::Search;
 use super::selector::DsSelector;
 use super::server::ZkStateDataSource;
-use super::source::{Connecting, DataSource, NamedDataSource, PATIENCE, StateDataSource, at, with_user};
+use super::source::{Connecting, DEFAULT_TIMEOUT, DataSource, NamedDataSource, StateDataSource, at, with_user};
+use super::suspects::Suspects;
 use super::watcher::{Sink, ZkWatcher};
 use crate::driver;
 
@@ -50,7 +50,7 @@ pub type Opening<'a, T> = Pin<Box<dyn Future<Output = Result<(T, Origin), Error>
 #[derive(Clone)]
 pub struct GroupDataSource {
     group: Arc<Group>,
-    patience: Duration,
+    max_wait: Duration,
 }
 
 struct Group {
@@ -60,7 +60,7 @@ struct Group {
     /// Keyed by name, and created on first use.
     servers: Mutex<BTreeMap<String, ZkStateDataSource>>,
     listeners: Listeners,
-    doubts: Doubts,
+    suspects: Suspects,
 }
 
 impl GroupDataSource {
@@ -73,17 +73,17 @@ impl GroupDataSource {
             selector: Box::new(selector),
             servers: Mutex::default(),
             listeners: Listeners::default(),
-            doubts: Doubts::default(),
+            suspects: Suspects::default(),
         });
         let sink: Weak<Group> = Arc::downgrade(&group);
-        watcher.tell(sink);
-        Self { group, patience: PATIENCE }
+        watcher.subscribe(sink);
+        Self { group, max_wait: DEFAULT_TIMEOUT }
     }
 
     /// Returns a handle to the same group that waits up to `limit` for a server.
     #[must_use]
     pub fn waiting_up_to(&self, limit: Duration) -> Self {
-        Self { group: Arc::clone(&self.group), patience: limit }
+        Self { group: Arc::clone(&self.group), max_wait: limit }
     }
 
     /// Returns a data source for each server in `topology`, sorted by name.
@@ -142,8 +142,8 @@ impl GroupDataSource {
     where
         F: Future<Output = mysql_async::Result<T>>,
     {
-        let Group { watcher, selector, doubts, .. } = &*self.group;
-        let search = Search { watcher, writes: selector.writes(), patience: self.patience, doubts };
+        let Group { watcher, selector, suspects, .. } = &*self.group;
+        let search = Search { watcher, writes: selector.writes(), max_wait: self.max_wait, suspects };
         let wanted = || {
             let what = if selector.writes() { "a writable server" } else { "a server matching the selector" };
             format!("{what} in cluster {}", watcher.cluster())
@@ -154,8 +154,8 @@ impl GroupDataSource {
 
 impl Group {
     fn servers(&self) -> Vec<ZkStateDataSource> {
-        let pictures = self.watcher.picture();
-        let names: Vec<String> = pictures.borrow().servers.keys().cloned().collect();
+        let snapshots = self.watcher.snapshot();
+        let names: Vec<String> = snapshots.borrow().servers.keys().cloned().collect();
         let mut servers = locked(&self.servers);
         let server = |name: String| {
             let new = || ZkStateDataSource::in_group(&self.watcher, &name, self.account.clone());
@@ -168,7 +168,7 @@ impl Group {
         let servers = self.servers();
         let all = as_seen(&servers);
         // Prefer servers without a recent connection failure.
-        let others: Vec<_> = all.iter().copied().filter(|server| !self.doubts.doubts(server.name())).collect();
+        let others: Vec<_> = all.iter().copied().filter(|server| !self.suspects.should_avoid(server.name())).collect();
         let some = others.len() < all.len() && self.selector.takes_another();
         let other = some.then(|| self.selector.select(&others)).flatten();
         let name = other.or_else(|| self.selector.select(&all))?.name();
@@ -195,13 +195,13 @@ impl DataSource for GroupDataSource {
     }
 
     fn still_gives(&self, server: &str) -> bool {
-        let Group { selector, doubts, .. } = &*self.group;
+        let Group { selector, suspects, .. } = &*self.group;
         let servers = self.group.servers();
         let all = as_seen(&servers);
         let Some(server) = all.iter().copied().find(|other| other.name() == server) else { return false };
         // Also check without the suspect servers, as `select` does. Otherwise a reader that fell back to the primary
         // because a replica is unreachable would reconnect every time.
-        let others: Vec<_> = all.iter().copied().filter(|other| !doubts.still_doubts(other.name())).collect();
+        let others: Vec<_> = all.iter().copied().filter(|other| !suspects.is_suspect(other.name())).collect();
         selector.keeps(server, &all) || selector.takes_another() && selector.keeps(server, &others)
     }
 }
@@ -217,7 +217,7 @@ impl Sink for Group {
     fn process(&self, runtime: &Handle, change: &DsChangeEvent) {
         // Do this before notifying pools, which then decide whether to keep their fallback connections.
         if change.new.is_available() {
-            self.doubts.forget(&change.name);
+            self.suspects.forget(&change.name);
         }
         // A server whose data source was never created has no listeners.
         if let Some(server) = locked(&self.servers).get(&change.name) {
@@ -229,6 +229,6 @@ impl Sink for Group {
 
 impl fmt::Debug for GroupDataSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "GroupDataSource({:?}{})", self.group.watcher, self.group.doubts)
+        write!(f, "GroupDataSource({:?}{})", self.group.watcher, self.group.suspects)
     }
 }

@@ -55,10 +55,10 @@ impl<F: Fn(DsChangeEvent) + Send + Sync> DsListener for F {
 
 /// The listeners of one data source.
 #[derive(Default)]
-pub(super) struct Listeners(Mutex<Vec<Arc<Line>>>);
+pub(super) struct Listeners(Mutex<Vec<Arc<Subscription>>>);
 
 /// A listener and its pending events. The queue is unbounded, because events are rare and must not be dropped.
-struct Line {
+struct Subscription {
     listener: Arc<dyn DsListener>,
     waiting: Mutex<Waiting>,
 }
@@ -72,7 +72,7 @@ struct Waiting {
 
 impl Listeners {
     pub(super) fn add(&self, listener: Arc<dyn DsListener>) {
-        locked(&self.0).push(Arc::new(Line { listener, waiting: Mutex::default() }));
+        locked(&self.0).push(Arc::new(Subscription { listener, waiting: Mutex::default() }));
     }
 
     /// Queues the change without waiting for its delivery.
@@ -88,7 +88,7 @@ impl Listeners {
     }
 }
 
-impl Line {
+impl Subscription {
     fn tell(&self) {
         loop {
             let change = {
@@ -123,7 +123,7 @@ mod tests {
 
     /// Without per-listener queues and threads, the second listener starves. Without `catch_unwind`, it gets one event.
     #[tokio::test]
-    async fn one_that_blocks_or_panics_holds_nobody_up() {
+    async fn blocking_or_panicking_listener_does_not_delay_others() {
         let listeners = Listeners::default();
         let (let_go, blocked) = mpsc::channel::<()>();
         let blocked = Mutex::new(blocked);
@@ -134,8 +134,8 @@ mod tests {
             assert_ne!(change.epoch, 1, "on purpose");
         }));
         (1..=3).for_each(|epoch| listeners.notify(&Handle::current(), &change(epoch)));
-        let patience = std::time::Duration::from_secs(30);
-        let all: Vec<u64> = (0..3).map(|_| heard.recv_timeout(patience).unwrap()).collect();
+        let max_wait = std::time::Duration::from_secs(30);
+        let all: Vec<u64> = (0..3).map(|_| heard.recv_timeout(max_wait).unwrap()).collect();
         assert_eq!(all, [1, 2, 3]);
         (0..3).for_each(|_| let_go.send(()).unwrap());
     }

@@ -46,70 +46,70 @@
 //! - **A lagging ZooKeeper member returns an old `topology`.** It is reread, and accepted only after it has persisted
 //!   for 3 s (`an_old_topology_is_not_believed`).
 //! - **A selector sees a partial update, with two primaries or none.** The snapshot is replaced atomically before
-//!   listeners are notified (`a_new_topology_tells_whose_state_has_changed`).
+//!   listeners are notified (`new_topology_reports_changed_states`).
 //! - **A server is lost or stalls during a connect.** The connection records its snapshot, and any later loss
-//!   invalidates it (`a_connection_is_good_only_while_its_server_was_never_lost`,
+//!   invalidates it (`connection_is_invalid_once_its_server_was_lost`,
 //!   `a_connection_is_not_given_to_a_server_that_is_lost_meanwhile`).
 //! - **A change arrives between a check and the wait.** The snapshot is marked seen before the check
 //!   (`a_waiter_is_woken_by_the_change`).
 //! - **A listener blocks or panics.** Each has its own queue and thread. Connections and waiters do not depend on
-//!   listeners (`one_that_blocks_or_panics_holds_nobody_up`).
+//!   listeners (`blocking_or_panicking_listener_does_not_delay_others`).
 //! - **A cancelled call's response is mistaken for the next one.** `mysql_async` closes that connection, and
 //!   disconnects have a timeout (`a_connection_is_not_given_to_a_server_that_is_lost_meanwhile`).
 //! - **A pool holds connections to a lost server.** They are validated on checkout, on return and after each change
 //!   (`a_pool_is_emptied_and_filled_with_and_without_a_group`).
 //! - **A scope's key leaks after an error, panic or cancellation.** The key belongs to the future, not to a thread or
-//!   connection (`nothing_of_a_scope_is_left_behind_whichever_way_it_ends`).
+//!   connection (`scope_never_leaks`).
 //! - **A switchover is about to reject new work.** The primary is drained. If ZooKeeper is lost just then, it counts as
 //!   writable again (`work_under_way_is_finished_before_a_switch`, `without_zookeeper_the_last_topology_stays`).
 //! - **A replica is unreachable from this client.** It becomes *suspect* and is chosen last, even if the caller gave up
 //!   early. One new connection tries it every 10 s. Pools keep their other connections until that succeeds or
 //!   `topology` reports it back (`a_replica_that_nobody_reaches_is_no_reason_to_wait`,
-//!   `a_doubt_lasts_until_somebody_gets_through_and_one_at_a_time_tries`).
+//!   `suspicion_lasts_until_a_single_retry_succeeds`).
 //! - **A server refuses a login.** It becomes suspect if it is full, but not for a wrong password
-//!   (`a_server_is_doubted_that_is_full_but_not_for_a_wrong_password`).
+//!   (`full_server_is_suspect_but_a_wrong_password_is_not`).
 //! - **A lagging replica catches up, which does not change `topology`.** Waiters poll every 500 ms if lag is tracked
 //!   (`readers_are_spread_over_who_does_not_lag`).
 //! - **A client is partitioned from a server.** TCP keepalive detects it
-//!   (`a_silent_server_is_asked_for_a_sign_of_life_when_the_account_says_or_after_30_s`).
+//!   (`tcp_keepalive_defaults_to_30_s`).
 //! - **A transaction runs twice.** It is retried only if it had not started or is declared idempotent
-//!   (`only_what_does_no_harm_is_begun_again`).
+//!   (`only_harmless_work_is_retried`).
 //! - **An application starts with a stale cached topology.** It waits up to 3 s for ZooKeeper first, and uses the cache
 //!   only until it can read `topology` (`without_zookeeper_the_last_topology_stays`).
 //! - **ZooKeeper is lost.** The last snapshot stays in use, and its age is exposed. A rejected write only triggers a
 //!   refresh (`without_zookeeper_the_last_topology_stays`, `a_refused_write_is_a_reason_to_look_again`).
 
 mod connection;
-mod doubts;
 mod error;
 mod group;
 mod listener;
-mod picture;
 mod pool;
 mod reading;
 mod routing;
 mod run;
 mod scope;
 mod search;
-#[cfg(test)]
-pub(crate) mod seen;
 mod selector;
 mod server;
+mod snapshot;
 mod source;
 mod state;
 mod statement;
+mod suspects;
+#[cfg(test)]
+pub(crate) mod test_server;
 mod watcher;
 
 pub use connection::{Connection, Origin};
 pub use error::Error;
 pub use group::{GroupDataSource, Opening};
 pub use listener::{DsChangeEvent, DsListener};
-pub use picture::LastTopology;
 pub use pool::{ConnectionPool, PoolListener, PoolOptions};
 pub use routing::RoutingDataSource;
 pub use run::{Transaction, Work, run};
 pub use selector::{ActiveDsSelector, DsSelector, ReadingDsSelector};
 pub use server::ZkStateDataSource;
+pub use snapshot::LastTopology;
 pub use source::{Connecting, DataSource, NamedDataSource, StateDataSource};
 pub use state::DsState;
 pub use watcher::{WatchOptions, ZkWatcher};

@@ -28,9 +28,9 @@ const FRESH: Duration = Duration::from_millis(500);
 /// The delay before retrying a data source that timed out.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The timeout for pinging, resetting or replacing an idle connection.
-const ANSWER: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection is due for replacement at between one and two times this age.
-const KEPT: Duration = Duration::from_secs(300);
+const MIN_LIFETIME: Duration = Duration::from_secs(300);
 
 /// A pool's size, timeout and behaviour on server loss.
 ///
@@ -44,14 +44,14 @@ const KEPT: Duration = Duration::from_secs(300);
 pub struct PoolOptions {
     max: usize,
     min: usize,
-    patience: Duration,
+    max_wait: Duration,
     ends_when_lost: bool,
 }
 
 impl Default for PoolOptions {
     /// At most 10 connections, none opened in advance, and a 30 s timeout.
     fn default() -> Self {
-        Self { max: 10, min: 0, patience: Duration::from_secs(30), ends_when_lost: false }
+        Self { max: 10, min: 0, max_wait: Duration::from_secs(30), ends_when_lost: false }
     }
 }
 
@@ -71,11 +71,11 @@ impl PoolOptions {
     /// Sets how long a caller waits for a connection, including during a failover or while the pool is exhausted.
     #[must_use]
     pub fn waiting_up_to(self, limit: Duration) -> Self {
-        Self { patience: limit, ..self }
+        Self { max_wait: limit, ..self }
     }
 
-    pub(super) fn patience(&self) -> Duration {
-        self.patience
+    pub(super) fn max_wait(&self) -> Duration {
+        self.max_wait
     }
 
     /// Fails pending statements as soon as their server is `NA` ([`Connection::ending_when_lost`]).
@@ -112,11 +112,11 @@ impl PoolOptions {
 #[derive(Clone)]
 pub struct ConnectionPool {
     pooled: Arc<Pooled>,
-    patience: Duration,
+    max_wait: Duration,
 }
 
 struct Pooled {
-    pool: Pool<Maker>,
+    pool: Pool<PoolManager>,
     options: PoolOptions,
     runtime: Handle,
     /// Serializes refills, which would otherwise each open `min` connections.
@@ -180,15 +180,15 @@ impl DsListener for PoolListener {
 }
 
 /// Creates and validates a pool's connections.
-struct Maker(Arc<dyn DataSource>);
+struct PoolManager(Arc<dyn DataSource>);
 
-impl Maker {
+impl PoolManager {
     fn wants(&self, opened: &Opened) -> bool {
         opened.is_good() && opened.server().is_none_or(|server| self.0.still_gives(server))
     }
 }
 
-impl Manager for Maker {
+impl Manager for PoolManager {
     type Type = Opened;
     type Error = Error;
 
@@ -201,7 +201,7 @@ impl Manager for Maker {
         let fresh = metrics.last_used() < FRESH;
         // Check again after the ping: the server may have been lost meanwhile.
         let alive = self.wants(opened)
-            && (fresh || matches!(timeout(ANSWER, opened.ping()).await, Ok(Ok(()))) && self.wants(opened));
+            && (fresh || matches!(timeout(PING_TIMEOUT, opened.ping()).await, Ok(Ok(()))) && self.wants(opened));
         if alive { Ok(()) } else { Err(RecycleError::message("the connection is no longer usable")) }
     }
 }
@@ -214,19 +214,20 @@ impl ConnectionPool {
     #[must_use]
     pub fn new(source: impl DataSource + 'static, options: PoolOptions) -> Self {
         let source: Arc<dyn DataSource> = Arc::new(source);
-        let pool = Pool::builder(Maker(Arc::clone(&source))).max_size(options.max).queue_mode(QueueMode::Fifo).build();
+        let pool =
+            Pool::builder(PoolManager(Arc::clone(&source))).max_size(options.max).queue_mode(QueueMode::Fifo).build();
         let pool = pool.expect("a pool without timeouts needs no runtime");
         let pooled = Arc::new(Pooled { pool, options, runtime: Handle::current(), filling: Mutex::default() });
         // Register before the first fill, so that no change is missed.
         source.add_listener(Arc::new(PoolListener(Arc::downgrade(&pooled))));
         pooled.fill();
-        Self { pooled, patience: options.patience }
+        Self { pooled, max_wait: options.max_wait }
     }
 
     /// Returns a handle to the same pool that waits up to `limit` for a connection.
     #[must_use]
     pub fn waiting_up_to(&self, limit: Duration) -> Self {
-        Self { pooled: Arc::clone(&self.pooled), patience: limit }
+        Self { pooled: Arc::clone(&self.pooled), max_wait: limit }
     }
 
     /// Calls `ask`, and retries its timeouts until the caller's timeout expires.
@@ -236,7 +237,7 @@ impl ConnectionPool {
     {
         let begun = Instant::now();
         let mut last = None;
-        let found = timeout(self.patience, async {
+        let found = timeout(self.max_wait, async {
             loop {
                 match ask().await {
                     // The data source timed out, but the caller has not.
@@ -277,7 +278,7 @@ impl Pooled {
             }
             // Do not withhold open connections for long. The rest may be waiting for a full server.
             let mut all: Vec<_> = opening.join_next().await.into_iter().collect();
-            let soon = Instant::now() + ANSWER;
+            let soon = Instant::now() + PING_TIMEOUT;
             while let Ok(Some(one)) = timeout_at(soon, opening.join_next()).await {
                 all.push(one);
             }
@@ -289,12 +290,12 @@ impl Pooled {
 }
 
 /// Closes idle connections that are no longer valid.
-fn close_unwanted(pool: &Pool<Maker>) {
+fn close_unwanted(pool: &Pool<PoolManager>) {
     let unwanted = pool.retain(|opened, _| pool.manager().wants(opened)).removed;
     unwanted.into_iter().for_each(|opened| close(opened.conn));
 }
 
-impl Checkout for Object<Maker> {
+impl Checkout for Object<PoolManager> {
     fn detach(self: Box<Self>) -> Opened {
         Object::take(*self)
     }
@@ -305,7 +306,7 @@ impl Checkout for Object<Maker> {
 }
 
 /// Returns a dropped connection to its pool.
-fn give_back(object: Object<Maker>) {
+fn give_back(object: Object<PoolManager>) {
     let runtime = Handle::try_current().ok().filter(|_| !std::thread::panicking());
     let Some(runtime) = runtime.filter(|_| object.is_good()) else {
         return close(Object::take(object).conn);
@@ -316,9 +317,9 @@ fn give_back(object: Object<Maker>) {
         // `change_user` rolls back now, which releases locks before the next checkout. Unlike a reset, it also restores
         // the default database and character set.
         let reset = contained(object.conn.change_user(ChangeUserOpts::default()));
-        let clean = matches!(timeout(ANSWER, reset).await, Ok(Ok(())));
+        let clean = matches!(timeout(PING_TIMEOUT, reset).await, Ok(Ok(())));
         if let Some(pool) = Object::pool(object).filter(|_| clean) {
-            if object.since.elapsed() >= kept(object.conn.id()) {
+            if object.since.elapsed() >= lifetime(object.conn.id()) {
                 replace(object, &pool).await;
             }
             drop(returning.0.take());
@@ -329,22 +330,22 @@ fn give_back(object: Object<Maker>) {
 }
 
 /// Returns the lifetime for a connection id. The jitter keeps a pool's connections from expiring together.
-fn kept(number: u32) -> Duration {
-    KEPT + KEPT * (number % 64) / 64
+fn lifetime(number: u32) -> Duration {
+    MIN_LIFETIME + MIN_LIFETIME * (number % 64) / 64
 }
 
 /// Replaces the connection with a new one from the data source. Keeps it on an error or timeout.
-async fn replace(object: &mut Object<Maker>, pool: &Pool<Maker>) {
+async fn replace(object: &mut Object<PoolManager>, pool: &Pool<PoolManager>) {
     // Restart its lifetime even on failure. Otherwise every return would wait in vain on a full server.
     object.since = Instant::now();
-    if let Ok(Ok(new)) = timeout(ANSWER, pool.manager().create()).await {
+    if let Ok(Ok(new)) = timeout(PING_TIMEOUT, pool.manager().create()).await {
         close(std::mem::replace(&mut **object, new).conn);
     }
 }
 
 /// Closes the connection on drop unless it was taken out. However the reset task ends, even by runtime shutdown, no
 /// caller inherits an open transaction.
-struct Returning(Option<Object<Maker>>);
+struct Returning(Option<Object<PoolManager>>);
 
 impl Drop for Returning {
     fn drop(&mut self) {
@@ -400,9 +401,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_that_were_opened_together_are_replaced_one_by_one() {
-        let ends: BTreeSet<Duration> = (1000..1010).map(kept).collect();
+    fn connection_lifetimes_are_jittered() {
+        let ends: BTreeSet<Duration> = (1000..1010).map(lifetime).collect();
         assert_eq!(ends.len(), 10, "{ends:?}");
-        assert!(ends.iter().all(|end| (KEPT..2 * KEPT).contains(end)), "{ends:?}");
+        assert!(ends.iter().all(|end| (MIN_LIFETIME..2 * MIN_LIFETIME).contains(end)), "{ends:?}");
     }
 }

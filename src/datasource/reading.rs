@@ -6,15 +6,15 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error as Mysql};
 
 use super::error::{Error, is_read_only};
-use super::statement::Shown;
+use super::statement::StatementClass;
 
 /// The scope's key, and whether the MySQL session has been set read-only.
-pub(super) struct Reading {
+pub(super) struct ReadOnlyScope {
     key: Arc<str>,
     sealed: bool,
 }
 
-impl Reading {
+impl ReadOnlyScope {
     pub(super) fn new(key: Arc<str>) -> Self {
         Self { key, sealed: false }
     }
@@ -22,15 +22,22 @@ impl Reading {
     /// Rejects recognizable writes. For an unclassified statement it sets the session read-only, so that the server
     /// decides. On a `writable` server it does so for reads too, because a `SELECT` can call a function that writes.
     /// The pool's session reset undoes the setting.
-    pub(super) async fn admit(&mut self, shown: Shown, writable: bool, conn: &mut Conn) -> mysql_async::Result<()> {
+    pub(super) async fn admit(
+        &mut self,
+        shown: StatementClass,
+        writable: bool,
+        conn: &mut Conn,
+    ) -> mysql_async::Result<()> {
         match shown {
-            Shown::Write(word) => Err(self.refusal(format!("{word} was not sent"))),
-            Shown::Hidden | Shown::Read if !self.sealed && (writable || shown == Shown::Hidden) => {
+            StatementClass::Write(word) => Err(self.refusal(format!("{word} was not sent"))),
+            StatementClass::Hidden | StatementClass::Read
+                if !self.sealed && (writable || shown == StatementClass::Hidden) =>
+            {
                 conn.query_drop("SET SESSION TRANSACTION READ ONLY").await?;
                 self.sealed = true;
                 Ok(())
             }
-            Shown::Hidden | Shown::Read => Ok(()),
+            StatementClass::Hidden | StatementClass::Read => Ok(()),
         }
     }
 

@@ -64,7 +64,7 @@ struct Cluster {
     account: OptsBuilder,
     options: PoolOptions,
     /// Single-server pools, created on first use.
-    servers: Mutex<BTreeMap<One, Arc<dyn DataSource>>>,
+    servers: Mutex<BTreeMap<SingleServer, Arc<dyn DataSource>>>,
 }
 
 impl RoutingDataSource {
@@ -129,12 +129,12 @@ impl RoutingDataSource {
         let Some(cluster) = self.0.cluster.as_ref().filter(|_| !locked(&self.0.sources).contains_key(key)) else {
             return Ok(());
         };
-        let (watcher, patience) = (&cluster.watcher, cluster.options.patience());
-        let mut pictures = watcher.picture();
-        let known = pictures.wait_for(|picture| !picture.servers.is_empty());
-        timeout(patience, known).await.map(drop).map_err(|_| Error::NoneInTime {
+        let (watcher, max_wait) = (&cluster.watcher, cluster.options.max_wait());
+        let mut snapshots = watcher.snapshot();
+        let known = snapshots.wait_for(|snapshot| !snapshot.servers.is_empty());
+        timeout(max_wait, known).await.map(drop).map_err(|_| Error::NoneInTime {
             wanted: format!("the members of cluster {} (to resolve `{key}`)", watcher.cluster()),
-            waited: patience,
+            waited: max_wait,
             seen: watcher.describe(),
         })
     }
@@ -147,7 +147,7 @@ impl RoutingDataSource {
         let cluster = self.0.cluster.as_ref();
         let members = cluster.map(|cluster| cluster.watcher.members()).unwrap_or_default();
         // Resolve every time, so that a removed member fails at once instead of timing out.
-        let server = cluster.and_then(|cluster| Some(cluster.server(One::of(key, &members)?)));
+        let server = cluster.and_then(|cluster| Some(cluster.server(SingleServer::of(key, &members)?)));
         server.ok_or_else(|| {
             let known = sources.keys().chain(&members).cloned().collect::<Vec<_>>().join(", ");
             Error::UnknownKey { key: key.to_owned(), known }
@@ -160,7 +160,7 @@ impl Cluster {
         ConnectionPool::new(GroupDataSource::new(&self.watcher, self.account.clone(), selector), self.options)
     }
 
-    fn server(&self, one: One) -> Arc<dyn DataSource> {
+    fn server(&self, one: SingleServer) -> Arc<dyn DataSource> {
         let mut servers = locked(&self.servers);
         Arc::clone(servers.entry(one.clone()).or_insert_with(|| Arc::new(self.pool(one))))
     }
@@ -168,14 +168,14 @@ impl Cluster {
 
 /// Selects one specific server.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum One {
+enum SingleServer {
     /// By its name, whatever its role.
     Named(String),
     /// The nth member other than the primary, counting from 1.
     Replica(usize),
 }
 
-impl One {
+impl SingleServer {
     /// Resolves `key`. A member's name takes precedence, even if it is `slave1`.
     fn of(key: &str, members: &[String]) -> Option<Self> {
         if members.iter().any(|member| member == key) {
@@ -187,7 +187,7 @@ impl One {
     }
 }
 
-impl DsSelector for One {
+impl DsSelector for SingleServer {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
         let mut all = among.iter().copied();
         let one = match self {
@@ -246,7 +246,7 @@ impl fmt::Debug for RoutingDataSource {
 mod tests {
     use std::time::Duration;
 
-    use super::super::seen::Server;
+    use super::super::test_server::Server;
     use super::super::{DsState, WatchOptions};
     use super::*;
 
@@ -277,7 +277,7 @@ mod tests {
 
     /// All tasks share one thread, so the next task would see any leaked thread-local state.
     #[tokio::test(flavor = "current_thread")]
-    async fn nothing_of_a_scope_is_left_behind_whichever_way_it_ends() {
+    async fn scope_never_leaks() {
         let routing = signs();
         assert_eq!(leads_to(&routing).await, "master");
         assert_eq!(routing.scope("slave1", leads_to(&routing)).await.unwrap(), "slave1");
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn scopes_nest_and_do_not_follow_work_to_another_task_or_thread() {
+    async fn scopes_nest_and_are_not_inherited_by_tasks_or_threads() {
         let (routing, other) = (signs(), signs());
         let nested = async {
             let inside = routing.scope("slave2", leads_to(&routing)).await.unwrap();
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_unknown_key_is_named_and_a_transaction_is_bound() {
+    async fn unknown_key_is_rejected_and_a_transaction_pins_its_key() {
         let routing = signs();
         let said = routing.scope("slave7", async {}).await.unwrap_err().to_string();
         assert!(said.contains("slave7") && said.contains("master, slave1, slave2"), "{said}");
@@ -355,24 +355,24 @@ mod tests {
     }
 
     #[test]
-    fn a_key_means_a_member_or_the_number_of_a_replica() {
+    fn key_names_a_member_or_a_replica_number() {
         let members = ["db1".to_owned(), "db2".to_owned(), "slave2".to_owned()];
         for (key, expected) in [
-            ("db1", Some(One::Named("db1".into()))),
-            ("slave1", Some(One::Replica(1))),
-            ("slave2", Some(One::Named("slave2".into()))),
+            ("db1", Some(SingleServer::Named("db1".into()))),
+            ("slave1", Some(SingleServer::Replica(1))),
+            ("slave2", Some(SingleServer::Named("slave2".into()))),
             ("slave0", None),
             ("slave01", None),
             ("slave3", None),
             ("slavedriver", None),
             ("db9", None),
         ] {
-            assert_eq!(One::of(key, &members), expected, "{key}");
+            assert_eq!(SingleServer::of(key, &members), expected, "{key}");
         }
     }
 
     #[test]
-    fn a_key_leads_to_its_server_and_to_no_other() {
+    fn key_routes_only_to_its_server() {
         use DsState::{Na, Read, ReadWrite, Write};
         let members = ["db1", "db2", "db3"];
         for (key, states, expected) in [
@@ -388,7 +388,7 @@ mod tests {
             ("slave1", [ReadWrite, Na, Read], None),
             ("slave2", [ReadWrite, Na, Read], Some("db3")),
         ] {
-            let one = One::of(key, &members.map(str::to_owned)).expect("it is one of them");
+            let one = SingleServer::of(key, &members.map(str::to_owned)).expect("it is one of them");
             let servers: Vec<Server> =
                 members.into_iter().zip(states).map(|(name, state)| Server(name, state, None)).collect();
             let among: Vec<&dyn StateDataSource> = servers.iter().map(|server| server as _).collect();

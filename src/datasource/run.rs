@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::connection::Connection;
-use super::error::{Error, UNNAMED, may_pass};
+use super::error::{Error, UNNAMED, is_transient};
 use super::source::DataSource;
 
 /// A transaction's retry policy.
@@ -52,7 +52,7 @@ impl Work {
     fn again(self, failure: &Failure, elapsed: Duration) -> bool {
         let harmless = !failure.begun || self.idempotent;
         let own = matches!(failure.error, Mysql::Other(_));
-        harmless && elapsed < self.limit && (failure.lost && !own || may_pass(&failure.error))
+        harmless && elapsed < self.limit && (failure.lost && !own || is_transient(&failure.error))
     }
 }
 
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_does_no_harm_is_begun_again() {
+    fn only_harmless_work_is_retried() {
         let server = |code, message: &str| {
             Mysql::Server(mysql_async::ServerError { code, message: message.into(), state: "HY000".into() })
         };

@@ -9,32 +9,32 @@ use mysql_async::Error as Mysql;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::connection::Origin;
-use super::doubts::Doubts;
-use super::error::{Error, is_read_only, may_pass};
-use super::picture::Picture;
+use super::error::{Error, is_read_only, is_transient};
 use super::server::ZkStateDataSource;
+use super::snapshot::Snapshot;
+use super::suspects::Suspects;
 use super::watcher::ZkWatcher;
 
 /// The timeout per attempt. `mysql_async` has none, and a stalled server accepts but never responds.
-const CONNECTING: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The cap on an unlimited timeout.
-const LONGEST: Duration = Duration::from_secs(365 * 24 * 3600);
+const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The retry delay while `topology` is unchanged. The server may have just died, or not accept clients yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The polling interval for replica lag, which changes without a `topology` update.
 const LAG_PAUSE: Duration = Duration::from_millis(500);
 
 /// A server becomes suspect when an attempt gets no response for this long.
-const SILENT: Duration = Duration::from_millis(500);
+const SUSPECT_AFTER: Duration = Duration::from_millis(500);
 
 /// The parameters of one search.
 pub(super) struct Search<'a> {
     pub(super) watcher: &'a ZkWatcher,
     /// Whether the connection is for writes.
     pub(super) writes: bool,
-    pub(super) patience: Duration,
+    pub(super) max_wait: Duration,
     /// Records connection failures.
-    pub(super) doubts: &'a Doubts,
+    pub(super) suspects: &'a Suspects,
 }
 
 impl Search<'_> {
@@ -50,31 +50,34 @@ impl Search<'_> {
         F: Future<Output = mysql_async::Result<T>>,
     {
         let begun = Instant::now();
-        let patience = self.patience.min(LONGEST);
-        let deadline = begun + patience;
-        let mut pictures = self.watcher.picture();
+        let max_wait = self.max_wait.min(MAX_TIMEOUT);
+        let deadline = begun + max_wait;
+        let mut snapshots = self.watcher.snapshot();
         let mut last = None;
         loop {
             // Mark it seen *before* picking, so that any later change ends the wait below.
-            let picture = Arc::clone(&pictures.borrow_and_update());
-            let mut pause = if self.watcher.follows_lag() { LAG_PAUSE } else { patience };
+            let snapshot = Arc::clone(&snapshots.borrow_and_update());
+            let mut pause = if self.watcher.follows_lag() { LAG_PAUSE } else { max_wait };
             if let Some(source) = pick() {
-                let limit =
-                    if self.patience.is_zero() { CONNECTING } else { CONNECTING.min(deadline - Instant::now()) };
+                let limit = if self.max_wait.is_zero() {
+                    CONNECT_TIMEOUT
+                } else {
+                    CONNECT_TIMEOUT.min(deadline - Instant::now())
+                };
                 let name = source.member().to_owned();
-                let connected = self.connect(source, &picture, limit, &open).await;
+                let connected = self.connect(source, &snapshot, limit, &open).await;
                 if !matches!(connected, Ok(None)) {
-                    self.doubts.note(&name, connected.as_ref().err().map(|(_, error)| error));
+                    self.suspects.record_attempt(&name, connected.as_ref().err().map(|(_, error)| error));
                 }
                 match connected {
                     Ok(Some(opened)) => return Ok(opened),
                     Ok(None) => {}
-                    Err((at, error)) if may_pass(&error) => {
+                    Err((at, error)) if is_transient(&error) => {
                         last = Some(format!("{at}: {error}; "));
                         pause = RETRY_PAUSE;
                     }
                     // This server limits the account's connections or blocks this host. Another may accept.
-                    Err((at, error)) if !self.patience.is_zero() && self.names_another(&name, &pick) => {
+                    Err((at, error)) if !self.max_wait.is_zero() && self.names_another(&name, &pick) => {
                         last = Some(format!("{at}: {error}; "));
                         pause = Duration::ZERO;
                     }
@@ -82,7 +85,7 @@ impl Search<'_> {
                 }
             }
             // Wait for a change or the retry delay, whichever comes first.
-            let _ = timeout_at(deadline.min(Instant::now() + pause), pictures.changed()).await;
+            let _ = timeout_at(deadline.min(Instant::now() + pause), snapshots.changed()).await;
             if Instant::now() >= deadline {
                 let seen = format!("{}{}", last.unwrap_or_default(), self.watcher.describe());
                 return Err(Error::NoneInTime { wanted: wanted(), waited: begun.elapsed(), seen });
@@ -92,8 +95,8 @@ impl Search<'_> {
 
     /// Whether `refused` is suspect and `pick` now returns another server that is not.
     fn names_another(&self, refused: &str, pick: impl Fn() -> Option<ZkStateDataSource>) -> bool {
-        self.doubts.still_doubts(refused)
-            && pick().is_some_and(|other| other.member() != refused && !self.doubts.still_doubts(other.member()))
+        self.suspects.is_suspect(refused)
+            && pick().is_some_and(|other| other.member() != refused && !self.suspects.is_suspect(other.member()))
     }
 
     /// Makes one attempt. Returns `None` if the server is lost meanwhile. A hanging attempt must not outlast the
@@ -101,18 +104,18 @@ impl Search<'_> {
     async fn connect<T, F>(
         &self,
         source: ZkStateDataSource,
-        picture: &Picture,
+        snapshot: &Snapshot,
         limit: Duration,
         open: impl Fn(String) -> F,
     ) -> Result<Option<(T, Origin)>, (String, Mysql)>
     where
         F: Future<Output = mysql_async::Result<T>>,
     {
-        let Some(server) = picture.servers.get(source.member()) else { return Ok(None) };
-        let origin = Origin { source, opened: picture.number, writes: self.writes };
+        let Some(server) = snapshot.servers.get(source.member()) else { return Ok(None) };
+        let origin = Origin { source, opened: snapshot.number, writes: self.writes };
         let attempt = timeout(limit, open(server.address.clone()));
         let opened = tokio::select! {
-            opened = self.doubting(origin.source.member(), attempt) => opened,
+            opened = self.suspect_if_slow(origin.source.member(), attempt) => opened,
             () = origin.lost() => return Ok(None),
         };
         let error = match opened {
@@ -128,12 +131,12 @@ impl Search<'_> {
 
     /// Awaits `attempt`, and marks the server suspect if it is slow. Otherwise a caller that gives up early would
     /// record nothing, and the next caller would pick the same server.
-    async fn doubting<T>(&self, name: &str, attempt: impl Future<Output = T>) -> T {
+    async fn suspect_if_slow<T>(&self, name: &str, attempt: impl Future<Output = T>) -> T {
         let mut attempt = pin!(attempt);
-        if let Ok(soon) = timeout(SILENT, &mut attempt).await {
+        if let Ok(soon) = timeout(SUSPECT_AFTER, &mut attempt).await {
             return soon;
         }
-        self.doubts.note(name, Some(&silence()));
+        self.suspects.record_attempt(name, Some(&silence()));
         attempt.await
     }
 }

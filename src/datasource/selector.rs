@@ -126,11 +126,11 @@ pub(super) fn is_primary(server: &dyn StateDataSource) -> bool {
 #[cfg(test)]
 mod tests {
     use super::super::DsState;
-    use super::super::seen::Server;
+    use super::super::test_server::Server;
     use super::*;
 
     #[test]
-    fn each_selector_chooses_whom_it_says() {
+    fn selectors_choose_the_documented_server() {
         use DsState::{Na, Read, ReadWrite, Write};
         let reads = ReadingDsSelector::default;
         let near = || reads().within(Duration::from_secs(5));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_connection_to_the_last_resort_is_kept_only_as_long_as_it_is_the_last() {
+    fn fallback_connection_is_reused_only_without_alternatives() {
         let selector = ReadingDsSelector::default().or_primary();
         let primary = Server("db1", DsState::ReadWrite, None);
         let (gone, back) = (Server("db2", DsState::Na, None), Server("db2", DsState::Read, None));

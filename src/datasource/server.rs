@@ -7,9 +7,9 @@ use std::time::Duration;
 use mysql_async::{Opts, OptsBuilder};
 use tokio::runtime::Handle;
 
-use super::doubts::Doubts;
 use super::listener::{DsChangeEvent, Listeners};
 use super::state::DsState;
+use super::suspects::Suspects;
 use super::watcher::{Sink, ZkWatcher};
 
 /// One server of a cluster, with its state from `topology`.
@@ -42,7 +42,7 @@ use super::watcher::{Sink, ZkWatcher};
 #[derive(Clone)]
 pub struct ZkStateDataSource {
     server: Arc<Server>,
-    pub(super) patience: Duration,
+    pub(super) max_wait: Duration,
 }
 
 struct Server {
@@ -51,7 +51,7 @@ struct Server {
     account: Opts,
     listeners: Listeners,
     /// Only used to report connection errors, since there is no other server to choose.
-    doubts: Doubts,
+    suspects: Suspects,
 }
 
 impl ZkStateDataSource {
@@ -60,22 +60,22 @@ impl ZkStateDataSource {
     pub fn new(watcher: &ZkWatcher, name: &str, account: OptsBuilder) -> Self {
         let source = Self::in_group(watcher, name, account.into());
         let sink: Weak<Server> = Arc::downgrade(&source.server);
-        watcher.tell(sink);
+        watcher.subscribe(sink);
         source
     }
 
     /// Creates a data source that receives changes through its group.
     pub(super) fn in_group(watcher: &ZkWatcher, name: &str, account: Opts) -> Self {
         let watcher = watcher.clone();
-        let (listeners, doubts) = (Listeners::default(), Doubts::default());
-        let server = Server { name: name.to_owned(), watcher, account, listeners, doubts };
-        Self { server: Arc::new(server), patience: Duration::ZERO }
+        let (listeners, suspects) = (Listeners::default(), Suspects::default());
+        let server = Server { name: name.to_owned(), watcher, account, listeners, suspects };
+        Self { server: Arc::new(server), max_wait: Duration::ZERO }
     }
 
     /// Returns a handle to the same server that waits up to `limit` for it to become available.
     #[must_use]
     pub fn waiting_up_to(&self, limit: Duration) -> Self {
-        Self { server: Arc::clone(&self.server), patience: limit }
+        Self { server: Arc::clone(&self.server), max_wait: limit }
     }
 
     /// Notifies all listeners without waiting. Each runs on its own thread.
@@ -89,15 +89,15 @@ impl ZkStateDataSource {
     }
 
     pub(super) fn member_state(&self) -> DsState {
-        self.watcher().picture().borrow().state(self.member())
+        self.watcher().snapshot().borrow().state(self.member())
     }
 
     pub(super) fn listeners(&self) -> &Listeners {
         &self.server.listeners
     }
 
-    pub(super) fn doubts(&self) -> &Doubts {
-        &self.server.doubts
+    pub(super) fn suspects(&self) -> &Suspects {
+        &self.server.suspects
     }
 
     pub(super) fn watcher(&self) -> &ZkWatcher {
@@ -119,6 +119,6 @@ impl Sink for Server {
 
 impl fmt::Debug for ZkStateDataSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ZkStateDataSource({} {}{})", self.member(), self.member_state(), self.server.doubts)
+        write!(f, "ZkStateDataSource({} {}{})", self.member(), self.member_state(), self.server.suspects)
     }
 }

@@ -19,7 +19,7 @@ use super::state::DsState;
 use crate::driver;
 
 /// The default timeout. It outlasts a failover after a host failure, with the agents' default settings.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default TCP keepalive time. `mysql_async` sets none. A partition between client and server does not change
 /// `topology`, so a statement would otherwise wait forever.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
@@ -135,11 +135,11 @@ impl ZkStateDataSource {
     fn connect(&self, account: Opts) -> Connecting<'_> {
         Box::pin(async move {
             // Just after startup, `topology` has not been read yet.
-            let (begun, mut pictures) = (Instant::now(), self.watcher().picture());
-            let limit = if self.patience.is_zero() { PATIENCE } else { self.patience };
-            let _ = timeout(limit, pictures.wait_for(|picture| !picture.servers.is_empty())).await.map(drop);
-            let patience = self.patience.saturating_sub(begun.elapsed());
-            let search = Search { watcher: self.watcher(), writes: false, patience, doubts: self.doubts() };
+            let (begun, mut snapshots) = (Instant::now(), self.watcher().snapshot());
+            let limit = if self.max_wait.is_zero() { DEFAULT_TIMEOUT } else { self.max_wait };
+            let _ = timeout(limit, snapshots.wait_for(|snapshot| !snapshot.servers.is_empty())).await.map(drop);
+            let max_wait = self.max_wait.saturating_sub(begun.elapsed());
+            let search = Search { watcher: self.watcher(), writes: false, max_wait, suspects: self.suspects() };
             let wanted = || format!("a connection to {} in cluster {}", self.name(), self.watcher().cluster());
             let pick = || self.is_available().then(|| self.clone());
             let (conn, origin) = search.run(wanted, pick, |address| driver::connect(at(&account, &address))).await?;
@@ -178,7 +178,7 @@ impl StateDataSource for ZkStateDataSource {
     }
 
     fn is_closing(&self) -> bool {
-        self.watcher().picture().borrow().is_closing(self.name())
+        self.watcher().snapshot().borrow().is_closing(self.name())
     }
 }
 
@@ -207,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_address_is_that_of_topology_whatever_the_account_says() {
+    fn topology_address_overrides_the_account_options() {
         let account = OptsBuilder::default()
             .socket(Some("/run/mysqld/mysqld.sock"))
             .resolved_ips(Some([IpAddr::from([10, 0, 0, 1])]))
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_server_is_asked_for_a_sign_of_life_when_the_account_says_or_after_30_s() {
+    fn tcp_keepalive_defaults_to_30_s() {
         let asked_after = |account: OptsBuilder| at(&account.into(), "db1:3306").tcp_keepalive();
         assert_eq!(asked_after(OptsBuilder::default()), Some(Duration::from_secs(30)));
         let own = Some(Duration::from_secs(5));

@@ -2,7 +2,7 @@
 
 /// A statement's class, judging by its text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Shown {
+pub(super) enum StatementClass {
     /// A single statement that starts with a read keyword.
     Read,
     /// A write, with its first keyword.
@@ -34,7 +34,7 @@ const WRITES: &[&str] = &[
 ];
 
 /// Classifies `statement` by its first keyword.
-pub(super) fn shown(statement: &[u8]) -> Shown {
+pub(super) fn classify(statement: &[u8]) -> StatementClass {
     let text = after_comments(statement);
     let end = text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
     let word = std::str::from_utf8(&text[..end]).unwrap_or_default();
@@ -42,9 +42,9 @@ pub(super) fn shown(statement: &[u8]) -> Shown {
     // An inner semicolon may separate statements or be part of a string. Leave that to the server.
     let more = text.trim_ascii_end().strip_suffix(b";").unwrap_or(text).contains(&b';');
     match among(WRITES) {
-        Some(word) => Shown::Write(word),
-        None if among(READS).is_some() && !more => Shown::Read,
-        None => Shown::Hidden,
+        Some(word) => StatementClass::Write(word),
+        None if among(READS).is_some() && !more => StatementClass::Read,
+        None => StatementClass::Hidden,
     }
 }
 
@@ -74,24 +74,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_statement_is_judged_by_what_it_shows() {
+    fn classifies_statements_by_their_text() {
         for (statement, expected) in [
-            ("SELECT 1", Shown::Read),
-            ("  (select 1) union (select 2);", Shown::Read),
-            ("/* INSERT */ -- DELETE\n # DROP\nSHOW TABLES", Shown::Read),
-            ("insert into t values (1)", Shown::Write("INSERT")),
-            ("/**/UPDATE t SET a = ';'", Shown::Write("UPDATE")),
-            ("TRUNCATE t", Shown::Write("TRUNCATE")),
-            ("SELECT 1; DELETE FROM t", Shown::Hidden),
-            ("WITH c AS (SELECT 1) DELETE FROM t", Shown::Hidden),
-            ("CALL p()", Shown::Hidden),
-            ("BEGIN", Shown::Hidden),
-            ("/*!80000 INSERT INTO t VALUES (1) */", Shown::Hidden),
-            ("/* never closed", Shown::Hidden),
-            ("INSERTED", Shown::Hidden),
-            ("", Shown::Hidden),
+            ("SELECT 1", StatementClass::Read),
+            ("  (select 1) union (select 2);", StatementClass::Read),
+            ("/* INSERT */ -- DELETE\n # DROP\nSHOW TABLES", StatementClass::Read),
+            ("insert into t values (1)", StatementClass::Write("INSERT")),
+            ("/**/UPDATE t SET a = ';'", StatementClass::Write("UPDATE")),
+            ("TRUNCATE t", StatementClass::Write("TRUNCATE")),
+            ("SELECT 1; DELETE FROM t", StatementClass::Hidden),
+            ("WITH c AS (SELECT 1) DELETE FROM t", StatementClass::Hidden),
+            ("CALL p()", StatementClass::Hidden),
+            ("BEGIN", StatementClass::Hidden),
+            ("/*!80000 INSERT INTO t VALUES (1) */", StatementClass::Hidden),
+            ("/* never closed", StatementClass::Hidden),
+            ("INSERTED", StatementClass::Hidden),
+            ("", StatementClass::Hidden),
         ] {
-            assert_eq!(shown(statement.as_bytes()), expected, "{statement}");
+            assert_eq!(classify(statement.as_bytes()), expected, "{statement}");
         }
     }
 }

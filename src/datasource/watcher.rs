@@ -13,19 +13,19 @@ use tokio::time::{sleep, sleep_until};
 use tracing::{info, warn};
 
 use super::listener::{DsChangeEvent, locked};
-use super::picture::{Lag, LastTopology, Picture, Stamp, Verdict, judge};
+use super::snapshot::{Lag, LastTopology, Snapshot, Stamp, Verdict, compare_versions};
 use crate::model::records::Topology;
-use crate::model::snapshot::{Ensemble, Node, Seen};
+use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::Moment;
 use crate::tls::files::Files;
-use crate::zookeeper::session::{Auth, Link, Options, Readers};
+use crate::zookeeper::session::{Auth, Options, Readers, SessionHandle};
 use crate::zookeeper::tree::Tree;
 use crate::zookeeper::viewer::Viewer;
 
 /// The minimum time between refreshes, so that a burst of rejected writes is coalesced.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(100);
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for ZooKeeper at startup before using the cached topology, which may name an old primary.
-const FIRST_ANSWER: Duration = Duration::from_secs(3);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Which cluster to watch, and how to connect to ZooKeeper.
 ///
@@ -123,12 +123,12 @@ pub struct ZkWatcher(Arc<Shared>);
 
 struct Shared {
     cluster: String,
-    link: Link,
+    session_handle: SessionHandle,
     /// Whether replica lag is tracked.
     lag: bool,
-    picture: watch::Receiver<Arc<Picture>>,
+    snapshot: watch::Receiver<Arc<Snapshot>>,
     contact: Arc<RwLock<Contact>>,
-    concerned: Arc<Concerned>,
+    concerned: Arc<Sinks>,
     hint: Arc<Notify>,
     runtime: Handle,
 }
@@ -151,9 +151,9 @@ pub(super) trait Sink: Send + Sync {
 }
 
 #[derive(Default)]
-struct Concerned(Mutex<Vec<Weak<dyn Sink>>>);
+struct Sinks(Mutex<Vec<Weak<dyn Sink>>>);
 
-impl Concerned {
+impl Sinks {
     /// Returns the live sinks. Prunes the others, because a `Weak` keeps its allocation alive.
     fn living(&self) -> MutexGuard<'_, Vec<Weak<dyn Sink>>> {
         let mut all = locked(&self.0);
@@ -170,17 +170,17 @@ impl ZkWatcher {
     /// Outside a tokio runtime.
     #[must_use]
     pub fn start(options: WatchOptions) -> Self {
-        let link = Link::open(options.session, now);
+        let session_handle = SessionHandle::open(options.session, now);
         let follow = if options.lag { Viewer::start } else { Viewer::of_topology };
-        let viewer = follow(&link, options.tree.clone(), now);
-        let (publish, picture) = watch::channel(Arc::default());
+        let viewer = follow(&session_handle, options.tree.clone(), now);
+        let (publish, snapshot) = watch::channel(Arc::default());
         let start = Some(now());
         let contact = Contact { lost: start, away: start, unreadable: None, lags: BTreeMap::new() };
         let contact = Arc::new(RwLock::new(contact));
-        let (concerned, hint) = (Arc::<Concerned>::default(), Arc::<Notify>::default());
-        let following = Following {
+        let (concerned, hint) = (Arc::<Sinks>::default(), Arc::<Notify>::default());
+        let following = WatchTask {
             viewer,
-            picture: publish,
+            snapshot: publish,
             contact: Arc::clone(&contact),
             concerned: Arc::clone(&concerned),
             hint: Arc::clone(&hint),
@@ -190,7 +190,7 @@ impl ZkWatcher {
         tokio::spawn(following.run());
         let cluster = options.tree.cluster().to_owned();
         let (lag, runtime) = (options.lag, Handle::current());
-        Self(Arc::new(Shared { cluster, link, lag, picture, contact, concerned, hint, runtime }))
+        Self(Arc::new(Shared { cluster, session_handle, lag, snapshot, contact, concerned, hint, runtime }))
     }
 
     /// The cluster's name.
@@ -202,7 +202,7 @@ impl ZkWatcher {
     /// The epoch of the `topology` in use; 0 before one was read.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.0.picture.borrow().epoch()
+        self.0.snapshot.borrow().epoch()
     }
 
     /// Returns how long `topology` changes may have been missed. Zero while ZooKeeper is connected and it is readable.
@@ -214,7 +214,7 @@ impl ZkWatcher {
     /// Returns the `topology` in use, if any, to persist for [`WatchOptions::beginning_with`].
     #[must_use]
     pub fn last_topology(&self) -> Option<LastTopology> {
-        self.0.picture.borrow().last.clone().map(LastTopology::lasting)
+        self.0.snapshot.borrow().last.clone().map(LastTopology::lasting)
     }
 
     /// Requests a refresh from ZooKeeper. Call it when a rejected write suggests that the topology is stale.
@@ -223,13 +223,13 @@ impl ZkWatcher {
     }
 
     /// Subscribes to the latest snapshot.
-    pub(super) fn picture(&self) -> watch::Receiver<Arc<Picture>> {
-        self.0.picture.clone()
+    pub(super) fn snapshot(&self) -> watch::Receiver<Arc<Snapshot>> {
+        self.0.snapshot.clone()
     }
 
     /// The names of all servers.
     pub(super) fn members(&self) -> Vec<String> {
-        self.0.picture.borrow().servers.keys().cloned().collect()
+        self.0.snapshot.borrow().servers.keys().cloned().collect()
     }
 
     /// Whether replica lag is tracked. Lag changes without a new snapshot.
@@ -244,8 +244,8 @@ impl ZkWatcher {
 
     /// Describes the known state for an error message.
     pub(super) fn describe(&self) -> String {
-        let mut text = self.0.picture.borrow().to_string();
-        let trouble = match self.0.link.why_down() {
+        let mut text = self.0.snapshot.borrow().to_string();
+        let trouble = match self.0.session_handle.why_down() {
             Some(why) => Some(("ZooKeeper unreachable", why)),
             None => self.contact(|contact| contact.unreadable.clone()).map(|why| ("`topology` unreadable", why)),
         };
@@ -260,7 +260,7 @@ impl ZkWatcher {
     }
 
     /// Sends future changes to `sink` until it is dropped.
-    pub(super) fn tell(&self, sink: Weak<dyn Sink>) {
+    pub(super) fn subscribe(&self, sink: Weak<dyn Sink>) {
         self.0.concerned.living().push(sink);
     }
 
@@ -282,11 +282,11 @@ fn now() -> Moment {
 }
 
 /// The task behind a [`ZkWatcher`].
-struct Following {
+struct WatchTask {
     viewer: Viewer,
-    picture: watch::Sender<Arc<Picture>>,
+    snapshot: watch::Sender<Arc<Snapshot>>,
     contact: Arc<RwLock<Contact>>,
-    concerned: Arc<Concerned>,
+    concerned: Arc<Sinks>,
     hint: Arc<Notify>,
     /// The cached topology and its age. Cleared once it is used or `topology` has been read.
     kept: Option<(LastTopology, Duration)>,
@@ -294,15 +294,15 @@ struct Following {
     doubted: Option<(Stamp, Moment)>,
 }
 
-impl Following {
+impl WatchTask {
     async fn run(mut self) {
         let mut view = self.viewer.view();
         let mut looking: Option<JoinHandle<()>> = None;
-        let first_answer = tokio::time::Instant::now() + FIRST_ANSWER;
+        let first_answer = tokio::time::Instant::now() + STARTUP_TIMEOUT;
         loop {
             let free = looking.as_ref().is_none_or(JoinHandle::is_finished);
             tokio::select! {
-                () = self.picture.closed() => return,
+                () = self.snapshot.closed() => return,
                 changed = view.changed() => match changed {
                     Ok(()) => {
                         let seen = Arc::clone(&view.borrow_and_update());
@@ -312,7 +312,7 @@ impl Following {
                 },
                 () = sleep_until(first_answer), if self.kept.is_some() => self.recall(),
                 () = self.hint.notified(), if free => looking = Some(self.look()),
-                () = sleep(BETWEEN_LOOKS), if !free || self.doubted.is_some() => {
+                () = sleep(MIN_REFRESH_INTERVAL), if !free || self.doubted.is_some() => {
                     if free { looking = Some(self.look()) }
                 }
             }
@@ -325,7 +325,7 @@ impl Following {
         let viewer = self.viewer.clone();
         tokio::spawn(async move {
             let _ = viewer.refresh_all().await;
-            sleep(BETWEEN_LOOKS).await;
+            sleep(MIN_REFRESH_INTERVAL).await;
         })
     }
 
@@ -337,14 +337,14 @@ impl Following {
     }
 
     /// Applies a new ZooKeeper snapshot.
-    fn process(&mut self, seen: &Ensemble) {
+    fn process(&mut self, seen: &ClusterSnapshot) {
         // Do this first: a listener that persists the new `topology` checks its age.
-        self.note_contact(seen);
+        self.update_contact(seen);
         if !seen.is_usable() {
             return self.reopen();
         }
         match &seen.topology {
-            Node::Here(read) => {
+            Node::Present(read) => {
                 self.kept = None;
                 self.weigh(read);
             }
@@ -356,38 +356,38 @@ impl Following {
     /// Cancels a drain when ZooKeeper is lost. The primary may stay writable throughout the outage, and clients would
     /// otherwise have no server for writes.
     fn reopen(&self) {
-        let closing = self.picture.borrow().last.clone().filter(|last| last.topology.closing);
+        let closing = self.snapshot.borrow().last.clone().filter(|last| last.topology.closing);
         if let Some(last) = closing.map(LastTopology::lasting) {
             self.take(last.stamp, &last.topology);
         }
     }
 
-    fn note_contact(&self, seen: &Ensemble) {
+    fn update_contact(&self, seen: &ClusterSnapshot) {
         let unreadable = if seen.is_usable() { why_unreadable(&seen.topology) } else { None };
         let mut contact = self.contact.write().unwrap_or_else(PoisonError::into_inner);
         let since = |before: Option<Moment>, over: bool| if over { None } else { before.or_else(|| Some(now())) };
         contact.away = since(contact.away, seen.is_usable());
         contact.lost = since(contact.lost, seen.is_usable() && unreadable.is_none());
-        let lag = |agent: &Seen<_>| published_lag(agent);
+        let lag = |agent: &Versioned<_>| published_lag(agent);
         contact.lags = seen.agents.iter().filter_map(|(name, agent)| Some((name.clone(), lag(agent)?))).collect();
         let before = std::mem::replace(&mut contact.unreadable, unreadable.clone());
         drop(contact);
         if let Some(why) = unreadable.as_ref().filter(|_| unreadable != before) {
-            let known = self.picture.borrow().last.is_some();
+            let known = self.snapshot.borrow().last.is_some();
             let meanwhile = if known { "using the last known topology" } else { "no topology is known yet" };
             warn!(why, "cannot read `topology`; {meanwhile}");
         }
     }
 
-    fn weigh(&mut self, read: &Seen<Topology>) {
+    fn weigh(&mut self, read: &Versioned<Topology>) {
         let stamp = Stamp { created: read.created, version: read.version, epoch: read.record.epoch };
         let before = self.doubted.take();
         let doubted = before.map(|(stamp, since)| (stamp, now().since(since)));
-        let in_use = self.picture.borrow().stamp();
-        match judge(in_use, stamp, doubted) {
+        let in_use = self.snapshot.borrow().stamp();
+        match compare_versions(in_use, stamp, doubted) {
             Verdict::Known => {}
             Verdict::Take => self.take(stamp, &read.record),
-            Verdict::LookAgain => {
+            Verdict::Reread => {
                 let same = before.filter(|(doubted, _)| *doubted == stamp);
                 if same.is_none() {
                     warn!(?in_use, read = ?stamp, "ZooKeeper returned an older `topology`; reading it again");
@@ -399,9 +399,9 @@ impl Following {
 
     /// Publishes the new snapshot, which wakes waiting callers, and then notifies the listeners.
     fn take(&self, stamp: Stamp, topology: &Topology) {
-        let (picture, changes) = self.picture.borrow().next(stamp, topology);
-        info!(cluster = topology.cluster, topology = %picture, "the topology has changed");
-        self.picture.send_replace(Arc::new(picture));
+        let (snapshot, changes) = self.snapshot.borrow().next(stamp, topology);
+        info!(cluster = topology.cluster, topology = %snapshot, "the topology has changed");
+        self.snapshot.send_replace(Arc::new(snapshot));
         for sink in self.concerned.living().iter().filter_map(Weak::upgrade) {
             changes.iter().for_each(|change| sink.process(&Handle::current(), change));
         }
@@ -410,7 +410,7 @@ impl Following {
 
 fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
     match topology {
-        Node::Here(_) => None,
+        Node::Present(_) => None,
         Node::Absent => {
             Some("the node does not exist; hint: start the agents, or check `cluster` and `zookeeper.root`".to_owned())
         }
@@ -419,7 +419,7 @@ fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
 }
 
 /// Returns `None` if the server is unhealthy or its lag is unknown.
-fn published_lag(agent: &Seen<crate::model::records::AgentRecord>) -> Option<Lag> {
+fn published_lag(agent: &Versioned<crate::model::records::AgentRecord>) -> Option<Lag> {
     let server = agent.record.server.as_ref().filter(|server| server.healthy)?;
     Some(Lag { published: Duration::from_millis(server.lag_ms?), seen: agent.first_seen })
 }
@@ -431,7 +431,7 @@ mod tests {
 
     /// Models an application that creates a data source per request, for months without a role change.
     #[tokio::test]
-    async fn data_sources_that_are_gone_leave_nothing_behind() {
+    async fn dropped_data_sources_are_unregistered() {
         // Nothing listens on this port.
         let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
         for _ in 0..100 {

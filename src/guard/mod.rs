@@ -4,15 +4,16 @@
 //! | --- | --- |
 //! | [`crate::core::fencing::guard`] | the pure decisions (rules G0 to G12) |
 //! | [`run`] | the control loop, signals and logging |
-//! | [`sight`] | reading the lease file and the membership marker |
+//! | [`files`] | reading the lease file and the membership marker |
 //! | [`hook`] | `hooks.fenced` |
 //!
 //! The guard reads the deadline from the agent's lease file ([`crate::host::lease_file`]). It keeps its own two fencing
 //! connections open and escalates like the agent ([`crate::mysql::fence`]). It has no ZooKeeper session or HTTP server,
 //! decides and fences on one thread, and uses a few megabytes. It therefore shares few failure modes with the agent.
 //!
-//! Fencing never blocks on a disk. The marker is read on another thread with a short timeout ([`crate::host::beside`]).
-//! The fence report is in `run_dir`, which is in memory. Logging comes after the fence.
+//! Fencing never blocks on a disk. The marker is read on another thread with a short timeout
+//! ([`crate::host::background_io`]). The fence report is in `run_dir`, which is in memory. Logging comes after the
+//! fence.
 //!
 //! # Race conditions, case by case
 //!
@@ -30,8 +31,8 @@
 //!    a manual change. The guard reports in its own file before and after the fence, and [`crate::core::fencing::tracking`]
 //!    explains why both are needed. It clears the report when it sees the server writable.
 //! 5. **A stalled agent, an operator or a script enables writes after the deadline**
-//!    (`docs/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every [`sight::LOOK`]
-//!    and fences again (G10).
+//!    (`docs/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every
+//!    [`files::POLL_INTERVAL`] and fences again (G10).
 //! 6. **The agent enables writes before the lease is in the file.** The guard would fence the server. The agent's tasks
 //!    therefore learn of a lease only after it is written (`agent::renewal::mirror`).
 //! 7. **Adoption.** The server is writable before any lease exists, but is not yet marked as managed (G4). The agent
@@ -74,6 +75,6 @@
 //! 22. **mysqld was down at startup, and no socket is configured.** The guard may have picked the wrong default path
 //!     and would never connect. When the other socket appears, it exits and systemd restarts it. So does the agent.
 
+pub mod files;
 pub mod hook;
 pub mod run;
-pub mod sight;

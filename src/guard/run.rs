@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
+use super::files::{Files, POLL_INTERVAL};
 use super::hook::FencedHook;
-use super::sight::{Files, LOOK};
 use crate::config::{Config, sections::Mode};
-use crate::core::fencing::guard::{Action, Answer, Ended, Marker, Memory, Sight, Verdict, step};
-use crate::core::fencing::tracking::{LeaseId, Told};
-use crate::host::exit::{End, Exit};
+use crate::core::fencing::guard::{Action, Answer, FenceResult, GuardInputs, GuardState, Marker, Verdict, step};
+use crate::core::fencing::tracking::{GuardReport, LeaseId};
+use crate::host::exit::{Exit, ExitMessage};
 use crate::host::notify::{self, Notifier};
 use crate::host::presence::{self, Presence};
 use crate::host::process::is_dying;
@@ -22,23 +22,23 @@ use crate::local::reload::reloads;
 use crate::local::target::own_target;
 use crate::model::reason::Reason;
 use crate::model::time::{Moment, in_ms};
-use crate::mysql::fault::Fault;
-use crate::mysql::fence::{Fence, Fenced, KEEP_OPEN, Report, limit_of_use};
+use crate::mysql::error::MysqlError;
+use crate::mysql::fence::{Fence, Fenced, KEEPALIVE, Report, keepalive_timeout};
 use crate::store::ExitRecord;
 
 /// The probe timeout, including any login.
-const ASK: Duration = KEEP_OPEN;
+const PROBE_TIMEOUT: Duration = KEEPALIVE;
 /// The interval between checks that the agent is running.
-const AGENT: Duration = Duration::from_secs(1);
+const AGENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the agent may take to start after the guard. Its unit also waits for the network.
 const AGENT_START: Duration = Duration::from_secs(60);
 /// How long the agent may take to restart.
 const AGENT_RESTART: Duration = Duration::from_secs(2);
 /// The delay before repeating a fence that failed or was undone.
-const AGAIN: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Runs the guard until it is stopped. `path` is the configuration file, which SIGHUP reloads.
-pub async fn run(config: Config, path: &Path) -> End {
+pub async fn run(config: Config, path: &Path) -> ExitMessage {
     let boot_id = match clock::boot_id() {
         Ok(boot_id) => boot_id,
         Err(error) => return (Exit::Usage, format!("cannot read host information: {error}")),
@@ -66,11 +66,11 @@ pub async fn run(config: Config, path: &Path) -> End {
     };
     let mut guard = Guard::new(&config, boot_id, presence);
     let mut reloads = reloads(path.to_owned());
-    let mut stop = std::pin::pin!(notify::told_to_stop());
+    let mut stop = std::pin::pin!(notify::stop_signal());
     let mut elsewhere = std::pin::pin!(mysqld::socket_elsewhere(&config));
     info!(event = "guarding", "the guard is watching the lease");
     loop {
-        let pause = guard.turn().await;
+        let pause = guard.cycle().await;
         guard.settle();
         tokio::select! {
             // The fencing deadline or the next probe is due.
@@ -109,18 +109,18 @@ struct Guard {
     fence: Fence,
     /// Records that a fence killed mysqld.
     killed: ExitRecord,
-    memory: Memory,
+    memory: GuardState,
     presence: Option<Presence>,
     notifier: Notifier,
     /// The content of the guard's state file.
-    told: Told,
+    told: GuardReport,
     boot_id: String,
     observe: bool,
     budget: Duration,
     /// The rule that matched last, for the log.
-    row: &'static str,
+    rule: &'static str,
     /// When the fencing connections were last checked.
-    kept: Moment,
+    last_keepalive: Moment,
     footprint: Footprint,
     /// The agent's pid as last logged.
     agent: Option<Option<u32>>,
@@ -133,22 +133,22 @@ struct Guard {
 
 impl Guard {
     fn new(config: &Config, boot_id: String, presence: Option<Presence>) -> Self {
-        let told = presence.as_ref().map(|presence| Told::of(presence.found(), &boot_id)).unwrap_or_default();
+        let told = presence.as_ref().map(|presence| GuardReport::parse(presence.found(), &boot_id)).unwrap_or_default();
         let mut fence = mysqld::fence(config, mysqld::watch_process(config));
-        fence.heed(config.fencing.kill_connections);
+        fence.set_kill_connections(config.fencing.kill_connections);
         Self {
             files: Files::new(config, &boot_id),
             fence,
             killed: ExitRecord::new(config),
-            memory: Memory { told: told.clone(), ..Memory::default() },
+            memory: GuardState { told: told.clone(), ..GuardState::default() },
             presence,
             notifier: Notifier::default(),
             told,
             boot_id,
             observe: config.failover.mode == Mode::Observe,
             budget: config.fencing.budget,
-            row: "",
-            kept: Moment(0),
+            rule: "",
+            last_keepalive: Moment(0),
             footprint: Footprint::Start,
             agent: None,
             agent_checked: Moment(0),
@@ -158,21 +158,21 @@ impl Guard {
     }
 
     /// Runs one cycle and returns how long to sleep.
-    async fn turn(&mut self) -> Duration {
+    async fn cycle(&mut self) -> Duration {
         let (verdict, answer) = self.decide().await;
         let pause = match verdict.action.clone() {
             Action::Fence { within, lease } => {
                 self.fence_now(&verdict, within, lease, answer.as_ref()).await;
                 self.footprint = Footprint::Fenced;
-                AGAIN
+                RETRY_DELAY
             }
             // Release memory only once fencing is over, because a retry may need it.
             _ if self.footprint == Footprint::Fenced => {
                 self.footprint = Footprint::Start;
-                AGAIN
+                RETRY_DELAY
             }
             Action::Rest(start) => {
-                self.say(&verdict, answer.as_ref());
+                self.log_decision(&verdict, answer.as_ref());
                 // The timeouts in `keep_open` assume the lease just read, but a lease shrinks when a pause ends.
                 let fence_due = self.files.fence_due(self.budget);
                 tokio::select! {
@@ -181,39 +181,39 @@ impl Guard {
                 }
                 let until = start.and_then(|_| self.files.lease()?.until);
                 let left = until.map(|until| (until - self.budget).until(clock::now()));
-                left.map_or(LOOK, |left| left.clamp(Duration::from_millis(1), LOOK))
+                left.map_or(POLL_INTERVAL, |left| left.clamp(Duration::from_millis(1), POLL_INTERVAL))
             }
-            Action::Ask => LOOK,
+            Action::Ask => POLL_INTERVAL,
         };
-        self.tell();
-        self.look_for_agent();
-        self.notifier.turned(clock::now());
+        self.write_report();
+        self.check_agent();
+        self.notifier.cycle_completed(clock::now());
         pause
     }
 
     /// Decides the next action. Reads the file before the clock, so a pause in between can only age the lease.
     async fn decide(&mut self) -> (Verdict, Option<Answer>) {
         let lease = self.files.lease();
-        let mut sight =
-            Sight { lease, marker: Marker::Unknown, answer: None, observe: self.observe, budget: self.budget };
-        let verdict = step(&mut self.memory.clone(), &sight, clock::now());
+        let mut inputs =
+            GuardInputs { lease, marker: Marker::Unknown, answer: None, observe: self.observe, budget: self.budget };
+        let verdict = step(&mut self.memory.clone(), &inputs, clock::now());
         if matches!(verdict.action, Action::Rest(_)) {
             return (verdict, None);
         }
         // A fence may follow, so check that the server is managed.
-        sight.marker = self.files.marker().await;
-        let verdict = step(&mut self.memory, &sight, clock::now());
+        inputs.marker = self.files.marker().await;
+        let verdict = step(&mut self.memory, &inputs, clock::now());
         if verdict.action != Action::Ask {
             return (verdict, None);
         }
-        let answer = self.ask(ASK).await;
+        let answer = self.probe(PROBE_TIMEOUT).await;
         // The agent may have acquired a lease during the probe.
-        sight.lease = match answer {
+        inputs.lease = match answer {
             Answer::Writable { .. } => self.files.lease_by_any_name(clock::now()),
             _ => self.files.lease(),
         };
-        sight.answer = Some(answer.clone());
-        (step(&mut self.memory, &sight, clock::now()), Some(answer))
+        inputs.answer = Some(answer.clone());
+        (step(&mut self.memory, &inputs, clock::now()), Some(answer))
     }
 
     /// Trims and locks memory after startup, a reload or a fence.
@@ -231,13 +231,13 @@ impl Guard {
         }
     }
 
-    async fn ask(&mut self, limit: Duration) -> Answer {
-        match self.fence.look(limit).await {
+    async fn probe(&mut self, limit: Duration) -> Answer {
+        match self.fence.read_state(limit).await {
             Ok((true, uuid)) => Answer::ReadOnly { uuid },
             Ok((false, uuid)) => Answer::Writable { uuid },
             // During shutdown mysqld refuses connections but still completes commits. It is down only once it exits.
-            Err(Fault::Refused { .. }) if !self.fence.process_lives() => Answer::Down,
-            Err(fault) => Answer::Silent(fault.to_string()),
+            Err(MysqlError::Refused { .. }) if !self.fence.process_is_alive() => Answer::Down,
+            Err(fault) => Answer::Unresponsive(fault.to_string()),
         }
     }
 
@@ -249,17 +249,19 @@ impl Guard {
         let rehearses = self.footprint == Footprint::Settled && !self.observe;
         // Timeouts to allow for: the probe, one per connection, and five for a rehearsal.
         let uses = if rehearses { 8 } else { 3 };
-        let Some(limit) = limit_of_use(left, uses).filter(|_| now.since(self.kept) >= KEEP_OPEN) else { return };
-        self.kept = now;
+        let Some(limit) = keepalive_timeout(left, uses).filter(|_| now.since(self.last_keepalive) >= KEEPALIVE) else {
+            return;
+        };
+        self.last_keepalive = now;
         let answer = match answered {
             Some(answer) => answer.clone(),
-            None => self.ask(limit).await,
+            None => self.probe(limit).await,
         };
-        let silent = matches!(answer, Answer::Down | Answer::Silent(_));
+        let silent = matches!(answer, Answer::Down | Answer::Unresponsive(_));
         let (lease, answer) = (self.files.lease(), Some(answer));
-        let sight = Sight { lease, marker: Marker::Unknown, answer, observe: self.observe, budget: self.budget };
+        let inputs = GuardInputs { lease, marker: Marker::Unknown, answer, observe: self.observe, budget: self.budget };
         // Only update the state. The next cycle decides.
-        let _ = step(&mut self.memory, &sight, clock::now());
+        let _ = step(&mut self.memory, &inputs, clock::now());
         if !silent {
             // The next attempt reopens a failed connection.
             let open = self.fence.keep_open(limit).await.is_ok();
@@ -283,34 +285,34 @@ impl Guard {
         let started = clock::now();
         // Report first, so that the agent does not mistake a partial fence for a manual change or a finished one.
         self.memory.fence_begins(reason, started + within);
-        self.tell();
+        self.write_report();
         let (files, budget) = (&self.files, self.budget);
-        let report = self.fence.climb(within, || !files.holds_again(budget, clock::now())).await;
+        let report = self.fence.escalate(within, || !files.holds_again(budget, clock::now())).await;
         let ended = match &report.fenced {
-            Fenced::ReadOnly | Fenced::Dead if report.rung.is_none() => Ended::NothingToDo,
-            Fenced::ReadOnly | Fenced::Dead => Ended::Closed,
-            Fenced::Withdrawn => Ended::Withdrawn,
-            Fenced::Failed(_) => Ended::Failed,
+            Fenced::ReadOnly | Fenced::Dead if report.fence_step.is_none() => FenceResult::NothingToDo,
+            Fenced::ReadOnly | Fenced::Dead => FenceResult::Closed,
+            Fenced::Withdrawn => FenceResult::Withdrawn,
+            Fenced::Failed(_) => FenceResult::Failed,
         };
         self.memory.fence_ended(ended, lease, clock::now());
-        if let Some(life) = &report.killed {
+        if let Some(incarnation) = &report.killed {
             self.killed.write_in_background(clock::now());
-            self.memory.killed(life.in_boot(&self.boot_id), clock::now());
+            self.memory.killed(incarnation.in_boot(&self.boot_id), clock::now());
         }
         // Without the report, the agent would assume that an operator set read-only.
-        let heard = self.tell() && self.files.is_of_our_name();
+        let heard = self.write_report() && self.files.is_of_our_name();
         if !heard && report.unmarked {
             self.fence.mark().await;
         }
         // At lease expiry, run the hook even if a remote fence came first. The local agent is usually down.
-        if ended == Ended::Closed || (ended == Ended::NothingToDo && reason == Reason::LeaseLost) {
+        if ended == FenceResult::Closed || (ended == FenceResult::NothingToDo && reason == Reason::LeaseLost) {
             self.hook.start(reason);
         }
-        self.say_fenced(verdict, reason, &report, clock::now().since(started), answer);
+        self.log_fence(verdict, reason, &report, clock::now().since(started), answer);
     }
 
     /// Logs the result of a fence.
-    fn say_fenced(
+    fn log_fence(
         &mut self,
         verdict: &Verdict,
         reason: Reason,
@@ -319,27 +321,27 @@ impl Guard {
         answer: Option<&Answer>,
     ) {
         let ms = in_ms(took);
-        let previous = std::mem::replace(&mut self.row, verdict.row);
-        let step = report.rung.map_or("none", |rung| rung.code());
+        let previous = std::mem::replace(&mut self.rule, verdict.rule);
+        let step = report.fence_step.map_or("none", |fence_step| fence_step.code());
         let details = report.trouble.join("; ");
         let server = if report.fenced == Fenced::Dead { "down" } else { "read-only" };
         match &report.fenced {
             Fenced::Failed(why) => {
-                error!(event = "fence_failed", %reason, rule = verdict.row, step, ms, %why, details,
+                error!(event = "fence_failed", %reason, rule = verdict.rule, step, ms, %why, details,
                     "cannot make the server read-only, retrying: {}", verdict.says);
                 return;
             }
             Fenced::Withdrawn => {
                 info!(
-                    event = "fence_withdrawn", %reason, rule = verdict.row, step, ms,
+                    event = "fence_withdrawn", %reason, rule = verdict.rule, step, ms,
                     "fencing cancelled: the lease was renewed"
                 );
                 return;
             }
             // The agent was faster, or there was nothing to do: not worth a warning.
-            _ if report.rung.is_none() => {
+            _ if report.fence_step.is_none() => {
                 info!(
-                    event = "fenced", %reason, rule = verdict.row, step, ms, server,
+                    event = "fenced", %reason, rule = verdict.rule, step, ms, server,
                     "the server is already read-only or down: {}",
                     verdict.says
                 );
@@ -347,7 +349,7 @@ impl Guard {
             _ => warn!(
                 event = "fenced",
                 %reason,
-                rule = verdict.row,
+                rule = verdict.rule,
                 previous,
                 step,
                 ms,
@@ -363,7 +365,7 @@ impl Guard {
 
     /// Writes a changed fence report for the agent and the next guard. `run_dir` is in memory, so this cannot stall on
     /// a disk. Returns `false` if the change could not be written.
-    fn tell(&mut self) -> bool {
+    fn write_report(&mut self) -> bool {
         let Some(presence) = &self.presence else { return false };
         if self.told == self.memory.told {
             return true;
@@ -379,22 +381,22 @@ impl Guard {
         written.is_ok()
     }
 
-    fn say(&mut self, verdict: &Verdict, answer: Option<&Answer>) {
-        if std::mem::replace(&mut self.row, verdict.row) == verdict.row {
+    fn log_decision(&mut self, verdict: &Verdict, answer: Option<&Answer>) {
+        if std::mem::replace(&mut self.rule, verdict.rule) == verdict.rule {
             return;
         }
         self.notifier.status(verdict.says);
         let answer = answer.map(tracing::field::display);
-        match verdict.row {
-            "G5" | "G8" | "G9" => warn!(event = "guard", rule = verdict.row, answer, "{}", verdict.says),
-            _ => info!(event = "guard", rule = verdict.row, answer, "{}", verdict.says),
+        match verdict.rule {
+            "G5" | "G8" | "G9" => warn!(event = "guard", rule = verdict.rule, answer, "{}", verdict.says),
+            _ => info!(event = "guard", rule = verdict.rule, answer, "{}", verdict.says),
         }
     }
 
     /// Logs when the agent starts or stops. Decisions depend only on the lease.
-    fn look_for_agent(&mut self) {
+    fn check_agent(&mut self) {
         let now = clock::now();
-        if now.since(self.agent_checked) < AGENT {
+        if now.since(self.agent_checked) < AGENT_CHECK_INTERVAL {
             return;
         }
         self.agent_checked = now;
@@ -419,7 +421,7 @@ impl Guard {
 
     fn reload(&mut self, next: &Config) {
         self.fence.retarget(&own_target(next));
-        self.fence.heed(next.fencing.kill_connections);
+        self.fence.set_kill_connections(next.fencing.kill_connections);
         self.hook.change(&next.hooks);
         self.footprint = Footprint::Start;
         info!(

@@ -34,7 +34,7 @@ pub fn between(earlier: &Wall, later: &Wall) -> Option<Duration> {
 /// Returns the parameters for judging record ages. An agent publishes with each renewal, which takes up to three calls.
 #[must_use]
 pub fn ages(renew_interval: Duration, op_timeout: Duration) -> Ages {
-    Ages { now: wall(), between, lives_within: renew_interval + op_timeout * 3 }
+    Ages { now: wall(), between, fresh_within: renew_interval + op_timeout * 3 }
 }
 
 /// Returns the host's boot id, a UUID that changes with every boot.
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_do_not_go_back() {
+    fn clock_is_monotonic() {
         let first = now();
         assert!(now() >= first && first > Moment(0));
     }

@@ -18,57 +18,57 @@ use super::process::watch;
 
 /// The result of running a command.
 #[derive(Debug)]
-pub enum Ended {
+pub enum CommandResult {
     /// It exited within the timeout.
     Exit(ExitStatus),
     /// It exceeded this timeout and was killed.
-    TooLong(Duration),
+    TimedOut(Duration),
     /// It could not be started: no such program, not executable.
     NotStarted(io::Error),
 }
 
-impl Ended {
+impl CommandResult {
     /// Whether it exited with status 0.
     #[must_use]
     pub fn is_success(&self) -> bool {
-        matches!(self, Ended::Exit(status) if status.success())
+        matches!(self, CommandResult::Exit(status) if status.success())
     }
 }
 
-impl fmt::Display for Ended {
+impl fmt::Display for CommandResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Ended::Exit(status) => write!(f, "{status}"),
-            Ended::TooLong(limit) => write!(f, "timed out after {} ms and was killed", limit.as_millis()),
-            Ended::NotStarted(error) => write!(f, "could not be started: {error}"),
+            CommandResult::Exit(status) => write!(f, "{status}"),
+            CommandResult::TimedOut(limit) => write!(f, "timed out after {} ms and was killed", limit.as_millis()),
+            CommandResult::NotStarted(error) => write!(f, "could not be started: {error}"),
         }
     }
 }
 
 /// How long to wait for a killed process to exit.
-const DIES_WITHIN: Duration = Duration::from_secs(1);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The most bytes read from each of stdout and stderr.
-const MOST: u64 = 16 * 1024;
+const MAX_OUTPUT_BYTES: u64 = 16 * 1024;
 
 /// A process group that is killed on drop, unless its leader has been reaped.
 pub(super) struct Group(Child);
 
 impl Group {
     /// Spawns the command. Blocks until the kernel has loaded the program, from a disk that may hang.
-    pub(super) fn start(command: &mut Command) -> Result<Self, Ended> {
-        command.stdin(Stdio::null()).process_group(0).spawn().map(Group).map_err(Ended::NotStarted)
+    pub(super) fn start(command: &mut Command) -> Result<Self, CommandResult> {
+        command.stdin(Stdio::null()).process_group(0).spawn().map(Group).map_err(CommandResult::NotStarted)
     }
 
     /// Spawns on a background thread, so that a fence can go on to SIGKILL while the disk hangs. A command that starts
     /// after the caller gave up is killed at once.
-    pub(super) async fn start_beside(mut command: Command) -> Result<Self, Ended> {
+    pub(super) async fn start_beside(mut command: Command) -> Result<Self, CommandResult> {
         let started = spawn_blocking(move || Self::start(&mut command)).await;
-        started.unwrap_or_else(|error| Err(Ended::NotStarted(io::Error::other(error))))
+        started.unwrap_or_else(|error| Err(CommandResult::NotStarted(io::Error::other(error))))
     }
 
     /// Waits up to `limit` for the leader, then kills the whole group.
-    pub(super) async fn end_all(mut self, limit: Duration) -> Ended {
+    pub(super) async fn end_all(mut self, limit: Duration) -> CommandResult {
         let leader = self.leader();
         let exited = async {
             match leader.map(watch) {
@@ -80,10 +80,10 @@ impl Group {
         // Kill before reaping, while the pid cannot be reused.
         self.kill();
         // A process blocked on a disk dies only when the I/O completes.
-        match timeout(DIES_WITHIN, self.0.wait()).await {
-            Ok(Ok(status)) if in_time => Ended::Exit(status),
-            Ok(Err(error)) => Ended::NotStarted(error),
-            _ => Ended::TooLong(limit),
+        match timeout(EXIT_TIMEOUT, self.0.wait()).await {
+            Ok(Ok(status)) if in_time => CommandResult::Exit(status),
+            Ok(Err(error)) => CommandResult::NotStarted(error),
+            _ => CommandResult::TimedOut(limit),
         }
     }
 
@@ -106,10 +106,10 @@ impl Group {
         }
     }
 
-    async fn end(&mut self) -> Ended {
+    async fn end(&mut self) -> CommandResult {
         match self.0.wait().await {
-            Ok(status) => Ended::Exit(status),
-            Err(error) => Ended::NotStarted(error),
+            Ok(status) => CommandResult::Exit(status),
+            Err(error) => CommandResult::NotStarted(error),
         }
     }
 }
@@ -121,18 +121,18 @@ impl Drop for Group {
 }
 
 /// Runs `words`, a program and its arguments, for at most `limit`, and discards its output. Cancellation kills it.
-pub async fn run(words: &[String], limit: Duration) -> Ended {
+pub async fn run(words: &[String], limit: Duration) -> CommandResult {
     let ended = timeout(limit, async {
         match begin(words, Stdio::null).await {
             Ok(mut group) => group.end().await,
             Err(ended) => ended,
         }
     });
-    ended.await.unwrap_or(Ended::TooLong(limit))
+    ended.await.unwrap_or(CommandResult::TimedOut(limit))
 }
 
 /// Like `run`, but also returns up to 16 KB each of stdout and stderr. The output is empty after a timeout.
-pub async fn ask(words: &[String], limit: Duration) -> (Ended, String) {
+pub async fn run_with_output(words: &[String], limit: Duration) -> (CommandResult, String) {
     let told = timeout(limit, async {
         let mut group = match begin(words, Stdio::piped).await {
             Ok(group) => group,
@@ -143,21 +143,21 @@ pub async fn ask(words: &[String], limit: Duration) -> (Ended, String) {
         let (out, err, ended) = tokio::join!(all_of(out), all_of(err), group.end());
         (ended, out + &err)
     });
-    told.await.unwrap_or((Ended::TooLong(limit), String::new()))
+    told.await.unwrap_or((CommandResult::TimedOut(limit), String::new()))
 }
 
 async fn all_of(pipe: Option<impl AsyncRead + Unpin>) -> String {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
         // Keep partial output after an error.
-        let _ = pipe.take(MOST).read_to_end(&mut bytes).await;
+        let _ = pipe.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes).await;
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-async fn begin(words: &[String], output: fn() -> Stdio) -> Result<Group, Ended> {
+async fn begin(words: &[String], output: fn() -> Stdio) -> Result<Group, CommandResult> {
     let Some((program, arguments)) = words.split_first() else {
-        return Err(Ended::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty")));
+        return Err(CommandResult::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty")));
     };
     let mut command = Command::new(program);
     command.args(arguments).stdout(output()).stderr(output());
@@ -175,31 +175,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_says_how_it_came_out() {
+    async fn reports_the_exit_status() {
         let long = Duration::from_secs(60);
         assert!(run(&words(&["true"]), long).await.is_success());
         assert_eq!(run(&words(&["false"]), long).await.to_string(), "exit status: 1");
         let missing = run(&words(&["/no/such/program"]), long).await;
-        assert!(matches!(missing, Ended::NotStarted(_)), "{missing}");
-        assert!(matches!(run(&[], long).await, Ended::NotStarted(_)));
+        assert!(matches!(missing, CommandResult::NotStarted(_)), "{missing}");
+        assert!(matches!(run(&[], long).await, CommandResult::NotStarted(_)));
     }
 
     #[tokio::test]
-    async fn it_tells_what_was_printed() {
+    async fn captures_output() {
         let long = Duration::from_secs(60);
-        let (ended, text) = ask(&words(&["sh", "-c", "echo yes; echo but >&2; exit 3"]), long).await;
+        let (ended, text) = run_with_output(&words(&["sh", "-c", "echo yes; echo but >&2; exit 3"]), long).await;
         assert_eq!((ended.to_string().as_str(), text.as_str()), ("exit status: 3", "yes\nbut\n"));
         // The command ends even if its output exceeds the pipe buffer and the read limit.
-        let (_, text) = ask(&words(&["head", "-c", "1000000", "/dev/zero"]), long).await;
-        assert_eq!(text.len() as u64, MOST);
+        let (_, text) = run_with_output(&words(&["head", "-c", "1000000", "/dev/zero"]), long).await;
+        assert_eq!(text.len() as u64, MAX_OUTPUT_BYTES);
         // The timeout also covers an orphan that keeps the pipe open.
-        let (ended, _) = ask(&words(&["sh", "-c", "sleep 1000 &"]), Duration::from_millis(50)).await;
-        assert!(matches!(ended, Ended::TooLong(_)), "{ended}");
+        let (ended, _) = run_with_output(&words(&["sh", "-c", "sleep 1000 &"]), Duration::from_millis(50)).await;
+        assert!(matches!(ended, CommandResult::TimedOut(_)), "{ended}");
     }
 
     /// A file lease (fcntl(2)) blocks anyone who opens the file, which simulates a hung disk.
     #[tokio::test]
-    async fn a_program_that_cannot_be_read_is_not_waited_for() {
+    async fn unreadable_program_does_not_block() {
         const HOLDS: &str = "import fcntl, signal, sys\n\
                              signal.signal(signal.SIGIO, signal.SIG_IGN)\n\
                              file = open(sys.argv[1])\n\
@@ -227,12 +227,12 @@ mod tests {
         // Closing its stdin would not work: the blocked child has inherited our descriptors.
         holder.kill().unwrap();
         holder.wait().unwrap();
-        assert!(matches!(ended, Ended::TooLong(_)), "{ended}");
+        assert!(matches!(ended, CommandResult::TimedOut(_)), "{ended}");
     }
 
     /// The child of an abandoned script must not complete its action later.
     #[tokio::test]
-    async fn what_takes_too_long_ends_with_all_that_it_began() {
+    async fn timeout_kills_the_process_group() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("pid");
         let script = format!("sleep 1000 & echo $! > {0}.new; mv {0}.new {0}; wait", file.display());
@@ -250,7 +250,7 @@ mod tests {
         let state = || std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
         assert!(state().contains("(sleep)"), "{}", state());
         let ended = run(&script, Duration::from_millis(20)).await;
-        assert!(matches!(ended, Ended::TooLong(_)), "{ended}");
+        assert!(matches!(ended, CommandResult::TimedOut(_)), "{ended}");
         // Cancel the command by dropping it.
         running.set(run(&[], Duration::ZERO));
         // Wait until it is gone or a zombie.

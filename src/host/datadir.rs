@@ -12,7 +12,7 @@ use rustix::fs::{AtFlags, CWD, FlockOperation, OFlags, fcntl_lock, unlinkat};
 use super::untrusted::{self, RegularFile};
 use crate::core::recovery::rewind::FileId;
 use crate::model::facts::ServerFiles;
-use crate::model::server::Room;
+use crate::model::server::DiskSpace;
 
 /// Size limit of `auto.cnf`. Unit: bytes.
 const MAX_AUTO_CNF: u64 = 64 << 10;
@@ -168,17 +168,17 @@ pub fn file_id(path: &Path) -> Result<FileId, DatadirError> {
 ///
 /// # Errors
 /// `statvfs` fails.
-pub fn room(path: &Path) -> io::Result<Room> {
+pub fn disk_space(path: &Path) -> io::Result<DiskSpace> {
     let found = rustix::fs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    Ok(Room { path: path.display().to_string(), free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
+    Ok(DiskSpace { path: path.display().to_string(), free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
 }
 
 /// Returns how many bytes one copy of binlog data may use in `directory`: half of the free space. The rest is left
 /// for the agent's state and for mysqld, which may share the disk. There is no limit if the free space is unknown.
 #[must_use]
 pub fn copy_budget(directory: &Path) -> u64 {
-    room(directory).map_or(u64::MAX, |room| room.free / 2)
+    disk_space(directory).map_or(u64::MAX, |disk_space| disk_space.free / 2)
 }
 
 /// All binary log files, the oldest first: the lines of the index.
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_file_is_the_index_last_line() {
+    fn newest_binlog_is_the_last_index_entry() {
         let folder = tempfile::tempdir().unwrap();
         let index = folder.path().join("binlog.index");
         let newest = || newest_binary_log(&index, folder.path());
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_uuid_is_that_of_auto_cnf() {
+    fn reads_the_uuid_from_auto_cnf() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(server_uuid(folder.path()), None);
         fs::write(folder.path().join("auto.cnf"), "[auto]\nserver-uuid = abc\n").unwrap();
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_made_anew_is_another() {
+    fn recreated_file_has_a_new_id() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("ibtmp1");
         assert!(matches!(file_id(&path), Err(DatadirError::Io { .. })));
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_has_changed_is_not_cut() {
+    fn changed_file_is_not_truncated() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("f");
         fs::write(&path, "0123456789").unwrap();

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::datadir::room;
+use super::datadir::disk_space;
 use super::diverged::{TOOL, private_folder};
 
 /// The interval between checks of the tool's progress.
@@ -95,7 +95,7 @@ impl<'a> Decrypted<'a> {
         let name = encrypted.file_name().ok_or("the binlog path has no file name")?;
         private_folder(&self.folder).map_err(|error| format!("{}: {error}", self.folder.display()))?;
         // Leave space for the agent's state files.
-        if room(&self.folder).is_ok_and(|room| room.free / 2 < length) {
+        if disk_space(&self.folder).is_ok_and(|disk_space| disk_space.free / 2 < length) {
             return Err(format!("not enough disk space in {} for {} MiB", self.folder.display(), length >> 20));
         }
         let path = self.folder.join(format!("{PREFIX}{}", name.display()));

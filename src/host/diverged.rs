@@ -21,9 +21,9 @@ use crate::model::gtid::GtidSet;
 /// How many of the newest copies are kept.
 const COPIES: usize = 20;
 /// Copies are removed for their size only beyond this total, and beyond [`copy_budget`]. Unit: bytes.
-const ALL_BYTES: u64 = 512 << 20;
+const MAX_TOTAL_BYTES: u64 = 512 << 20;
 /// Size limit for decoding a copy, and for its text. Larger copies also need [`copy_budget`]. Unit: bytes.
-pub const MOST_BYTES: u64 = 64 << 20;
+pub const MAX_DECODE_BYTES: u64 = 64 << 20;
 /// The client tool, found on the `PATH`.
 pub const TOOL: &str = "mysqlbinlog";
 
@@ -98,7 +98,7 @@ pub fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<
 ///
 /// # Errors
 /// An I/O error. A failed write leaves no partial copy and keeps the earlier ones.
-pub fn keep(state_dir: &Path, at: &str, mut about: About, parts: &[Part], tool: &Path) -> io::Result<(PathBuf, About)> {
+pub fn save(state_dir: &Path, at: &str, mut about: About, parts: &[Part], tool: &Path) -> io::Result<(PathBuf, About)> {
     let home = folder(state_dir);
     private_folder(&home)?;
     let (draft, path) = (home.join(format!("{at}.new")), home.join(at));
@@ -148,7 +148,7 @@ fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Re
 /// An I/O error on the copy's file system, which fails the whole copy.
 fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     // The tool holds each event in memory, beside a running mysqld.
-    if fs::metadata(raw)?.len() > MOST_BYTES {
+    if fs::metadata(raw)?.len() > MAX_DECODE_BYTES {
         return Ok(Some(format!("the copy is too large to decode automatically; hint: run {TOOL} on the copy")));
     }
     let mut command = Command::new(tool);
@@ -169,7 +169,7 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     };
     let mut file = private_file(text)?;
     let result = match running.stdout.take() {
-        Some(mut out) => pour(&mut out, &mut file),
+        Some(mut out) => copy_output(&mut out, &mut file),
         None => Ok(Some(format!("cannot open the output of {TOOL}"))),
     };
     // After EOF the tool may still be exiting, and killing it would look like a failure.
@@ -186,9 +186,9 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     }))
 }
 
-/// Copies up to `MOST_BYTES` of the tool's output. Returns the reason if it is incomplete.
-fn pour(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<String>> {
-    let (mut chunk, mut left) = (vec![0; 1 << 16], MOST_BYTES);
+/// Copies up to `MAX_DECODE_BYTES` of the tool's output. Returns the reason if it is incomplete.
+fn copy_output(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<String>> {
+    let (mut chunk, mut left) = (vec![0; 1 << 16], MAX_DECODE_BYTES);
     loop {
         let length = match from.read(&mut chunk) {
             Ok(0) => return Ok(None),
@@ -198,7 +198,7 @@ fn pour(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<String>>
         };
         let length64 = length as u64;
         if length64 > left {
-            return Ok(Some(format!("the decoded text is truncated after {} bytes", MOST_BYTES - left)));
+            return Ok(Some(format!("the decoded text is truncated after {} bytes", MAX_DECODE_BYTES - left)));
         }
         to.write_all(&chunk[..length])?;
         left -= length64;
@@ -209,7 +209,7 @@ fn pour(from: &mut impl Read, to: &mut impl Write) -> io::Result<Option<String>>
 fn remove_oldest(state_dir: &Path, newest: &Path) -> io::Result<()> {
     let all = copies(state_dir)?;
     let (mut count, mut bytes) = (0, 0);
-    let limit = copy_budget(state_dir).max(ALL_BYTES);
+    let limit = copy_budget(state_dir).max(MAX_TOTAL_BYTES);
     for path in all.iter().rev() {
         count += 1;
         bytes += size(path)?;
@@ -257,12 +257,12 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_private_found_again_and_the_newest_are_kept() {
+    fn copies_are_private_reused_and_pruned() {
         let folder = tempfile::tempdir().unwrap();
         let part = part(folder.path());
         for number in 1..=COPIES + 3 {
             let extra = format!("{UUID}:{number}");
-            keep(folder.path(), &format!("{number:03}"), about(&extra), std::slice::from_ref(&part), TOOL.as_ref())
+            save(folder.path(), &format!("{number:03}"), about(&extra), std::slice::from_ref(&part), TOOL.as_ref())
                 .unwrap();
         }
         assert_eq!(copies(folder.path()).unwrap().len(), COPIES);
@@ -282,24 +282,24 @@ mod tests {
     }
 
     #[test]
-    fn without_the_tool_a_copy_says_what_is_missing() {
+    fn copy_reports_a_missing_mysqlbinlog() {
         let folder = tempfile::tempdir().unwrap();
         let about = About { not_decoded: None, ..about(&format!("{UUID}:1")) };
         let part = part(folder.path());
-        let (_, kept) = keep(folder.path(), "1", about, &[part], "no-such-tool".as_ref()).unwrap();
+        let (_, kept) = save(folder.path(), "1", about, &[part], "no-such-tool".as_ref()).unwrap();
         assert!(kept.not_decoded.unwrap().contains("(mysqlbinlog is not on the PATH)"));
     }
 
     #[test]
-    fn what_cannot_be_finished_leaves_nothing_behind() {
+    fn failed_copy_leaves_no_files() {
         let folder = tempfile::tempdir().unwrap();
         let part = part(folder.path());
         let extra = format!("{UUID}:1");
         let beyond_the_end = Part { ranges: vec![(40, 500)], ..part.clone() };
-        assert!(keep(folder.path(), "1", about(&extra), &[beyond_the_end], TOOL.as_ref()).is_err());
+        assert!(save(folder.path(), "1", about(&extra), &[beyond_the_end], TOOL.as_ref()).is_err());
         assert_eq!(copies(folder.path()).unwrap(), Vec::<PathBuf>::new());
         fs::create_dir_all(folder.path().join("diverged/0.new")).unwrap();
-        keep(folder.path(), "1", about(&extra), &[part], TOOL.as_ref()).unwrap();
+        save(folder.path(), "1", about(&extra), &[part], TOOL.as_ref()).unwrap();
         assert_eq!(copies(folder.path()).unwrap(), [folder.path().join("diverged/1")]);
     }
 }

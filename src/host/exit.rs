@@ -25,7 +25,7 @@ pub enum Exit {
 }
 
 /// An exit code and a message for stderr.
-pub type End = (Exit, String);
+pub type ExitMessage = (Exit, String);
 
 impl Exit {
     /// Returns the numeric exit code.
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_numbers_are_those_of_the_contract() {
+    fn exit_codes_are_stable() {
         use Exit::{Done, MysqlUnreachable, No, NotYet, Refused, Unknown, Usage, ZooKeeperUnreachable};
         let all = [Done, No, Usage, ZooKeeperUnreachable, MysqlUnreachable, Refused, Unknown, NotYet];
         assert_eq!(all.map(Exit::code), [0, 1, 2, 3, 4, 5, 6, 7]);

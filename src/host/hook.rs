@@ -16,14 +16,14 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::clock;
-use super::command::{Ended, Group};
+use super::command::{CommandResult, Group};
 
 /// How many bytes of a hook's output are logged.
-const TOLD: usize = 16 * 1024;
+const MAX_LOGGED_BYTES: usize = 16 * 1024;
 /// Lines longer than this many bytes are split.
-const LINE: usize = 1024;
+const MAX_LINE_BYTES: usize = 1024;
 /// How long to wait for the end of the output. A process that left the group may keep the pipe open.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// An environment variable that identifies one hook run. The hook's descendants inherit it.
 const MARK: &str = "MYSQL_HA_HOOK_RUN";
@@ -60,12 +60,12 @@ impl Hook<'_> {
         Err(ended.to_string())
     }
 
-    async fn run_silently(self) -> Ended {
+    async fn run_silently(self) -> CommandResult {
         let Some((program, arguments)) = self.words.split_first() else {
-            return Ended::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"));
+            return CommandResult::NotStarted(io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"));
         };
         let Ok(mark) = clock::new_instance() else {
-            return Ended::NotStarted(io::Error::other("cannot get a UUID from the kernel"));
+            return CommandResult::NotStarted(io::Error::other("cannot get a UUID from the kernel"));
         };
         let ready = io::pipe().and_then(|(reader, writer)| {
             let mut command = Command::new(program);
@@ -77,20 +77,20 @@ impl Hook<'_> {
         });
         let (output, command) = match ready {
             Ok(ready) => ready,
-            Err(error) => return Ended::NotStarted(error),
+            Err(error) => return CommandResult::NotStarted(error),
         };
         // The guard has one thread, and the disk with the program on it may hang.
         let group = match timeout(self.limit, Group::start_beside(command)).await {
             Ok(Ok(group)) => group,
             Ok(Err(ended)) => return ended,
-            Err(_) => return Ended::TooLong(self.limit),
+            Err(_) => return CommandResult::TimedOut(self.limit),
         };
         group.is_expendable();
         let mut listening = tokio::spawn(listen(self.name, output));
         let ended = group.end_all(self.limit).await;
         // Inspecting a stuck process can block, so limit the wait.
-        let _ = timeout(LAST_WORDS, spawn_blocking(move || end_strays(&mark))).await;
-        if timeout(LAST_WORDS, &mut listening).await.is_err() {
+        let _ = timeout(OUTPUT_TIMEOUT, spawn_blocking(move || end_strays(&mark))).await;
+        if timeout(OUTPUT_TIMEOUT, &mut listening).await.is_err() {
             listening.abort();
         }
         ended
@@ -123,7 +123,7 @@ fn end_strays(mark: &str) {
 }
 
 async fn listen(hook: &'static str, mut output: Receiver) {
-    let mut printed = Printed::default();
+    let mut printed = OutputLog::default();
     let mut bytes = vec![0; 4096];
     while let Ok(count @ 1..) = output.read(&mut bytes).await {
         printed.take(&bytes[..count], |line| say(hook, line));
@@ -137,16 +137,16 @@ fn say(hook: &'static str, line: &str) {
 
 /// Splits output into lines and enforces the log limit.
 #[derive(Debug, Default)]
-struct Printed {
+struct OutputLog {
     line: Vec<u8>,
     told: usize,
     passed_over: usize,
 }
 
-impl Printed {
+impl OutputLog {
     fn take(&mut self, bytes: &[u8], mut say: impl FnMut(&str)) {
         for byte in bytes {
-            if self.told + self.line.len() >= TOLD {
+            if self.told + self.line.len() >= MAX_LOGGED_BYTES {
                 self.passed_over += 1;
                 continue;
             }
@@ -154,7 +154,7 @@ impl Printed {
                 b'\n' => self.tell(&mut say),
                 byte => self.line.push(*byte),
             }
-            if self.line.len() == LINE {
+            if self.line.len() == MAX_LINE_BYTES {
                 self.tell(&mut say);
             }
         }
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_is_told_what_happened_and_no_secret() {
+    async fn hook_gets_its_environment_without_secrets() {
         assert!(std::env::var_os("HOME").is_some(), "there is something to hide");
         assert_eq!(run(&script("test \"$MYSQL_HA_EVENT\" = fenced && test -z \"${HOME+x}\""), LONG).await, Ok(()));
         assert_eq!(run(&script("exit 3"), LONG).await, Err("exit status: 3".to_owned()));
@@ -203,20 +203,20 @@ mod tests {
 
     /// A megabyte is more than any pipe holds.
     #[tokio::test]
-    async fn one_that_prints_a_flood_comes_to_its_end() {
+    async fn hook_with_huge_output_completes() {
         assert_eq!(run(&script("head -c 10000000 /dev/zero && exit 0"), LONG).await, Ok(()));
     }
 
     #[test]
-    fn of_a_flood_the_beginning_is_told_and_how_much_more_there_was() {
+    fn huge_output_is_truncated_in_the_log() {
         let mut lines = Vec::new();
-        let mut printed = Printed::default();
+        let mut printed = OutputLog::default();
         printed.take(b"one\n\ntwo", |line| lines.push(line.to_owned()));
         printed.take(b" and a half\n", |line| lines.push(line.to_owned()));
-        printed.take(&[b'x'; 3 * TOLD], |line| lines.push(line.to_owned()));
+        printed.take(&[b'x'; 3 * MAX_LOGGED_BYTES], |line| lines.push(line.to_owned()));
         printed.end(|line| lines.push(line.to_owned()));
-        assert_eq!(lines[..3], ["one".to_owned(), "two and a half".to_owned(), "x".repeat(LINE)]);
-        assert!(lines.iter().map(String::len).sum::<usize>() < TOLD + 100, "too much was told");
+        assert_eq!(lines[..3], ["one".to_owned(), "two and a half".to_owned(), "x".repeat(MAX_LINE_BYTES)]);
+        assert!(lines.iter().map(String::len).sum::<usize>() < MAX_LOGGED_BYTES + 100, "too much was told");
         let rest = lines.last().unwrap();
         assert!(rest.ends_with("more bytes omitted)"), "{rest}");
     }
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_that_hangs_or_forks_leaves_nothing_behind() {
+    async fn hanging_or_forking_hook_leaves_no_processes() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("pid");
         // The hook exits, leaving a child with the output pipe open.

@@ -284,7 +284,7 @@ mod tests {
     const INSTANCE: &str = "22222222-2222-2222-2222-222222222222";
 
     #[test]
-    fn what_is_written_is_read() {
+    fn lease_file_round_trips() {
         let folder = tempfile::tempdir().unwrap();
         let path = LeaseFile::path_in(&folder.path().join("run"), "orders", "db1");
         assert_eq!(read(&path).unwrap(), None);
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn opening_leaves_the_predecessors_lease() {
+    fn opening_preserves_the_previous_lease() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("lease");
         LeaseFile::open(&path, BOOT, INSTANCE).unwrap().write(Some(Moment(9))).unwrap();
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_deleted_or_replaced_is_made_anew() {
+    fn deleted_or_replaced_file_is_recreated() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("run/lease");
         let mut file = LeaseFile::open(&path, BOOT, INSTANCE).unwrap();
@@ -344,14 +344,14 @@ mod tests {
     }
 
     #[test]
-    fn other_files_are_refused() {
+    fn foreign_files_are_rejected() {
         assert_eq!(LeaseState::decode(b""), Err(Invalid::Foreign));
         assert_eq!(LeaseState::decode(&[0; SIZE]), Err(Invalid::Foreign));
     }
 
     proptest! {
         #[test]
-        fn half_a_write_is_never_taken_for_a_lease(cut in 1..SIZE, old in 1..u64::MAX, new in 1..u64::MAX) {
+        fn torn_write_is_never_read_as_a_lease(cut in 1..SIZE, old in 1..u64::MAX, new in 1..u64::MAX) {
             let state = |sequence, until| LeaseState {
                 sequence, until: Some(Moment(until)), pid: 1, boot_id: BOOT.into(), instance: INSTANCE.into(),
             };

@@ -118,14 +118,14 @@ Anonymous:             0 kB
 ";
 
     #[test]
-    fn only_what_comes_back_from_a_file_unchanged_is_given_back() {
+    fn only_unmodified_file_pages_are_released() {
         assert_eq!(unchanged_file_pages(SMAPS), [(0x1000, 0x2000), (0x3000, 0x6000)]);
         assert_eq!(unchanged_file_pages(""), []);
     }
 
     /// This process's relocated data, code and heap survive `settle`.
     #[test]
-    fn the_process_goes_on_afterwards() {
+    fn process_survives_releasing_memory() {
         static TABLE: [&(dyn std::fmt::Display + Sync); 3] = [&1, &"two", &'3'];
         let heap: Vec<String> = (0..10_000).map(|number| number.to_string()).collect();
         let before = unchanged_file_pages(&std::fs::read_to_string("/proc/self/smaps").unwrap());

@@ -8,15 +8,15 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::beside::BRIEFLY;
+use super::background_io::IO_TIMEOUT;
 use super::queue::Queue;
 use crate::model::time::Moment;
 
 /// Capacity of the notification queue.
-const WAITING: usize = 16;
+const QUEUE_CAPACITY: usize = 16;
 
 /// Interval between watchdog pings. The unit's `WatchdogSec` is 10 s.
-const PING: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reports readiness, liveness and status to systemd.
 #[derive(Debug, Default)]
@@ -27,30 +27,30 @@ pub struct Notifier {
 impl Notifier {
     /// Pings the watchdog after a cycle of the control loop. The first call reports readiness unconditionally, so that
     /// a ZooKeeper or MySQL outage does not cause a restart loop.
-    pub fn turned(&mut self, now: Moment) {
+    pub fn cycle_completed(&mut self, now: Moment) {
         match self.pinged {
-            Some(last) if now.since(last) < PING => return,
-            Some(_) => tell(Word::Watchdog),
-            None => tell(Word::Ready),
+            Some(last) if now.since(last) < PING_INTERVAL => return,
+            Some(_) => enqueue(Notification::Watchdog),
+            None => enqueue(Notification::Ready),
         }
         self.pinged = Some(now);
     }
 
     /// Sets the text that `systemctl status` shows.
     pub fn status(&self, text: &str) {
-        tell(Word::Status(text.to_owned()));
+        enqueue(Notification::Status(text.to_owned()));
     }
 }
 
 /// Tells systemd that the process is shutting down.
 pub fn stopping() {
-    tell(Word::Stopping);
+    enqueue(Notification::Stopping);
     if let Some(systemd) = systemd() {
-        systemd.settle(BRIEFLY);
+        systemd.settle(IO_TIMEOUT);
     }
 }
 
-enum Word {
+enum Notification {
     Ready,
     Watchdog,
     Status(String),
@@ -58,31 +58,31 @@ enum Word {
 }
 
 /// Returns the notification queue, or `None` without systemd. Sending directly could block if systemd stalls.
-fn systemd() -> Option<&'static Queue<Word>> {
-    static SYSTEMD: OnceLock<Option<Queue<Word>>> = OnceLock::new();
-    let start = || Queue::start("systemd", WAITING, || |word, _| say(&word));
+fn systemd() -> Option<&'static Queue<Notification>> {
+    static SYSTEMD: OnceLock<Option<Queue<Notification>>> = OnceLock::new();
+    let start = || Queue::start("systemd", QUEUE_CAPACITY, || |word, _| send(&word));
     SYSTEMD.get_or_init(|| std::env::var_os("NOTIFY_SOCKET").map(|_| start())).as_ref()
 }
 
-fn tell(word: Word) {
+fn enqueue(word: Notification) {
     if let Some(systemd) = systemd() {
         systemd.put(word);
     }
 }
 
 /// Ignores errors, because only systemd can restore its socket.
-fn say(word: &Word) {
+fn send(word: &Notification) {
     let state = match word {
-        Word::Ready => NotifyState::Ready,
-        Word::Watchdog => NotifyState::Watchdog,
-        Word::Status(text) => NotifyState::Status(text),
-        Word::Stopping => NotifyState::Stopping,
+        Notification::Ready => NotifyState::Ready,
+        Notification::Watchdog => NotifyState::Watchdog,
+        Notification::Status(text) => NotifyState::Status(text),
+        Notification::Stopping => NotifyState::Stopping,
     };
     let _ = sd_notify::notify(&[state]);
 }
 
 /// Waits for SIGTERM or SIGINT.
-pub async fn told_to_stop() {
+pub async fn stop_signal() {
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
         return std::future::pending().await;

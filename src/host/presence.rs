@@ -17,13 +17,13 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 use tokio::sync::Mutex;
 
-use super::beside::Beside;
+use super::background_io::BackgroundIo;
 use super::checksum::checksum;
 use super::private;
 use crate::model::time::Moment;
 
 /// Size of the record in each file, in bytes.
-const MOST: usize = 512;
+const RECORD_BYTES: usize = 512;
 
 /// `run_dir/<cluster>-<name>.guard`, held by the guard.
 #[must_use]
@@ -45,7 +45,7 @@ pub const STOPPING: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeingStopped {
     /// Its `ServerFacts::incarnation`.
-    pub life: String,
+    pub incarnation: String,
     /// When `prestop` recorded the stop.
     pub since: Moment,
 }
@@ -55,25 +55,25 @@ impl BeingStopped {
     #[must_use]
     pub fn noted(path: &Path) -> Option<Self> {
         let line = line(path)?;
-        let (life, since) = line.split_once(' ')?;
-        Some(Self { life: life.to_owned(), since: Moment(since.parse().ok()?) })
+        let (incarnation, since) = line.split_once(' ')?;
+        Some(Self { incarnation: incarnation.to_owned(), since: Moment(since.parse().ok()?) })
     }
 
     /// Returns whether the incarnation `life` must stay read-only at `now`.
     #[must_use]
-    pub fn keeps_closed(&self, life: &str, now: Moment) -> bool {
-        self.life == life && now.since(self.since) < STOPPING
+    pub fn keeps_closed(&self, incarnation: &str, now: Moment) -> bool {
+        self.incarnation == incarnation && now.since(self.since) < STOPPING
     }
 }
 
 /// Reads the `prestop` record without blocking on a stalled disk.
 #[derive(Debug)]
-pub struct StopNote {
+pub struct StopFile {
     path: PathBuf,
-    reading: Mutex<Beside<Option<BeingStopped>>>,
+    reading: Mutex<BackgroundIo<Option<BeingStopped>>>,
 }
 
-impl StopNote {
+impl StopFile {
     /// Creates a reader for `path`, which need not exist.
     #[must_use]
     pub fn at(path: PathBuf) -> Self {
@@ -92,9 +92,9 @@ impl StopNote {
 ///
 /// # Errors
 /// The file cannot be written: `run_dir` is missing (no agent has run since boot) or belongs to another user.
-pub fn note_stop(path: &Path, life: &str, now: Moment) -> io::Result<()> {
+pub fn write_stop_record(path: &Path, incarnation: &str, now: Moment) -> io::Result<()> {
     // The agent may read concurrently. The checksum exposes a partial write.
-    private::open(path)?.write_all_at(&sealed(&format!("{life} {}", now.0)), 0)
+    private::open(path)?.write_all_at(&sealed(&format!("{incarnation} {}", now.0)), 0)
 }
 
 /// Locks an open file. Returns `false` if another process holds the lock.
@@ -169,7 +169,7 @@ pub fn line(path: &Path) -> Option<String> {
 }
 
 fn line_in(file: &File) -> io::Result<Option<String>> {
-    let mut bytes = [0; MOST];
+    let mut bytes = [0; RECORD_BYTES];
     let length = file.read_at(&mut bytes, 0)?;
     Ok(unsealed(&bytes[..length]))
 }
@@ -177,7 +177,7 @@ fn line_in(file: &File) -> io::Result<Option<String>> {
 /// Prepends a checksum and pads the text to the record size.
 fn sealed(text: &str) -> Vec<u8> {
     let mut bytes = format!("{:016x} {text}", checksum(text.as_bytes())).into_bytes();
-    bytes.resize(MOST, b' ');
+    bytes.resize(RECORD_BYTES, b' ');
     bytes
 }
 
@@ -193,7 +193,7 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn nobody_holds_what_is_not_there_or_was_left() {
+    fn missing_or_unlocked_file_has_no_holder() {
         let folder = tempfile::tempdir().unwrap();
         let path = guard_path(folder.path(), "orders", "db1");
         assert_eq!(holder(&path), None);
@@ -202,22 +202,22 @@ mod tests {
     }
 
     #[test]
-    fn the_life_that_is_being_stopped_is_noted() {
+    fn records_the_incarnation_being_stopped() {
         let folder = tempfile::tempdir().unwrap();
         let path = stop_path(folder.path(), "orders", "db1");
         assert_eq!(BeingStopped::noted(&path), None);
         let since = Moment(7_000_000_000);
-        for life in ["boot/7/9", "boot/8/10"] {
-            note_stop(&path, life, since).unwrap();
+        for incarnation in ["boot/7/9", "boot/8/10"] {
+            write_stop_record(&path, incarnation, since).unwrap();
             let noted = BeingStopped::noted(&path).unwrap();
-            assert_eq!(noted, BeingStopped { life: life.to_owned(), since });
-            assert!(noted.keeps_closed(life, since + STOPPING / 2));
-            assert!(!noted.keeps_closed(life, since + STOPPING) && !noted.keeps_closed("boot/9/11", since));
+            assert_eq!(noted, BeingStopped { incarnation: incarnation.to_owned(), since });
+            assert!(noted.keeps_closed(incarnation, since + STOPPING / 2));
+            assert!(!noted.keeps_closed(incarnation, since + STOPPING) && !noted.keeps_closed("boot/9/11", since));
         }
     }
 
     #[test]
-    fn what_was_written_is_found_by_the_next() {
+    fn next_holder_reads_the_previous_line() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("run/x");
         let first = Presence::take(&path).unwrap();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_met_in_the_middle_of_a_write_counts_as_none() {
+    fn torn_line_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("x");
         let [old, new] = ["fenced 100 lease_lost", "fenced 999 lease_lost"].map(sealed);
@@ -243,7 +243,7 @@ mod tests {
 
     /// A process cannot see its own lock, so this runs `look_from_outside` in a child process.
     #[test]
-    fn a_living_holder_is_seen_by_another_process_and_cannot_be_joined() {
+    fn lock_is_visible_to_and_excludes_other_processes() {
         // The test runs itself as the other process.
         if let Some(path) = std::env::var_os("PRESENCE_TEST_PATH") {
             let holder = holder(Path::new(&path));
@@ -256,7 +256,7 @@ mod tests {
         let held = Presence::take(&path).unwrap();
         let look = || {
             let output = Command::new(std::env::current_exe().unwrap())
-                .args(["a_living_holder_is_seen_by_another_process", "--nocapture"])
+                .args(["lock_is_visible_to_and_excludes_other_processes", "--nocapture"])
                 .env("PRESENCE_TEST_PATH", &path)
                 .output()
                 .unwrap();

@@ -21,24 +21,24 @@ const STICKY: u32 = 0o1000;
 
 /// Why a directory cannot be trusted, with a hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{} {what}; hint: {mend}", path.display())]
-pub struct Exposed {
+#[error("{} {what}; hint: {hint}", path.display())]
+pub struct UntrustedDirectory {
     path: PathBuf,
     what: String,
-    mend: String,
+    hint: String,
 }
 
-fn exposed<T>(path: &Path, what: impl Into<String>, mend: impl Into<String>) -> Result<T, Exposed> {
-    Err(Exposed { path: path.to_owned(), what: what.into(), mend: mend.into() })
+fn exposed<T>(path: &Path, what: impl Into<String>, hint: impl Into<String>) -> Result<T, UntrustedDirectory> {
+    Err(UntrustedDirectory { path: path.to_owned(), what: what.into(), hint: hint.into() })
 }
 
 /// Checks `folder`, its ancestors, and its entries that start with `prefix`. The folder need not exist.
 ///
 /// # Errors
 /// The first path that another user owns or could modify.
-pub fn look(folder: &Path, prefix: &str) -> Result<(), Exposed> {
+pub fn check(folder: &Path, prefix: &str) -> Result<(), UntrustedDirectory> {
     for above in folder.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
-        way(above)?;
+        check_ancestor(above)?;
     }
     let Ok(named) = fs::symlink_metadata(folder) else { return Ok(()) };
     owner(folder, &named)?;
@@ -77,7 +77,7 @@ pub fn foreign_parent(folder: &Path) -> Option<PathBuf> {
 }
 
 /// Checks an ancestor. A user who can rename a path component can substitute another directory.
-fn way(path: &Path) -> Result<(), Exposed> {
+fn check_ancestor(path: &Path) -> Result<(), UntrustedDirectory> {
     let Ok(named) = fs::symlink_metadata(path) else { return Ok(()) };
     if named.file_type().is_symlink() {
         owner(path, &named)?;
@@ -92,7 +92,7 @@ fn way(path: &Path) -> Result<(), Exposed> {
     }
 }
 
-fn owner(path: &Path, found: &Metadata) -> Result<(), Exposed> {
+fn owner(path: &Path, found: &Metadata) -> Result<(), UntrustedDirectory> {
     let own = geteuid().as_raw();
     if found.uid() == 0 || found.uid() == own {
         return Ok(());
@@ -151,34 +151,34 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_others_can_write_is_named_with_its_mend() {
+    fn directory_writable_by_others_is_rejected_with_a_hint() {
         let folder = tempfile::tempdir().unwrap();
         let state = folder.path().join("state");
-        assert_eq!(look(&state, ""), Ok(()), "not there yet");
+        assert_eq!(check(&state, ""), Ok(()), "not there yet");
         create_folder(&state).unwrap();
         assert_eq!(fs::metadata(&state).unwrap().mode() & 0o007, 0);
-        assert_eq!(look(&state, ""), Ok(()));
+        assert_eq!(check(&state, ""), Ok(()));
         mode(&state, 0o777);
-        let said = look(&state, "").unwrap_err().to_string();
+        let said = check(&state, "").unwrap_err().to_string();
         assert!(said.contains("state is writable by other users") && said.contains("chmod go-w"), "{said}");
         mode(&state, 0o750);
         mode(folder.path(), 0o777);
-        let said = look(&state, "").unwrap_err().to_string();
+        let said = check(&state, "").unwrap_err().to_string();
         assert!(said.contains("world-writable parent"), "{said}");
         // As in /tmp, the sticky bit prevents renaming other users' files.
         mode(folder.path(), 0o1777);
-        assert_eq!(look(&state, ""), Ok(()));
+        assert_eq!(check(&state, ""), Ok(()));
     }
 
     #[test]
-    fn a_link_in_place_of_a_file_is_refused_and_never_followed() {
+    fn symlinks_are_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let (victim, link) = (folder.path().join("victim"), folder.path().join("orders-db1.lease"));
         fs::write(&victim, "precious").unwrap();
         symlink(&victim, &link).unwrap();
-        let said = look(folder.path(), "orders-db1.").unwrap_err().to_string();
+        let said = check(folder.path(), "orders-db1.").unwrap_err().to_string();
         assert!(said.contains("orders-db1.lease is a symbolic link") && said.contains("remove the link"), "{said}");
-        assert_eq!(look(folder.path(), "orders-db2."), Ok(()), "another agent's files are its own business");
+        assert_eq!(check(folder.path(), "orders-db2."), Ok(()), "another agent's files are its own business");
         assert!(open(&link).is_err());
         create_new(&link).unwrap();
         assert!(!fs::symlink_metadata(&link).unwrap().file_type().is_symlink());
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn what_belongs_to_somebody_else_is_refused() {
+    fn files_of_other_users_are_rejected() {
         assert!(geteuid().is_root(), "this test needs root");
         let folder = tempfile::tempdir().unwrap();
         let state = folder.path().join("state");
@@ -195,11 +195,11 @@ mod tests {
         let file = state.join("member.json");
         fs::write(&file, "{}").unwrap();
         chown(&file, Some(12_345), None).unwrap();
-        let said = look(&state, "").unwrap_err().to_string();
+        let said = check(&state, "").unwrap_err().to_string();
         assert!(said.contains("member.json is owned by uid 12345") && said.contains("chown"), "{said}");
         chown(&file, Some(0), None).unwrap();
         chown(&state, Some(12_345), None).unwrap();
-        assert!(look(&state, "").unwrap_err().to_string().contains("state is owned by uid 12345"));
+        assert!(check(&state, "").unwrap_err().to_string().contains("state is owned by uid 12345"));
         assert_eq!(foreign_parent(&state.join("a/b")), Some(state.clone()));
         // Another user's link in a shared directory points to our directory.
         let shared = folder.path().join("shared");
@@ -208,9 +208,9 @@ mod tests {
         chown(&state, Some(0), None).unwrap();
         let link = shared.join("state");
         symlink(&state, &link).unwrap();
-        assert_eq!(look(&link, ""), Ok(()), "root's own");
+        assert_eq!(check(&link, ""), Ok(()), "root's own");
         std::os::unix::fs::lchown(&link, Some(12_345), None).unwrap();
-        assert!(look(&link, "").unwrap_err().to_string().contains("is owned by uid 12345"));
-        assert!(look(&link.join("deeper"), "").unwrap_err().to_string().contains("is owned by uid 12345"));
+        assert!(check(&link, "").unwrap_err().to_string().contains("is owned by uid 12345"));
+        assert!(check(&link.join("deeper"), "").unwrap_err().to_string().contains("is owned by uid 12345"));
     }
 }

@@ -45,7 +45,7 @@ pub enum FindError {
          hint: set fencing.mysqld_pid_file to mysqld's pid_file",
         socket = socket.display()
     )]
-    NotTold {
+    Unidentified {
         /// The socket.
         socket: PathBuf,
         /// The reason.
@@ -71,12 +71,12 @@ pub enum FindError {
 
 /// Identifies a mysqld process within one boot. Includes the pid because start times have a resolution of 10 ms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Life {
+pub struct ProcessId {
     started: u64,
     pid: i32,
 }
 
-impl Life {
+impl ProcessId {
     /// Returns the incarnation string, which includes the boot id (`docs/hazards.md#7-relay-log-loss`).
     #[must_use]
     pub fn in_boot(&self, boot_id: &str) -> String {
@@ -98,7 +98,7 @@ impl Mysqld {
     /// # Errors
     /// See [`FindError`].
     pub fn behind(socket: &Path) -> Result<Self, FindError> {
-        let not_told = |why: String| FindError::NotTold { socket: socket.to_owned(), why };
+        let not_told = |why: String| FindError::Unidentified { socket: socket.to_owned(), why };
         let pid = listener(socket)?.ok_or_else(|| not_told("the process is in another PID namespace".into()))?;
         if pid.is_init() {
             return Err(not_told("systemd opened the socket".into()));
@@ -128,9 +128,9 @@ impl Mysqld {
             // real server is still writable.
             Ok(other) if !is_mysqld(other.pid) => {
                 let why = format!("pid {} is not mysqld", other.pid());
-                (Some(other.pid), FindError::NotTold { socket: socket.to_owned(), why })
+                (Some(other.pid), FindError::Unidentified { socket: socket.to_owned(), why })
             }
-            Err(unsure @ (FindError::NotTold { .. } | FindError::NotNow { .. })) => (None, unsure),
+            Err(unsure @ (FindError::Unidentified { .. } | FindError::NotNow { .. })) => (None, unsure),
             told => return Some(told),
         };
         by_file(listener).or(Some(Err(unsure)))
@@ -195,14 +195,14 @@ impl Mysqld {
 
     /// Returns the identity of this process within the current boot.
     #[must_use]
-    pub fn life(&self) -> Life {
-        Life { started: self.started, pid: self.pid() }
+    pub fn process_id(&self) -> ProcessId {
+        ProcessId { started: self.started, pid: self.pid() }
     }
 
     /// Returns an identifier of this process that is unique across boots.
     #[must_use]
     pub fn incarnation(&self, boot_id: &str) -> String {
-        self.life().in_boot(boot_id)
+        self.process_id().in_boot(boot_id)
     }
 
     /// Returns whether the process has exited. A zombie counts as exited.
@@ -265,7 +265,7 @@ fn listener(socket: &Path) -> Result<Option<Pid>, FindError> {
     }
     match socket_peercred(&stream) {
         Ok(credentials) => Ok(Some(credentials.pid)),
-        Err(error) => Err(FindError::NotTold { socket: socket.to_owned(), why: error.to_string() }),
+        Err(error) => Err(FindError::Unidentified { socket: socket.to_owned(), why: error.to_string() }),
     }
 }
 
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn finds_who_listens() {
+    async fn finds_the_listening_process() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("s");
         let _listener = UnixListener::bind(&socket).unwrap();
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_socket_without_listener_says_so() {
+    async fn reports_a_socket_without_listener() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("s");
         assert!(matches!(Mysqld::behind(&socket), Err(FindError::NobodyListens { .. })));
@@ -357,7 +357,7 @@ mod tests {
 
     /// A blocking connect would hang on the full backlog.
     #[tokio::test]
-    async fn a_full_queue_is_said_and_not_waited_for() {
+    async fn full_backlog_is_reported_without_blocking() {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("s");
         let address = SocketAddrUnix::new(&socket).unwrap();
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stale_pid_file_does_not_lead_to_a_stranger() {
+    async fn stale_pid_file_does_not_match_another_process() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("pid");
         let child = sleeper();
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_pid_file_is_asked_only_where_the_socket_cannot_tell() {
+    async fn pid_file_is_only_a_fallback() {
         let folder = tempfile::tempdir().unwrap();
         let (socket, file) = (folder.path().join("s"), folder.path().join("pid"));
         fs::write(&file, "x").unwrap();
@@ -414,14 +414,14 @@ mod tests {
         let _listener = UnixListener::bind(&socket).unwrap();
         assert!(matches!(find(Some(&socket)), Err(FindError::PidFile { .. })), "a proxy listens");
         let alone = Mysqld::find(Some(&socket), None).unwrap();
-        assert!(matches!(alone, Err(FindError::NotTold { .. })), "a proxy's end is not mysqld's");
+        assert!(matches!(alone, Err(FindError::Unidentified { .. })), "a proxy's end is not mysqld's");
         fs::write(&file, std::process::id().to_string()).unwrap();
         assert!(find(Some(&socket)).is_ok(), "mysqld under another name");
         assert!(matches!(find(None), Err(FindError::PidFile { .. })), "whoever has the number by now");
     }
 
     #[tokio::test]
-    async fn a_process_that_is_killed_and_not_gone_is_told_from_one_that_runs() {
+    async fn distinguishes_a_dying_process_from_a_running_one() {
         let child = sleeper();
         let watched = watch(&child);
         watched.kill().unwrap();
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn who_calls_itself_mysqld() {
+    fn recognizes_mysqld_by_name() {
         for (line, is) in [
             (&b"/usr/sbin/mysqld\0--datadir=/data"[..], true),
             (b"/lib/ld.so\0--argv0\0/opt/mysql/bin/mysqld-debug\0", true),
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn two_lives_have_two_names() {
+    async fn incarnations_are_unique() {
         let (first, own) = (sleeper(), Pid::from_raw(i32::try_from(std::process::id()).unwrap()).unwrap());
         assert_ne!(watch(&first).incarnation("boot"), Mysqld::open(own).unwrap().incarnation("boot"));
     }

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 enum Job<T> {
-    Say(T),
+    Write(T),
     /// A barrier, signalled once all earlier items are written.
     Reached(SyncSender<()>),
 }
@@ -32,8 +32,8 @@ impl<T: Send + 'static> Queue<T> {
     ///
     /// `open` runs on the thread and returns the writer, which gets each item and the number dropped since its last
     /// call.
-    pub fn start<Say: FnMut(T, u64)>(name: &str, room: usize, open: impl FnOnce() -> Say + Send + 'static) -> Self {
-        let (jobs, waiting) = sync_channel(room);
+    pub fn start<Say: FnMut(T, u64)>(name: &str, capacity: usize, open: impl FnOnce() -> Say + Send + 'static) -> Self {
+        let (jobs, waiting) = sync_channel(capacity);
         let dropped = Arc::<AtomicU64>::default();
         let count = dropped.clone();
         let thread = std::thread::Builder::new().name(name.to_owned());
@@ -43,7 +43,7 @@ impl<T: Send + 'static> Queue<T> {
 
     /// Enqueues an item without blocking.
     pub fn put(&self, item: T) {
-        if self.jobs.try_send(Job::Say(item)).is_err() {
+        if self.jobs.try_send(Job::Write(item)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -61,7 +61,7 @@ impl<T: Send + 'static> Queue<T> {
 fn work<T>(waiting: &Receiver<Job<T>>, dropped: &AtomicU64, mut say: impl FnMut(T, u64)) {
     for job in waiting {
         match job {
-            Job::Say(item) => say(item, dropped.swap(0, Ordering::Relaxed)),
+            Job::Write(item) => say(item, dropped.swap(0, Ordering::Relaxed)),
             Job::Reached(told) => drop(told.send(())),
         }
     }
@@ -76,7 +76,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(30);
 
     #[test]
-    fn who_does_not_listen_holds_nobody_up_and_learns_what_was_dropped() {
+    fn stalled_reader_does_not_block_and_drops_are_reported() {
         let (listen, listens) = channel::<()>();
         let (says, said) = channel();
         let queue = Queue::start("test", 2, move || {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_handed_over_is_said_before_the_end() {
+    fn queued_items_are_flushed_at_exit() {
         let (says, said) = channel();
         let queue = Queue::start("test", 100, move || move |item: u32, _| says.send(item).unwrap());
         (0..50).for_each(|item| queue.put(item));

@@ -18,7 +18,13 @@ const EARLIER_BYTES: u64 = 512 << 20;
 ///
 /// # Errors
 /// I/O fails, disk space is low or `late` returns true. A partial copy is removed.
-pub fn keep_copy(state_dir: &Path, name: &str, file: &File, cut: &Cut, late: &dyn Fn() -> bool) -> io::Result<PathBuf> {
+pub fn save_rewound(
+    state_dir: &Path,
+    name: &str,
+    file: &File,
+    cut: &Cut,
+    late: &dyn Fn() -> bool,
+) -> io::Result<PathBuf> {
     let folder = state_dir.join("rewound");
     private::create_folder(&folder)?;
     remove_oldest(&folder)?;
@@ -59,7 +65,7 @@ mod tests {
     use crate::model::gtid::GtidSet;
 
     #[test]
-    fn a_copy_has_the_head_and_what_is_cut_and_the_newest_are_kept() {
+    fn copy_contains_header_and_cut_events_and_old_copies_are_pruned() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("binlog.000001");
         let bytes: Vec<u8> = (0..100).map(|byte| byte | 1).collect();
@@ -67,7 +73,7 @@ mod tests {
         let file = File::open(file).unwrap();
         let cut = Cut { at: 60, head: 30, whole: 90, gtids: GtidSet::new(), count: 1 };
         for number in 0..COPIES + 3 {
-            let path = keep_copy(folder.path(), &format!("{number:03}.binlog"), &file, &cut, &|| false).unwrap();
+            let path = save_rewound(folder.path(), &format!("{number:03}.binlog"), &file, &cut, &|| false).unwrap();
             let mut expected = [&bytes[..30], &bytes[60..90]].concat();
             expected[FLAGS] &= !1;
             assert_eq!(fs::read(path).unwrap(), expected);
@@ -76,12 +82,12 @@ mod tests {
             fs::read_dir(folder.path().join("rewound")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         left.sort();
         assert_eq!((left.len(), left[0].to_str()), (COPIES, Some("003.binlog")));
-        assert!(keep_copy(folder.path(), "late", &file, &cut, &|| true).is_err());
+        assert!(save_rewound(folder.path(), "late", &file, &cut, &|| true).is_err());
         assert!(!folder.path().join("rewound/late").exists());
 
         let large = folder.path().join("rewound/large");
         File::create(&large).unwrap().set_len(EARLIER_BYTES + 1).unwrap();
-        let error = keep_copy(folder.path(), "next", &file, &Cut { whole: 1 << 60, ..cut }, &|| false).unwrap_err();
+        let error = save_rewound(folder.path(), "next", &file, &Cut { whole: 1 << 60, ..cut }, &|| false).unwrap_err();
         assert_eq!((error.kind(), large.exists()), (io::ErrorKind::StorageFull, false));
     }
 }

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
-use super::command::ask;
+use super::command::run_with_output;
 use crate::model::unit::{Unit, property};
 
 /// Timeout for queries.
-const ASK: Duration = Duration::from_secs(5);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a start, including `prestart` and crash recovery. A slower start continues in the background.
-const START: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The relevant settings of a unit file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,9 +38,9 @@ impl Default for Systemctl {
 impl Systemctl {
     /// Returns the unit's state.
     pub async fn look(&self, unit: &str) -> Unit {
-        match self.said(&["show", "-p", "LoadState,ActiveState,SubState,Job", unit], ASK).await {
+        match self.output(&["show", "-p", "LoadState,ActiveState,SubState,Job", unit], QUERY_TIMEOUT).await {
             Ok(text) => Unit::of(&text),
-            Err(why) => Unit::Silent(why),
+            Err(why) => Unit::Unresponsive(why),
         }
     }
 
@@ -54,8 +54,8 @@ impl Systemctl {
             return Err(format!("the unit's state has changed ({seen})"));
         }
         // Ignore errors here. `start` reports any real problem.
-        let _ = self.said(&["reset-failed", unit], ASK).await;
-        self.said(&["start", "--job-mode=fail", "--no-ask-password", unit], START).await.map(drop)
+        let _ = self.output(&["reset-failed", unit], QUERY_TIMEOUT).await;
+        self.output(&["start", "--job-mode=fail", "--no-ask-password", unit], START_TIMEOUT).await.map(drop)
     }
 
     /// Reads the unit's settings.
@@ -63,7 +63,7 @@ impl Systemctl {
     /// # Errors
     /// `systemctl` fails or prints no `LoadState`.
     pub async fn settings(&self, unit: &str) -> Result<Settings, String> {
-        let text = self.said(&["show", "-p", "LoadState,Restart,ExecStop,ExecStartPre", unit], ASK).await?;
+        let text = self.output(&["show", "-p", "LoadState,Restart,ExecStop,ExecStartPre", unit], QUERY_TIMEOUT).await?;
         let value = |key| property(&text, key).map(str::to_owned);
         let load = value("LoadState").ok_or_else(|| format!("no LoadState in '{}'", text.trim()))?;
         // An earlier command could stop mysqld with commits that no replica has.
@@ -73,9 +73,9 @@ impl Systemctl {
     }
 
     /// Runs `systemctl` and returns its output.
-    async fn said(&self, arguments: &[&str], limit: Duration) -> Result<String, String> {
+    async fn output(&self, arguments: &[&str], limit: Duration) -> Result<String, String> {
         let words: Vec<String> = [self.0.as_str()].iter().chain(arguments).map(ToString::to_string).collect();
-        let (ended, text) = ask(&words, limit).await;
+        let (ended, text) = run_with_output(&words, limit).await;
         if ended.is_success() {
             return Ok(text);
         }
@@ -96,7 +96,7 @@ fn commands<'a>(text: &'a str, key: &str) -> impl Iterator<Item = &'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::unit::Hand;
+    use crate::model::unit::Terminator;
 
     /// Creates a `systemctl` stub that logs its calls, prints `state` for `show`, and runs `end` for `start`.
     fn systemctl(folder: &std::path::Path, state: &str, end: &str) -> Systemctl {
@@ -125,10 +125,10 @@ mod tests {
         ExecStop={ path=/usr/bin/mysqladmin ; argv[]=/usr/bin/mysqladmin shutdown ; ignore_errors=no }\\n";
 
     #[tokio::test]
-    async fn a_unit_that_failed_is_reset_and_started_never_in_place_of_a_job() {
+    async fn failed_unit_is_reset_and_started_without_replacing_a_job() {
         let folder = tempfile::tempdir().unwrap();
         let systemctl = systemctl(folder.path(), FAILED, "true");
-        assert_eq!(systemctl.start("mysql.service", |unit| unit.may_start(Hand::Fence)).await, Ok(()));
+        assert_eq!(systemctl.start("mysql.service", |unit| unit.may_start(Terminator::Fence)).await, Ok(()));
         assert_eq!(calls(folder.path()), ["show", "reset-failed", "start"]);
         let text = std::fs::read_to_string(folder.path().join("calls")).unwrap();
         assert!(text.ends_with("start --job-mode=fail --no-ask-password mysql.service\n"), "{text}");
@@ -138,24 +138,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_unit_that_somebody_is_stopping_is_left_alone() {
+    async fn stopping_unit_is_not_started() {
         for state in ["deactivating", "inactive", "activating", "active"] {
             let folder = tempfile::tempdir().unwrap();
             let systemctl = systemctl(folder.path(), &FAILED.replace("=failed", &format!("={state}")), "true");
-            let left = systemctl.start("mysql.service", |unit| unit.may_start(Hand::Fence)).await;
+            let left = systemctl.start("mysql.service", |unit| unit.may_start(Terminator::Fence)).await;
             assert!(left.unwrap_err().contains("state has changed"), "{state}");
             assert_eq!(calls(folder.path()), ["show"], "{state}");
         }
     }
 
     #[tokio::test]
-    async fn what_systemd_answers_is_told() {
+    async fn reports_systemctl_errors() {
         let folder = tempfile::tempdir().unwrap();
         let refuses = systemctl(folder.path(), FAILED, "echo 'Job for mysql.service failed.' >&2; exit 1");
         let why = refuses.start("mysql.service", |_| true).await.unwrap_err();
         assert_eq!(why, "systemctl start: exit status: 1: Job for mysql.service failed.");
         let missing = Systemctl("/no/such/systemctl".into());
-        assert!(matches!(missing.look("mysql.service").await, Unit::Silent(_)));
+        assert!(matches!(missing.look("mysql.service").await, Unit::Unresponsive(_)));
         assert!(missing.settings("mysql.service").await.unwrap_err().contains("could not be started"));
     }
 }

@@ -4,16 +4,16 @@ use prometheus::{Histogram, HistogramOpts, IntCounterVec, Opts};
 
 use super::response::Response;
 use super::scrape::{Scrape, VALID};
-use crate::core::fencing::escalation::Rung;
+use crate::core::fencing::escalation::FenceStep;
 use crate::core::policy;
-use crate::core::readiness::{self, Prospect};
-use crate::core::report::health_checks::Question;
+use crate::core::readiness::{self, Readiness};
+use crate::core::report::health_checks::HealthCheck;
 use crate::model::phase_code::phase_code;
 use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, Role};
 
 /// `fences_total{rung}` of a fence that found the server already read-only or dead.
-pub const NO_RUNG: &str = "none";
+pub const NO_STEP: &str = "none";
 
 /// Upper bucket bounds in seconds. They range from a statement on an idle server to a timed-out call.
 const BUCKETS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
@@ -47,8 +47,14 @@ impl Default for Metrics {
             Reason::ReadOnlyByHand,
         ];
         let causes = causes.map(Reason::code);
-        let rungs = [Rung::ReadOnly, Rung::Offline, Rung::KillSessions, Rung::Command, Rung::KillProcess];
-        let rungs = [rungs.map(Rung::code).as_slice(), &[NO_RUNG]].concat();
+        let fence_steps = [
+            FenceStep::ReadOnly,
+            FenceStep::Offline,
+            FenceStep::KillSessions,
+            FenceStep::Command,
+            FenceStep::KillProcess,
+        ];
+        let fence_steps = [fence_steps.map(FenceStep::code).as_slice(), &[NO_STEP]].concat();
         Self {
             renewals: histogram("lease_renewal_seconds", "Latency of lease renewals."),
             probes: histogram("probe_seconds", "Duration of probes, including failed ones."),
@@ -63,7 +69,7 @@ impl Default for Metrics {
                 "fences_total",
                 "Successful fences by the agent, by the last step needed.",
                 "rung",
-                &rungs,
+                &fence_steps,
             ),
         }
     }
@@ -86,7 +92,7 @@ impl Metrics {
     /// Returns the response to `/metrics`.
     pub(super) fn render(
         &self,
-        question: Option<Question<'_>>,
+        question: Option<HealthCheck<'_>>,
         guard: Option<bool>,
         history: Option<&[HistoryRecord]>,
     ) -> Response {
@@ -108,18 +114,18 @@ impl Metrics {
     }
 }
 
-fn server_gauges(scrape: &Scrape, question: &Question<'_>) {
-    let Question { sight, server, now } = *question;
-    let outcome = &sight.decision.outcome;
+fn server_gauges(scrape: &Scrape, question: &HealthCheck<'_>) {
+    let HealthCheck { last_cycle, server, now } = *question;
+    let outcome = &last_cycle.decision.outcome;
     let roles = scrape.gauge_vec("role", "1 for the server's current role.", &["role"]);
     for role in [Role::Primary, Role::Replica, Role::Unknown] {
         roles.with_label_values(&[role.to_string()]).set(f64::from(role == outcome.role));
     }
     let phase = phase_code(outcome.reason);
     scrape.gauge("phase_code", "The number of the reason code (docs/reference/reason-codes.md).", Some(phase));
-    let lease = sight.view.held.as_ref().map(|held| held.until.until(now).as_secs_f64());
+    let lease = last_cycle.view.held.as_ref().map(|held| held.until.until(now).as_secs_f64());
     scrape.gauge("lease_remaining_seconds", "Time until this server's lease expires; absent without a lease.", lease);
-    scrape.gauge("zookeeper_connected", "Whether ZooKeeper is available.", Some(sight.view.ensemble.is_usable()));
+    scrape.gauge("zookeeper_connected", "Whether ZooKeeper is available.", Some(last_cycle.view.snapshot.is_usable()));
     let age = server.facts.as_ref().map(|(_, probed)| now.since(*probed).as_secs_f64());
     scrape.gauge("probe_age_seconds", "Age of the last complete probe of MySQL.", age);
     let help = "Age of the newest heartbeat that the replica has applied; absent when unknown.";
@@ -128,22 +134,22 @@ fn server_gauges(scrape: &Scrape, question: &Question<'_>) {
     scrape.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);
 }
 
-fn cluster_gauges(scrape: &Scrape, question: &Question<'_>) {
-    let case = question.case();
-    let topology = case.topology().map(|seen| &seen.record);
+fn cluster_gauges(scrape: &Scrape, question: &HealthCheck<'_>) {
+    let ctx = question.context();
+    let topology = ctx.topology().map(|seen| &seen.record);
     let epoch = topology.map(|topology| topology.epoch as f64);
     scrape.gauge("epoch", "The epoch, incremented by every promotion.", epoch);
     let degraded = topology.map(|topology| topology.durability.degraded);
     scrape.gauge("degraded", "Whether a lossless cluster is running without semi-sync.", degraded);
-    scrape.gauge("paused", "Whether automatic failover is paused.", Some(policy::paused_lease(&case)));
+    scrape.gauge("paused", "Whether automatic failover is paused.", Some(policy::paused_lease(&ctx)));
     let help = "Sync set members that currently acknowledge; only on a lossless primary.";
-    scrape.gauge("sync_replicas_connected", help, readiness::acknowledging(&case).map(|count| count as f64));
-    let unmanaged = question.sight.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
+    scrape.gauge("sync_replicas_connected", help, readiness::acknowledging(&ctx).map(|count| count as f64));
+    let unmanaged = question.last_cycle.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
     let help = "Semi-sync replicas of this server that are outside the sync set.";
-    scrape.gauge("unmanaged_semi_sync_replicas", help, topology.and(case.facts()).map(|_| unmanaged as f64));
-    let readiness = readiness::failover(&case, question.is_cooling());
+    scrape.gauge("unmanaged_semi_sync_replicas", help, topology.and(ctx.facts()).map(|_| unmanaged as f64));
+    let readiness = readiness::failover(&ctx, question.is_cooling());
     let ready = scrape.gauge_vec("failover_ready", "Whether a failover would succeed now, and why not.", &["reason"]);
-    ready.with_label_values(&[readiness.code()]).set(f64::from(readiness == Prospect::Ready));
+    ready.with_label_values(&[readiness.code()]).set(f64::from(readiness == Readiness::Ready));
 }
 
 fn last_failover(history: &[HistoryRecord]) -> Option<f64> {

@@ -1,13 +1,13 @@
 //! Parses query strings.
 
-use crate::core::report::health_checks::Wish;
+use crate::core::report::health_checks::ReplicaFilter;
 use crate::model::duration;
 
 /// Parses a replica filter such as `lag=5s&tag_rack=a`.
 ///
 /// # Errors
 /// A parameter is invalid, repeated or unknown. Ignoring a typo such as `lga=5s` would send reads to a lagging replica.
-pub(super) fn replica_filter(query: &str) -> Result<Wish, String> {
+pub(super) fn replica_filter(query: &str) -> Result<ReplicaFilter, String> {
     // `form_urlencoded` never fails: it keeps malformed escapes and replaces invalid UTF-8.
     let pairs = form_urlencoded::parse(query.as_bytes());
     let malformed = query.split('%').skip(1).any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() < 2);
@@ -16,7 +16,7 @@ pub(super) fn replica_filter(query: &str) -> Result<Wish, String> {
             "invalid percent-encoding in `{query}`; hint: use UTF-8, with two hexadecimal digits after each %"
         ));
     }
-    let mut filter = Wish::default();
+    let mut filter = ReplicaFilter::default();
     for (key, value) in pairs {
         let repeated = match key.strip_prefix("tag_") {
             Some(tag) if !tag.is_empty() => filter.tags.insert(tag.to_owned(), value.into_owned()).is_some(),
@@ -47,7 +47,7 @@ mod tests {
         assert_eq!(all.lag, Some(Duration::from_millis(1500)));
         let tags: Vec<(&str, &str)> = all.tags.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         assert_eq!(tags, [("rack", "a b"), ("use", "c d")]);
-        assert_eq!(replica_filter("").unwrap(), Wish::default());
+        assert_eq!(replica_filter("").unwrap(), ReplicaFilter::default());
         assert_eq!(replica_filter("&lag=0&").unwrap().lag, Some(Duration::ZERO));
     }
 

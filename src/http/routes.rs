@@ -6,7 +6,7 @@ use super::metrics::Metrics;
 use super::query::replica_filter;
 use super::response::{Response, json, read_only, text};
 use crate::core::readiness::{self, Ages};
-use crate::core::report::health_checks::{Question, Sight, Verdict, Wish};
+use crate::core::report::health_checks::{HealthCheck, LoopSnapshot, ReplicaFilter, Verdict};
 use crate::core::report::status;
 use crate::model::records::HistoryRecord;
 use crate::model::server::Server;
@@ -18,7 +18,7 @@ const STARTING: &str = "the agent is starting";
 #[derive(Debug, Clone, Copy)]
 pub struct AgentState<'a> {
     /// Snapshot of the control loop's last cycle. `None` before the first.
-    pub sight: Option<&'a Sight>,
+    pub last_cycle: Option<&'a LoopSnapshot>,
     /// The latest observation of the local server.
     pub server: &'a Server,
     /// Recent role changes, oldest first. `None` until they are read.
@@ -35,8 +35,8 @@ pub struct AgentState<'a> {
 
 impl<'a> AgentState<'a> {
     /// Returns the input for health checks, or `None` before the first cycle.
-    fn question(&self) -> Option<Question<'a>> {
-        Some(Question { sight: self.sight?, server: self.server, now: self.now })
+    fn question(&self) -> Option<HealthCheck<'a>> {
+        Some(HealthCheck { last_cycle: self.last_cycle?, server: self.server, now: self.now })
     }
 }
 
@@ -44,12 +44,12 @@ impl<'a> AgentState<'a> {
 #[must_use]
 pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
     read_only(method, || match uri.path() {
-        "/" | "/primary" | "/read-write" => health_check(state, |question| question.takes_writes()),
+        "/" | "/primary" | "/read-write" => health_check(state, |question| question.accepts_writes()),
         "/replica" => filtered_check(state, uri, |question, filter| question.replicates(filter)),
-        "/read-only" => filtered_check(state, uri, |question, filter| question.can_be_read(filter)),
-        "/health" => health_check(state, |question| question.answers()),
-        "/liveness" => health_check(state, |question| question.lives()),
-        "/readiness" => health_check(state, |question| question.knows_its_role()),
+        "/read-only" => filtered_check(state, uri, |question, filter| question.is_readable(filter)),
+        "/health" => health_check(state, |question| question.responds()),
+        "/liveness" => health_check(state, |question| question.loop_is_running()),
+        "/readiness" => health_check(state, |question| question.has_role()),
         "/status" => cluster_status(state),
         "/topology" => topology(state),
         "/history" => match state.history {
@@ -66,7 +66,7 @@ pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
 }
 
 /// Runs a health check and returns 200 or 503 with the reason.
-fn health_check(state: &AgentState<'_>, check: impl Fn(&Question<'_>) -> Verdict) -> Response {
+fn health_check(state: &AgentState<'_>, check: impl Fn(&HealthCheck<'_>) -> Verdict) -> Response {
     match state.question().map_or_else(|| Err(STARTING.to_owned()), |question| check(&question)) {
         Ok(reason) => text(StatusCode::OK, reason),
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
@@ -74,7 +74,11 @@ fn health_check(state: &AgentState<'_>, check: impl Fn(&Question<'_>) -> Verdict
 }
 
 /// Like `health_check`, with a replica filter from the query string. Returns 400 if the query is invalid.
-fn filtered_check(state: &AgentState<'_>, uri: &Uri, check: impl Fn(&Question<'_>, &Wish) -> Verdict) -> Response {
+fn filtered_check(
+    state: &AgentState<'_>,
+    uri: &Uri,
+    check: impl Fn(&HealthCheck<'_>, &ReplicaFilter) -> Verdict,
+) -> Response {
     match replica_filter(uri.query().unwrap_or_default()) {
         Ok(filter) => health_check(state, |question| check(question, &filter)),
         Err(error) => text(StatusCode::BAD_REQUEST, error),
@@ -84,21 +88,21 @@ fn filtered_check(state: &AgentState<'_>, uri: &Uri, check: impl Fn(&Question<'_
 /// Returns the same JSON as `status --json`. Without ZooKeeper, returns the last known state with 503.
 fn cluster_status(state: &AgentState<'_>) -> Response {
     let Some(question) = state.question() else { return unavailable(STARTING) };
-    let view = &question.sight.view;
-    let status = status::status(&view.own.cluster, &view.ensemble, state.ages)
+    let view = &question.last_cycle.view;
+    let status = status::status(&view.own.cluster, &view.snapshot, state.ages)
         .with_newest(state.history.and_then(<[_]>::last))
-        .with_failover(readiness::forecast(&question.case(), question.is_cooling()));
-    if view.ensemble.is_usable() {
+        .with_failover(readiness::forecast(&question.context(), question.is_cooling()));
+    if view.snapshot.is_usable() {
         return json(StatusCode::OK, &status);
     }
-    json(StatusCode::SERVICE_UNAVAILABLE, &status.seen_last(view.ensemble.lost_for(state.now)))
+    json(StatusCode::SERVICE_UNAVAILABLE, &status.seen_last(view.snapshot.lost_for(state.now)))
 }
 
 /// Returns the current `topology`. Never serves a stale copy during an outage, because clients would route by it.
 fn topology(state: &AgentState<'_>) -> Response {
-    let Some(Sight { view, .. }) = state.sight else { return unavailable(STARTING) };
-    match view.ensemble.topology.record() {
-        _ if !view.ensemble.complete => unavailable("ZooKeeper is unavailable"),
+    let Some(LoopSnapshot { view, .. }) = state.last_cycle else { return unavailable(STARTING) };
+    match view.snapshot.topology.record() {
+        _ if !view.snapshot.complete => unavailable("ZooKeeper is unavailable"),
         Some(topology) => json(StatusCode::OK, topology),
         None => unavailable("the topology is missing or unreadable; hint: mysql-ha-agent status"),
     }

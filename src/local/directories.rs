@@ -1,7 +1,7 @@
 //! Verifies `state_dir` and `run_dir` before their files are trusted.
 
 use crate::config::Config;
-use crate::host::exit::{End, Exit};
+use crate::host::exit::{Exit, ExitMessage};
 use crate::host::private;
 use crate::store::belongs_elsewhere;
 
@@ -10,11 +10,11 @@ use crate::store::belongs_elsewhere;
 ///
 /// # Errors
 /// Exit code 5 and a message with a hint, if either check fails.
-pub fn trusted_directories(config: &Config) -> Result<(), End> {
+pub fn trusted_directories(config: &Config) -> Result<(), ExitMessage> {
     if let Some(why) = belongs_elsewhere(&config.state_dir, &config.cluster) {
         return Err((Exit::Refused, why));
     }
-    let refused = |exposed: private::Exposed| (Exit::Refused, exposed.to_string());
-    private::look(&config.state_dir, "").map_err(refused)?;
-    private::look(&config.run_dir, &format!("{}-{}.", config.cluster, config.name)).map_err(refused)
+    let refused = |exposed: private::UntrustedDirectory| (Exit::Refused, exposed.to_string());
+    private::check(&config.state_dir, "").map_err(refused)?;
+    private::check(&config.run_dir, &format!("{}-{}.", config.cluster, config.name)).map_err(refused)
 }

@@ -16,24 +16,24 @@ use crate::mysql::facts::UNKNOWN;
 use crate::mysql::fence::Fence;
 
 /// Polling interval while the process is unknown.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Extra delay if the socket does not identify the process.
-const NOT_TOLD: Duration = Duration::from_secs(2);
+const UNIDENTIFIED_DELAY: Duration = Duration::from_secs(2);
 
 /// The mysqld process as last found.
-pub type Watched = watch::Receiver<Option<Arc<Mysqld>>>;
+pub type MysqldWatch = watch::Receiver<Option<Arc<Mysqld>>>;
 
 /// Creates the fence for the local server.
 #[must_use]
-pub fn fence(config: &Config, mysqld: Watched) -> Fence {
+pub fn fence(config: &Config, mysqld: MysqldWatch) -> Fence {
     let command = config.fencing.command.as_ref().map(|command| command.0.clone());
     Fence::new(&own_target(config), config.fencing.spare_users.clone(), mysqld).with_command(command)
 }
 
 /// Returns the identifier of mysqld's current process lifetime.
 #[must_use]
-pub fn incarnation(mysqld: &Watched, boot_id: &str) -> String {
+pub fn current_incarnation(mysqld: &MysqldWatch, boot_id: &str) -> String {
     mysqld.borrow().as_ref().map_or_else(|| format!("{boot_id}{UNKNOWN}"), |mysqld| mysqld.incarnation(boot_id))
 }
 
@@ -51,7 +51,7 @@ fn socket(config: &Config) -> Option<&Path> {
 pub async fn socket_elsewhere(config: &Config) -> String {
     let usual: Vec<&Path> = config.usual_sockets().iter().map(Path::new).collect();
     let found = match socket(config) {
-        Some(own) if !usual.is_empty() => turns_up(own, &usual).await,
+        Some(own) if !usual.is_empty() => wait_for_socket(own, &usual).await,
         _ => None,
     };
     let Some(found) = found else { return std::future::pending().await };
@@ -59,22 +59,22 @@ pub async fn socket_elsewhere(config: &Config) -> String {
 }
 
 /// Waits for a socket to appear. Returns the first of `usual` that exists, or `None` once `own` exists.
-async fn turns_up<'a>(own: &Path, usual: &[&'a Path]) -> Option<&'a Path> {
+async fn wait_for_socket<'a>(own: &Path, usual: &[&'a Path]) -> Option<&'a Path> {
     loop {
-        if is_there(own).await {
+        if exists(own).await {
             return None;
         }
         for other in usual.iter().copied().filter(|path| *path != own) {
-            if is_there(other).await {
+            if exists(other).await {
                 return Some(other);
             }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Uses a blocking thread, so that a stalled data disk blocks neither agent nor guard.
-async fn is_there(path: &Path) -> bool {
+async fn exists(path: &Path) -> bool {
     tokio::fs::try_exists(path).await.unwrap_or(false)
 }
 
@@ -87,18 +87,14 @@ pub fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>> {
 
 /// Starts watching the mysqld process.
 #[must_use]
-pub fn watch_process(config: &Config) -> Watched {
+pub fn watch_process(config: &Config) -> MysqldWatch {
     let (found, watched) = watch::channel(None);
     let socket = socket(config).map(Path::to_owned);
-    tokio::spawn(find_again_and_again(socket, config.fencing.mysqld_pid_file.clone(), found));
+    tokio::spawn(track_process(socket, config.fencing.mysqld_pid_file.clone(), found));
     watched
 }
 
-async fn find_again_and_again(
-    socket: Option<PathBuf>,
-    pid_file: Option<PathBuf>,
-    found: watch::Sender<Option<Arc<Mysqld>>>,
-) {
+async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, found: watch::Sender<Option<Arc<Mysqld>>>) {
     let mut complained = false;
     loop {
         let Some(looked) = Mysqld::find(socket.as_deref(), pid_file.as_deref()) else {
@@ -125,12 +121,12 @@ async fn find_again_and_again(
                 }
                 // Another process owns the socket, perhaps permanently. mysqld counts each attempt as an aborted
                 // connection.
-                if matches!(error, FindError::NotTold { .. }) {
-                    sleep(NOT_TOLD).await;
+                if matches!(error, FindError::Unidentified { .. }) {
+                    sleep(UNIDENTIFIED_DELAY).await;
                 }
             }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -139,13 +135,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_is_found_where_it_turns_up() {
+    async fn finds_a_socket_that_appears_at_another_path() {
         let folder = tempfile::tempdir().unwrap();
         let [own, other] = ["own", "other"].map(|name| folder.path().join(name));
         let usual = [own.as_path(), other.as_path()];
-        let (found, ()) = tokio::join!(turns_up(&own, &usual), async { std::fs::write(&other, "").unwrap() });
+        let (found, ()) = tokio::join!(wait_for_socket(&own, &usual), async { std::fs::write(&other, "").unwrap() });
         assert_eq!(found, Some(other.as_path()));
         std::fs::write(&own, "").unwrap();
-        assert_eq!(turns_up(&own, &usual).await, None, "it was right");
+        assert_eq!(wait_for_socket(&own, &usual).await, None, "it was right");
     }
 }

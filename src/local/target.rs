@@ -2,7 +2,7 @@
 
 use crate::config::sections::{Endpoint, Tls};
 use crate::config::{Config, HostPort, Secret};
-use crate::mysql::connect::{Place, Target};
+use crate::mysql::connect::{Location, Target};
 use crate::tls::files::Files;
 
 /// Returns the TLS files configured in `section`.
@@ -15,7 +15,7 @@ pub fn files(section: &'static str, tls: &Tls) -> Files {
 #[must_use]
 pub fn own_target(config: &Config) -> Target {
     let place = match &config.mysql.endpoint {
-        Endpoint::Socket(path) => Place::Socket(path.clone()),
+        Endpoint::Socket(path) => Location::Socket(path.clone()),
         Endpoint::Tcp(address) => tcp(address),
     };
     account(config, place, &config.mysql.user, &config.mysql.password)
@@ -23,7 +23,7 @@ pub fn own_target(config: &Config) -> Target {
 
 /// Returns the target for an account at `place`. TCP connections use TLS if `mysql.tls` is set.
 #[must_use]
-pub fn account(config: &Config, place: Place, user: &str, password: &Secret) -> Target {
+pub fn account(config: &Config, place: Location, user: &str, password: &Secret) -> Target {
     let target = Target::new(place, user, password.reveal());
     match &config.mysql.tls {
         Some(tls) => target.with_tls(files("mysql.tls", tls)),
@@ -34,12 +34,12 @@ pub fn account(config: &Config, place: Place, user: &str, password: &Secret) -> 
 /// Returns this server as replicas reach it: at its advertised address, with the replication account.
 #[must_use]
 pub fn replication_target(config: &Config) -> Option<Target> {
-    let place = Place::tcp(&config.mysql.advertise.to_string()).ok()?;
+    let place = Location::tcp(&config.mysql.advertise.to_string()).ok()?;
     Some(account(config, place, &config.mysql.replication.user, &config.mysql.replication.password))
 }
 
 /// Returns `address` as a place to connect to.
 #[must_use]
-pub fn tcp(address: &HostPort) -> Place {
-    Place::Tcp { host: address.host.clone(), port: address.port }
+pub fn tcp(address: &HostPort) -> Location {
+    Location::Tcp { host: address.host.clone(), port: address.port }
 }

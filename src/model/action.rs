@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::gtid::GtidSet;
 use super::reason::Reason;
 use super::records::{AgentRecord, HistoryRecord, Incident, Lease, Master, Pause, SwitchoverRequest, Topology, Vote};
-use super::rejoin::{Begin, Ended};
+use super::rejoin::{CloneParams, RejoinResult};
 use super::time::Moment;
 
 /// A side effect requested by a decision.
@@ -24,7 +24,7 @@ pub enum Action {
     /// Run a ZooKeeper transaction.
     Write(Write),
     /// Finish a `rejoin` request and remove it from `state_dir`.
-    Rejoined(Ended),
+    Rejoined(RejoinResult),
     /// Start mysqld's systemd unit ([`crate::core::recovery::restart`]), ignoring its start rate limit. The unit is rechecked
     /// first, and an operator's job is never replaced. Dropped if another start is in progress.
     StartUnit,
@@ -197,7 +197,7 @@ pub enum MysqlAction {
     /// Replace this server's data with `CLONE INSTANCE`. The attempt is recorded in `state_dir` first, and is never
     /// started twice. Returns once the clone is running in the background. Refused while this server receives,
     /// acknowledges or accepts writes.
-    Clone(Box<Begin>),
+    Clone(Box<CloneParams>),
     /// Cancel a running clone. The server then reports it as failed.
     EndCopy,
     /// After a clone, remove the cloned replication channels and the in-progress record, so that the server can

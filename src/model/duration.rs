@@ -7,20 +7,20 @@ const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), (
 
 /// An invalid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what}; hint: {mend}")]
-pub struct DurationFault {
+#[error("{what}; hint: {hint}")]
+pub struct DurationError {
     /// What is wrong.
     pub what: String,
     /// What to write instead.
-    pub mend: String,
+    pub hint: String,
 }
 
 /// Reads `500ms`, `3s`, `2m` or `1h`; a bare `0` needs no unit.
 ///
 /// # Errors
-/// [`DurationFault`] for a missing or unknown unit, a fraction, a sign, or more than 64 bits of milliseconds.
-pub fn parse(text: &str) -> Result<Duration, DurationFault> {
-    let fault = |what: &str, mend: String| Err(DurationFault { what: format!("`{text}` {what}"), mend });
+/// [`DurationError`] for a missing or unknown unit, a fraction, a sign, or more than 64 bits of milliseconds.
+pub fn parse(text: &str) -> Result<Duration, DurationError> {
+    let fault = |what: &str, hint: String| Err(DurationError { what: format!("`{text}` {what}"), hint });
     let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(split);
     if digits.is_empty() || unit.starts_with(['.', ',']) {
@@ -62,15 +62,15 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_is_written_down_in_the_contract() {
+    fn parses_documented_formats() {
         for (text, ms) in [("500ms", 500), ("3s", 3000), ("2m", 120_000), ("1h", 3_600_000), ("0", 0), ("0s", 0)] {
             assert_eq!(parse(text).unwrap(), Duration::from_millis(ms), "{text}");
         }
     }
 
     #[test]
-    fn what_is_refused_and_how_it_is_mended() {
-        for (text, mend) in [
+    fn invalid_durations_give_a_hint() {
+        for (text, hint) in [
             ("10", "10s or 10ms"),
             ("1.5s", "whole number"),
             ("-1s", "whole number"),
@@ -83,12 +83,12 @@ mod tests {
             ("18446744073709551615h", "smaller"),
         ] {
             let fault = parse(text).unwrap_err();
-            assert!(fault.mend.contains(mend), "{text}: {fault}");
+            assert!(fault.hint.contains(hint), "{text}: {fault}");
         }
     }
 
     #[test]
-    fn written_as_a_person_would() {
+    fn formats_with_the_natural_unit() {
         for text in ["0s", "300ms", "1200ms", "1s", "60s", "90s", "2m", "60m", "2h", "61s"] {
             assert_eq!(written(parse(text).unwrap()), text);
         }
@@ -96,13 +96,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn written_and_read_back_is_the_same(ms in 0..u64::MAX) {
+        fn durations_round_trip(ms in 0..u64::MAX) {
             let duration = Duration::from_millis(ms);
             prop_assert_eq!(parse(&written(duration)).unwrap(), duration);
         }
 
         #[test]
-        fn no_text_panics(text in ".{0,20}") {
+        fn parsing_never_panics(text in ".{0,20}") {
             let _ = parse(&text);
         }
     }

@@ -77,7 +77,7 @@ impl ServerFacts {
     /// mysqld restart, which loses nothing unless `relay_log_recovery` is set. Replacing the data always starts a new
     /// incarnation, marked by `+` and a counter.
     #[must_use]
-    pub fn life(&self) -> String {
+    pub fn data_incarnation(&self) -> String {
         let host_or_process = match self.incarnation.split_once('/') {
             Some((boot, _)) if !self.relay_log_recovery => boot,
             _ => &self.incarnation,
@@ -96,7 +96,7 @@ impl ServerFacts {
 
     /// Whether applications can write. `read_only` alone blocks them, but not CONNECTION_ADMIN accounts like ours.
     #[must_use]
-    pub fn takes_writes(&self) -> bool {
+    pub fn accepts_writes(&self) -> bool {
         self.writable() && !self.read_only
     }
 

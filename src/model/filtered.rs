@@ -4,10 +4,11 @@
 //! filter itself can vanish: `CHANGE REPLICATION FILTER` clears it, and one set that way does not survive a restart. On
 //! real servers, a replica that had a filter for one minute was later promoted without an acknowledged write.
 //!
-//! A server whose applier runs with a filter is therefore marked ([`LeftOut`]) in `state_dir` and in `agents/<name>`.
-//! If `state_dir` is lost, the agent recovers the mark from its predecessor's znode while that exists (`filters::taken_over`).
-//! `rejoin --clone`, `rejoin --data-complete` or a new `server_uuid` clears the mark. Losing transactions
-//! ([`crate::model::high_water_mark`]) does not: the gap survives `RESET BINARY LOGS AND GTIDS`, and may be in an older backup.
+//! A server whose applier runs with a filter is therefore marked ([`FilteredData`]) in `state_dir` and in
+//! `agents/<name>`. If `state_dir` is lost, the agent recovers the mark from its predecessor's znode while that exists
+//! (`filters::taken_over`). `rejoin --clone`, `rejoin --data-complete` or a new `server_uuid` clears the mark. Losing
+//! transactions ([`crate::model::high_water_mark`]) does not: the gap survives `RESET BINARY LOGS AND GTIDS`, and may
+//! be in an older backup.
 //!
 //! These do not set the mark:
 //!
@@ -25,14 +26,14 @@ use super::gtid;
 
 /// Marks a server whose replication filters may have dropped data.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeftOut {
+pub struct FilteredData {
     /// The `server_uuid` of the affected data. Empty until the first reading, if the state file was unreadable.
     pub uuid: String,
     /// Every set of filters that it has applied with, separated by ` | `.
     pub filters: String,
 }
 
-impl LeftOut {
+impl FilteredData {
     /// Returns the updated mark after a reading.
     #[must_use]
     pub fn after(known: Option<Self>, facts: &ServerFacts) -> Option<Self> {
@@ -65,7 +66,7 @@ impl LeftOut {
 
     /// Parses the state file. A file that a full disk truncated after the UUID still marks the server.
     #[must_use]
-    pub fn of(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (uuid, filters) = text.split_once(' ').unwrap_or((text, "unknown"));
         gtid::is_uuid(uuid).then(|| Self { uuid: uuid.to_owned(), filters: filters.to_owned() })
     }

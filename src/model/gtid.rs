@@ -226,7 +226,7 @@ impl FromStr for GtidSet {
     }
 }
 
-fn is_uuid(text: &str) -> bool {
+pub(crate) fn is_uuid(text: &str) -> bool {
     text.len() == 36
         && text.bytes().enumerate().all(|(at, byte)| match at {
             8 | 13 | 18 | 23 => byte == b'-',
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_what_mysql_prints() {
+    fn parses_mysql_output() {
         assert_eq!(set("A:1-5:7,\nB:3").to_string(), format!("{A}:1-5:7,{B}:3"));
         assert_eq!(set("A:1-3:4-5:5-9"), set("A:1-9"));
         assert_eq!(set("A:1-3:tag:1-5:7"), set("A:1-3").union(&set("A:tag:1-5:7")));
@@ -380,14 +380,14 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_set() {
+    fn rejects_invalid_sets() {
         for text in ["A", "A:", "A:0", "A:5-1", "A:x y", "nonsense:1", "A:1-18446744073709551615"] {
             assert!(text.replace('A', A).parse::<GtidSet>().is_err(), "{text}");
         }
     }
 
     #[test]
-    fn intervals_are_taken_in_any_order_and_checked() {
+    fn unordered_intervals_are_accepted_and_validated() {
         let intervals = [(7, 9), (1, 5), (5, 6)].map(|(from, to)| (A.to_ascii_uppercase(), from, to));
         assert_eq!(GtidSet::of_intervals(intervals), Some(set("A:1-9")));
         for (uuid, from, to) in [("x", 1, 1), (A, 0, 1), (A, 2, 1), (A, 1, u64::MAX)] {
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_is_an_origin_of_its_own() {
+    fn tag_is_a_separate_origin() {
         assert!(!set("A:1-9").contains(&set("A:tag:1")));
         assert_eq!(set("A:1-3:tag:1-5").subtract(&set("A:1-9")), set("A:tag:1-5"));
     }

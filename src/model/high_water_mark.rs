@@ -17,27 +17,27 @@ use super::time::Moment;
 
 /// All GTIDs that a server has been seen to have.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Holdings {
+pub struct HighWaterMark {
     /// The `server_uuid`.
     uuid: String,
-    most: GtidSet,
+    high_water: GtidSet,
     /// When this process last applied a reading.
     taken: Option<Moment>,
     /// How many times the server has lost transactions.
     losses: u64,
 }
 
-impl Holdings {
-    /// Applies a reading that started at `asked`, and stores the loss count in it for `ServerFacts::life`. Returns
-    /// the missing GTIDs if it detects a loss.
-    pub fn take(&mut self, facts: &mut ServerFacts, asked: Moment, now: Moment) -> Option<GtidSet> {
+impl HighWaterMark {
+    /// Applies a reading that started at `asked`, and stores the loss count in it for `ServerFacts::data_incarnation`.
+    /// Returns the missing GTIDs if it detects a loss.
+    pub fn observe(&mut self, facts: &mut ServerFacts, asked: Moment, now: Moment) -> Option<GtidSet> {
         let received = facts.received();
-        let missing = self.most.subtract(&received);
+        let missing = self.high_water.subtract(&received);
         let another = !self.uuid.is_empty() && self.uuid != facts.server_uuid;
         // Overlapping readings can arrive out of order. Only compare one that started after the last was applied.
         let comparable = self.taken.is_none_or(|taken| asked > taken);
         let lost = another || (comparable && !missing.is_empty());
-        self.most = if lost { received } else { self.most.union(&received) };
+        self.high_water = if lost { received } else { self.high_water.union(&received) };
         self.losses += u64::from(lost);
         self.taken = Some(now);
         self.uuid.clone_from(&facts.server_uuid);
@@ -60,15 +60,15 @@ impl Holdings {
     /// Serializes the mark for the state file.
     #[must_use]
     pub fn text(&self) -> String {
-        format!("{} {} {}", self.losses, self.uuid, self.most)
+        format!("{} {} {}", self.losses, self.uuid, self.high_water)
     }
 
     /// Parses the state file. Returns `None` if it is malformed. The GTID set may be empty.
     #[must_use]
-    pub fn of(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let (losses, rest) = text.split_once(' ')?;
         let (uuid, most) = rest.split_once(' ').unwrap_or((rest, ""));
-        Some(Self { uuid: uuid.to_owned(), most: most.parse().ok()?, taken: None, losses: losses.parse().ok()? })
+        Some(Self { uuid: uuid.to_owned(), high_water: most.parse().ok()?, taken: None, losses: losses.parse().ok()? })
     }
 
     /// Replaces an unreadable mark, which may hide a loss. `losses` must differ from every earlier count.
@@ -90,54 +90,58 @@ mod tests {
     const UUID: &str = "11111111-1111-1111-1111-111111111111";
 
     /// Returns the incarnation after these non-overlapping readings.
-    fn life(holdings: &mut Holdings, readings: &[u64]) -> String {
-        let mut life = String::new();
+    fn incarnation(high_water: &mut HighWaterMark, readings: &[u64]) -> String {
+        let mut incarnation = String::new();
         for last in readings {
-            let at = holdings.taken.map_or(1, |taken| taken.0 + 1);
+            let at = high_water.taken.map_or(1, |taken| taken.0 + 1);
             let mut facts = facts(*last);
-            holdings.take(&mut facts, Moment(at), Moment(at));
-            life = facts.life();
+            high_water.observe(&mut facts, Moment(at), Moment(at));
+            incarnation = facts.data_incarnation();
         }
-        life
+        incarnation
     }
 
     #[test]
-    fn interleaving_07_who_holds_less_than_before_lives_anew() {
-        let mut holdings = Holdings::default();
-        assert_eq!(life(&mut holdings, &[5, 9, 9]), "boot");
-        assert_eq!(life(&mut holdings, &[0, 3]), "boot+1", "a copy that was broken off");
-        assert_eq!(life(&mut holdings, &[9, 12]), "boot+1", "it has caught up: the life stays");
-        assert_eq!(life(&mut holdings, &[11]), "boot+2", "an older backup");
+    fn interleaving_07_lost_transactions_start_a_new_incarnation() {
+        let mut high_water = HighWaterMark::default();
+        assert_eq!(incarnation(&mut high_water, &[5, 9, 9]), "boot");
+        assert_eq!(incarnation(&mut high_water, &[0, 3]), "boot+1", "a copy that was broken off");
+        assert_eq!(incarnation(&mut high_water, &[9, 12]), "boot+1", "it has caught up: the life stays");
+        assert_eq!(incarnation(&mut high_water, &[11]), "boot+2", "an older backup");
     }
 
     #[test]
-    fn the_next_process_knows_what_was_held() {
-        let mut before = Holdings::default();
-        life(&mut before, &[9, 0, 7]);
-        let mut after = Holdings::of(&before.text()).unwrap();
-        assert_eq!(life(&mut after, &[8]), "boot+1");
-        let mut after = Holdings::of(&before.text()).unwrap();
-        assert_eq!(life(&mut after, &[6]), "boot+2");
+    fn high_water_mark_survives_an_agent_restart() {
+        let mut before = HighWaterMark::default();
+        incarnation(&mut before, &[9, 0, 7]);
+        let mut after = HighWaterMark::parse(&before.text()).unwrap();
+        assert_eq!(incarnation(&mut after, &[8]), "boot+1");
+        let mut after = HighWaterMark::parse(&before.text()).unwrap();
+        assert_eq!(incarnation(&mut after, &[6]), "boot+2");
         for text in ["", "1", "x y z", "1 uuid no-set"] {
-            assert_eq!(Holdings::of(text), None, "{text}");
+            assert_eq!(HighWaterMark::parse(text), None, "{text}");
         }
-        assert!(!Holdings::default().is_known());
+        assert!(!HighWaterMark::default().is_known());
     }
 
     #[test]
-    fn readings_that_overlap_are_not_compared() {
-        let mut holdings = Holdings::default();
-        holdings.take(&mut facts(9), Moment(5), Moment(8));
-        assert_eq!(holdings.take(&mut facts(8), Moment(6), Moment(9)), None, "begun before the other was taken in");
-        assert!(holdings.take(&mut facts(8), Moment(10), Moment(11)).is_some());
+    fn overlapping_readings_are_not_compared() {
+        let mut high_water = HighWaterMark::default();
+        high_water.observe(&mut facts(9), Moment(5), Moment(8));
+        assert_eq!(
+            high_water.observe(&mut facts(8), Moment(6), Moment(9)),
+            None,
+            "begun before the other was taken in"
+        );
+        assert!(high_water.observe(&mut facts(8), Moment(10), Moment(11)).is_some());
     }
 
     #[test]
-    fn another_server_behind_the_same_socket_lives_anew() {
-        let mut holdings = Holdings::default();
-        life(&mut holdings, &[3]);
+    fn changed_server_uuid_starts_a_new_incarnation() {
+        let mut high_water = HighWaterMark::default();
+        incarnation(&mut high_water, &[3]);
         let mut other = ServerFacts { server_uuid: UUID.replace('1', "2"), ..facts(9) };
-        assert!(holdings.take(&mut other, Moment(9), Moment(9)).is_some());
-        assert_eq!(other.life(), "boot+1");
+        assert!(high_water.observe(&mut other, Moment(9), Moment(9)).is_some());
+        assert_eq!(other.data_incarnation(), "boot+1");
     }
 }

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::records::{DurabilityMode, Limits, Mode, Terms};
+use super::records::{DurabilityMode, DurabilitySettings, Limits, Mode};
 use super::rejoin;
 use super::time::milliseconds;
 
 /// Identity and policy, from the configuration and the host.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Own {
+pub struct NodeConfig {
     /// `cluster`.
     pub cluster: String,
     /// `name`.
@@ -71,11 +71,11 @@ pub struct Own {
     pub managed: bool,
 }
 
-impl Own {
+impl NodeConfig {
     /// Returns the configured durability settings.
     #[must_use]
-    pub fn terms(&self) -> Terms {
-        Terms { durability: self.durability, sync_replicas: self.sync_replicas }
+    pub fn durability_settings(&self) -> DurabilitySettings {
+        DurabilitySettings { durability: self.durability, sync_replicas: self.sync_replicas }
     }
 
     /// Returns the configured limits on promoting this node.

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_number_is_used_twice() {
+    fn phase_codes_are_unique() {
         let numbers: std::collections::BTreeSet<u16> = Reason::ALL.iter().map(|reason| phase_code(*reason)).collect();
         assert_eq!(numbers.len(), Reason::ALL.len());
         assert!(!numbers.contains(&0) && !numbers.contains(&7));
@@ -90,7 +90,7 @@ mod tests {
 
     /// Existing dashboards and alerts depend on these numbers.
     #[test]
-    fn numbers_that_were_given_stay() {
+    fn phase_codes_are_stable() {
         for (reason, number) in [
             (Reason::Starting, 1),
             (Reason::Primary, 11),

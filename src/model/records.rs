@@ -102,7 +102,7 @@ fn counter<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u64, D::
 
 /// The configured durability settings. They take effect when the holder of `master` records them in `topology`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct DurabilitySettings {
     /// `failover.durability`.
     pub durability: DurabilityMode,
     /// `failover.sync_replicas`.
@@ -121,9 +121,9 @@ pub struct Limits {
 /// Wildcard that matches any host boot in [`Durability::incarnations`].
 const ANY_BOOT: char = '*';
 
-/// Returns the data replacement counter of an incarnation (`ServerFacts::life`), if it has one.
-fn losses(life: &str) -> Option<&str> {
-    life.rsplit_once('+').map(|(_, losses)| losses)
+/// Returns the data replacement counter of an incarnation (`ServerFacts::data_incarnation`), if it has one.
+fn losses(incarnation: &str) -> Option<&str> {
+    incarnation.rsplit_once('+').map(|(_, losses)| losses)
 }
 
 /// The durability in force, recorded before it takes effect.
@@ -147,8 +147,8 @@ pub struct Durability {
     pub accounts: BTreeMap<String, BTreeSet<String>>,
     /// Maps each evicted member to the servers that have locked, or are about to lock, its accounts. Each server
     /// removes its own lock.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub shut_out: BTreeMap<String, BTreeSet<String>>,
+    #[serde(rename = "shut_out", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub evicted: BTreeMap<String, BTreeSet<String>>,
     /// A candidate must have all of these transactions to be promoted (`docs/hazards.md#5-quorum-change`).
     #[serde(default)]
     pub floor: GtidSet,
@@ -163,15 +163,15 @@ pub struct Durability {
 impl Durability {
     /// Returns these settings with an empty sync set.
     #[must_use]
-    pub fn without_members(terms: Terms) -> Self {
+    pub fn without_members(durability_settings: DurabilitySettings) -> Self {
         Durability {
-            mode: terms.durability,
+            mode: durability_settings.durability,
             degraded: false,
             sync: Vec::new(),
-            sync_replicas: terms.sync_replicas,
+            sync_replicas: durability_settings.sync_replicas,
             retiring: Vec::new(),
             accounts: BTreeMap::new(),
-            shut_out: BTreeMap::new(),
+            evicted: BTreeMap::new(),
             floor: GtidSet::new(),
             incarnations: BTreeMap::new(),
         }
@@ -179,41 +179,41 @@ impl Durability {
 
     /// Returns the ack count, which is at least 1.
     #[must_use]
-    pub fn k(&self) -> u32 {
+    pub fn ack_count(&self) -> u32 {
         self.sync_replicas.max(1)
     }
 
     /// Returns true if this many sync set members satisfy the ack count.
     #[must_use]
     pub fn is_enough(&self, members: usize) -> bool {
-        u32::try_from(members).is_ok_and(|members| members >= self.k())
+        u32::try_from(members).is_ok_and(|members| members >= self.ack_count())
     }
 
     /// Returns the election quorum. Each commit is on k members of the sync set S, so any |S| − k + 1 include one.
     #[must_use]
     pub fn votes_needed(&self) -> usize {
-        let k = usize::try_from(self.k()).unwrap_or(usize::MAX);
+        let k = usize::try_from(self.ack_count()).unwrap_or(usize::MAX);
         (self.sync.len() + 1).saturating_sub(k).max(1)
     }
 
     /// Returns true if `server` has locked, or is about to lock, the accounts of `member`.
     #[must_use]
     pub fn is_locked_at(&self, member: &str, server: &str) -> bool {
-        self.shut_out.get(member).is_some_and(|by| by.contains(server))
+        self.evicted.get(member).is_some_and(|by| by.contains(server))
     }
 
     /// Returns true if these settings are in effect. The ack count is irrelevant in `async` mode.
     #[must_use]
-    pub fn is_as(&self, terms: &Terms) -> bool {
-        self.mode == terms.durability
-            && (self.mode == DurabilityMode::Async || self.sync_replicas == terms.sync_replicas)
+    pub fn matches(&self, durability_settings: &DurabilitySettings) -> bool {
+        self.mode == durability_settings.durability
+            && (self.mode == DurabilityMode::Async || self.sync_replicas == durability_settings.sync_replicas)
     }
 
     /// Returns true if this incarnation is certain to have everything that the server ever acknowledged
     /// (`docs/hazards.md#7-relay-log-loss`). Without an entry, any incarnation qualifies unless its data was replaced.
     /// The last writer needs no entry as long as its data was never replaced.
     #[must_use]
-    pub fn kept_all(&self, name: &str, incarnation: &str) -> bool {
+    pub fn retains_all(&self, name: &str, incarnation: &str) -> bool {
         match self.incarnations.get(name) {
             None => losses(incarnation).is_none(),
             Some(known) if known.starts_with(ANY_BOOT) => losses(known) == losses(incarnation),
@@ -224,14 +224,14 @@ impl Durability {
     /// Records the primary's own incarnation if needed. A primary has executed everything it acknowledged, so its vote
     /// normally suffices in any incarnation (`docs/hazards.md#13-last-writer-lockout`). If its commits are not
     /// `synced`, a host crash can lose the latest ones.
-    pub fn note_own(&mut self, name: &str, life: String, synced: bool) {
+    pub fn record_own_incarnation(&mut self, name: &str, incarnation: String, synced: bool) {
         self.incarnations.remove(name);
         if self.mode == DurabilityMode::Async {
             return;
         }
         if !synced {
-            self.incarnations.insert(name.to_owned(), life);
-        } else if let Some(losses) = losses(&life) {
+            self.incarnations.insert(name.to_owned(), incarnation);
+        } else if let Some(losses) = losses(&incarnation) {
             // Valid across reboots, until the data is replaced again.
             self.incarnations.insert(name.to_owned(), format!("{ANY_BOOT}+{losses}"));
         }
@@ -250,7 +250,7 @@ impl Durability {
         self.retiring.retain(|member| member != name);
         self.accounts.remove(name);
         // An evicted member counts again in the next epoch, under its old incarnation (`topology::claimed`).
-        if !self.shut_out.contains_key(name) {
+        if !self.evicted.contains_key(name) {
             self.incarnations.remove(name);
         }
     }
@@ -459,22 +459,23 @@ pub struct AgentRecord {
     #[serde(default, skip_serializing_if = "Mode::is_automatic")]
     pub mode: Mode,
     /// Fenced manually with `fence`. The server votes and replicates but cannot be promoted.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub fenced_by_hand: bool,
+    #[serde(rename = "fenced_by_hand", default, skip_serializing_if = "is_false")]
+    pub manually_fenced: bool,
     /// Free-form labels set by the operator.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
     /// The server's role according to its agent.
     pub role: Role,
     /// The id of the rule that matched last.
-    pub row: String,
+    #[serde(rename = "row")]
+    pub rule: String,
     /// The decision's reason code.
     pub reason: Reason,
     /// A human-readable explanation.
     pub detail: String,
     /// The configured durability settings, which may not be in effect. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proposes: Option<Terms>,
+    pub proposes: Option<DurabilitySettings>,
     /// The configured promotion limits, used to assess failover readiness. None from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<Limits>,
@@ -489,7 +490,7 @@ pub struct AgentRecord {
     pub rejoin: Option<RejoinRecord>,
     /// The `pre_promote` hook's result for a switchover. None without that hook, and from older agents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pre_promote: Option<PermissionRecord>,
+    pub pre_promote: Option<PrePromoteRecord>,
     /// The server's state. None until it first responds.
     pub server: Option<ServerRecord>,
 }
@@ -550,11 +551,11 @@ pub struct ServerRecord {
     pub log_filters: Vec<String>,
     /// Replication filters seen since the data was last replaced. If set, the server may lack data that its GTIDs
     /// claim. None from older agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub left_out: Option<String>,
+    #[serde(rename = "left_out", default, skip_serializing_if = "Option::is_none")]
+    pub filtered: Option<String>,
     /// Problems that affect its eligibility for promotion.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub unfit: Vec<Unfit>,
+    #[serde(rename = "unfit", default, skip_serializing_if = "Vec::is_empty")]
+    pub ineligible: Vec<Ineligibility>,
     /// Details of `errant`. None until the binlog has been scanned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub divergence: Option<DivergenceRecord>,
@@ -673,7 +674,8 @@ pub struct HistoryRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 pub struct Phases {
     /// From detecting the failure (or the old primary becoming read-only) to leading the election with a quorum.
-    pub raced: f64,
+    #[serde(rename = "raced")]
+    pub elected: f64,
     /// Fetching and applying what was received.
     pub caught_up: f64,
     /// The ZooKeeper transaction that claims `master`.
@@ -691,7 +693,7 @@ impl Phases {
     #[must_use]
     pub fn in_order(&self) -> [(&'static str, f64); 6] {
         [
-            ("raced", self.raced),
+            ("raced", self.elected),
             ("caught_up", self.caught_up),
             ("claimed", self.claimed),
             ("waited", self.waited),
@@ -778,7 +780,7 @@ pub struct Pause {
 /// The kind of an eligibility problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Fault {
+pub enum IneligibleKind {
     /// Replication has a `SOURCE_DELAY`.
     SourceDelay,
     /// Replication or binary log filters may have dropped data.
@@ -810,24 +812,28 @@ pub enum Fault {
 
 /// A reason not to promote a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unfit {
+pub struct Ineligibility {
     /// The kind of problem.
-    pub fault: Fault,
+    pub fault: IneligibleKind,
     /// A description with a hint.
     pub why: String,
 }
 
-impl Unfit {
-    pub(crate) fn new(fault: Fault, why: impl Into<String>) -> Self {
+impl Ineligibility {
+    pub(crate) fn new(fault: IneligibleKind, why: impl Into<String>) -> Self {
         Self { fault, why: why.into() }
     }
 
     /// Returns whether the server may still be promoted as a last resort.
     #[must_use]
-    pub fn only_behind_others(&self) -> bool {
+    pub fn is_last_resort(&self) -> bool {
         matches!(
             self.fault,
-            Fault::NoProgress | Fault::DiskNearlyFull | Fault::LoginRefused | Fault::CannotOpen | Fault::SharedAddress
+            IneligibleKind::NoProgress
+                | IneligibleKind::DiskNearlyFull
+                | IneligibleKind::LoginRefused
+                | IneligibleKind::CannotOpen
+                | IneligibleKind::SharedAddress
         )
     }
 }
@@ -851,7 +857,7 @@ pub struct DivergenceRecord {
 
 /// The hook's result for the current switchover, as published in `agents/<name>`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PermissionRecord {
+pub struct PrePromoteRecord {
     /// The switchover's operation id. Empty if there is no result.
     pub operation: String,
     /// The reason for the veto, if any.

@@ -21,7 +21,7 @@ pub enum Policy {
 
 /// A `rejoin` request on this host, persisted in `state_dir` until it finishes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wish {
+pub struct RejoinRequest {
     /// The operation id.
     pub operation: String,
     /// Clone the server regardless of its data.
@@ -39,7 +39,7 @@ pub struct Wish {
 
 /// An unfinished clone, persisted in `state_dir` before it starts. The server's data is untrusted until it completes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Copy {
+pub struct CloneRecord {
     /// The request's operation id, or `BY_POLICY` for an automatic clone.
     pub operation: String,
     /// The donor's name.
@@ -50,7 +50,8 @@ pub struct Copy {
     /// The attempt number, starting at 1.
     pub attempt: u32,
     /// The mysqld incarnation in which the clone started.
-    pub life: String,
+    #[serde(rename = "life")]
+    pub incarnation: String,
     /// The previous clone's start time, as reported by the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<String>,
@@ -61,7 +62,7 @@ pub struct Copy {
     pub server_uuid: Option<String>,
 }
 
-impl Copy {
+impl CloneRecord {
     /// Returns the placeholder for an unreadable state file, which proves only that a clone started.
     #[must_use]
     pub fn unknown() -> Self {
@@ -70,7 +71,7 @@ impl Copy {
             donor: "unknown".to_owned(),
             from: None,
             attempt: ATTEMPTS,
-            life: String::new(),
+            incarnation: String::new(),
             before: None,
             dropped: true,
             server_uuid: None,
@@ -80,20 +81,20 @@ impl Copy {
 
 /// The last observed clone status, and when it last progressed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CopySeen {
+pub struct CloneProgress {
     /// The mysqld incarnation that reported the status.
-    pub life: String,
+    pub incarnation: String,
     /// The reported status.
-    pub said: CopyStatus,
+    pub said: CloneStatus,
     /// When `bytes` or `stage` was last seen to change.
     pub grew: Moment,
 }
 
 /// The status of a server's last clone (`performance_schema.clone_status`, `clone_progress`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct CopyStatus {
+pub struct CloneStatus {
     /// The overall state.
-    pub state: CopyState,
+    pub state: CloneState,
     /// The start time as reported by the server. `None` if there was no clone or the plugin is missing.
     pub began: Option<String>,
     /// Why it failed.
@@ -114,7 +115,7 @@ pub struct CopyStatus {
 
 /// The state of a clone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum CopyState {
+pub enum CloneState {
     /// No clone is known.
     #[default]
     None,
@@ -128,7 +129,7 @@ pub enum CopyState {
 
 /// The result of a rejoin request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ended {
+pub struct RejoinResult {
     /// The operation id.
     pub operation: String,
     /// Whether it succeeded.
@@ -139,7 +140,7 @@ pub struct Ended {
 
 /// Parameters of a clone attempt (`MysqlAction::Clone`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Begin {
+pub struct CloneParams {
     /// The donor's name.
     pub donor: String,
     /// Its `host:port`.

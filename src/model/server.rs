@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use super::action::{MysqlAction, MysqlKind};
 use super::facts::ServerFacts;
-use super::filtered::LeftOut;
+use super::filtered::FilteredData;
 use super::gtid::GtidSet;
-use super::high_water_mark::Holdings;
+use super::high_water_mark::HighWaterMark;
 use super::reason::Reason;
 use super::records::DivergenceRecord;
-use super::rejoin::{Copy, CopySeen, Ended, Wish};
+use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use super::time::Moment;
-use super::unit::{OwnEnd, Start, UnitSeen};
+use super::unit::{Start, Termination, UnitObservation};
 
 /// Our own server as last seen.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -23,9 +23,9 @@ pub struct Server {
     /// The last complete probe result, and when that probe started.
     pub facts: Option<(ServerFacts, Moment)>,
     /// The server's GTID high-water mark.
-    pub holdings: Holdings,
+    pub high_water: HighWaterMark,
     /// Evidence that the server applied less than it received. `None` if never observed for this data.
-    pub left_out: Option<LeftOut>,
+    pub filtered: Option<FilteredData>,
     /// The errant GTIDs found by the last `Follow` or `Compare`.
     pub errant: GtidSet,
     /// Details of the errant transactions. `None` until the binary log has been searched.
@@ -37,11 +37,11 @@ pub struct Server {
     /// A binary log scan is running, which may move transactions from `errant` to `no_ops`.
     pub scanning_no_ops: bool,
     /// Space on the disk that the server writes to, if known.
-    pub room: Option<Room>,
+    pub disk_space: Option<DiskSpace>,
     /// Why the server refuses new logins from the agent. Existing connections may still work.
     pub login_refused: Option<String>,
     /// The last probe attempt failed while mysqld was alive. `health` has the verdict.
-    pub wavering: bool,
+    pub probe_retrying: bool,
     /// `health` is still failed, but the server has started to pass its probes again.
     pub recovering: bool,
     /// Why this agent cannot manage the server (MariaDB, Group Replication, `gtid_mode` not ON).
@@ -67,7 +67,7 @@ pub struct Server {
     /// The send time of the heartbeat that still awaits its acknowledgement, if any.
     pub unacknowledged: Option<Moment>,
     /// The `fence` subcommand has left its marker in `state_dir`.
-    pub fenced_by_hand: bool,
+    pub manually_fenced: bool,
     /// The last action on MySQL that succeeded, and when.
     pub done: Option<(MysqlKind, Moment)>,
     /// When the agent last enabled writes.
@@ -90,21 +90,21 @@ pub struct Server {
     /// Whether an action may currently be enabling semi-sync acknowledgements.
     pub enabling: Enabling,
     /// The pending `rejoin` request on this host.
-    pub rejoin: Option<Wish>,
+    pub rejoin: Option<RejoinRequest>,
     /// A clone that has started. While it is set, the local data must not be relied on.
-    pub copy: Option<Copy>,
+    pub clone_record: Option<CloneRecord>,
     /// The server's clone status. Read only while `copy` is set.
-    pub copying: Option<CopySeen>,
+    pub cloning: Option<CloneProgress>,
     /// The result of the last `rejoin` request.
-    pub rejoined: Option<Ended>,
+    pub rejoined: Option<RejoinResult>,
     /// The mysqld that we last terminated. Cleared when another one is seen.
-    pub own_end: Option<OwnEnd>,
-    /// The state of `mysql.service_unit`. Queried only while the mysqld in `own_end` is down.
-    pub unit: Option<UnitSeen>,
+    pub termination: Option<Termination>,
+    /// The state of `mysql.service_unit`. Queried only while the mysqld in `termination` is down.
+    pub unit: Option<UnitObservation>,
     /// The result of the last attempt to start the unit.
     pub start: Start,
     /// The last invocation of the `pre_promote` hook.
-    pub asked: Option<Asked>,
+    pub asked: Option<HookRun>,
 }
 
 impl Server {
@@ -154,7 +154,7 @@ impl Server {
     /// Returns the result of an action requested at `since`: its time of success, or its failure. `None` means that no
     /// result is recorded. A busy executor may have dropped the action.
     #[must_use]
-    pub fn came_of(&self, kind: MysqlKind, since: Moment) -> Option<Result<Moment, &Failure>> {
+    pub fn result_since(&self, kind: MysqlKind, since: Moment) -> Option<Result<Moment, &Failure>> {
         // A success clears the previous failure, so if both are set the failure is newer.
         let failed = self.failure_of(kind).filter(|failure| failure.at >= since).map(Err);
         let done = || self.done.filter(|(done, at)| *done == kind && *at >= since).map(|(_, at)| Ok(at));
@@ -331,7 +331,7 @@ pub struct LockedFor {
 
 /// Disk space.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Room {
+pub struct DiskSpace {
     /// The server's path on that disk.
     pub path: String,
     /// Free space in bytes.
@@ -342,9 +342,9 @@ pub struct Room {
 
 impl Server {
     /// Records that incarnation `life` is running, and forgets the termination of any other.
-    pub fn found_life(&mut self, life: &str) {
-        if self.own_end.as_ref().is_some_and(|end| end.life != life) {
-            (self.own_end, self.unit, self.start) = (None, None, Start::None);
+    pub fn found_incarnation(&mut self, incarnation: &str) {
+        if self.termination.as_ref().is_some_and(|end| end.incarnation != incarnation) {
+            (self.termination, self.unit, self.start) = (None, None, Start::None);
         }
     }
 
@@ -361,7 +361,7 @@ impl Server {
 
 /// One run of the hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Asked {
+pub struct HookRun {
     /// The switchover's operation id, or the epoch that the election would start.
     pub occasion: String,
     /// When the run was requested.
@@ -393,7 +393,7 @@ pub struct Examined {
 impl Examined {
     /// Returns whether this server's data can be dropped without destroying an acknowledged write.
     #[must_use]
-    pub fn can_be_spared(&self) -> bool {
+    pub fn can_be_discarded(&self) -> bool {
         self.whole || self.verdict.unacknowledged == self.extra
     }
 

@@ -8,7 +8,7 @@ use super::time::Moment;
 
 /// ZooKeeper as last seen.
 #[derive(Debug, Clone, Default)]
-pub struct Ensemble {
+pub struct ClusterSnapshot {
     /// The session state.
     pub session: Session,
     /// All nodes below were read on the current connection. Do not act on them otherwise.
@@ -20,16 +20,16 @@ pub struct Ensemble {
     /// `lease`.
     pub lease: Node<Lease>,
     /// `agents/*` by name.
-    pub agents: BTreeMap<String, Seen<AgentRecord>>,
+    pub agents: BTreeMap<String, Versioned<AgentRecord>>,
     /// `election/lock-*` by sequence.
-    pub locks: BTreeMap<i64, Seen<Vote>>,
+    pub locks: BTreeMap<i64, Versioned<Vote>>,
     /// `control/switchover`.
     pub switchover: Node<SwitchoverRequest>,
     /// `control/pause`.
     pub pause: Node<Pause>,
 }
 
-impl Ensemble {
+impl ClusterSnapshot {
     /// Whether the snapshot is current: the session is connected, and all nodes were read on this connection.
     #[must_use]
     pub fn is_usable(&self) -> bool {
@@ -51,15 +51,15 @@ impl Ensemble {
     /// in between, it may have accepted writes while `topology` still names its predecessor (found by simulation).
     #[must_use]
     pub fn last_writer(&self) -> Option<&str> {
-        let topology = &self.topology.here()?.record;
-        let lease = self.lease.here().map(|lease| &lease.record);
+        let topology = &self.topology.present()?.record;
+        let lease = self.lease.present().map(|lease| &lease.record);
         let opened = lease.filter(|lease| lease.opened && lease.epoch == topology.epoch);
         opened.map(|lease| lease.name.as_str()).or(topology.last_writer.as_deref())
     }
 
     /// Returns the node of agent `name` if session `id` owns it.
     #[must_use]
-    pub fn agent_in(&self, name: &str, id: i64) -> Option<&Seen<AgentRecord>> {
+    pub fn agent_in(&self, name: &str, id: i64) -> Option<&Versioned<AgentRecord>> {
         self.agents.get(name).filter(|agent| agent.owner == id)
     }
 }
@@ -92,11 +92,11 @@ impl Default for Session {
 /// A znode that may be absent or unparsable.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum Node<T> {
-    /// No such node (or not read yet: see [`Ensemble::complete`]).
+    /// No such node (or not read yet: see [`ClusterSnapshot::complete`]).
     #[default]
     Absent,
     /// The node holds a valid record.
-    Here(Seen<T>),
+    Present(Versioned<T>),
     /// The node exists but holds no valid record.
     Unreadable {
         /// What is wrong with it.
@@ -109,9 +109,9 @@ pub enum Node<T> {
 impl<T> Node<T> {
     /// Returns the record and its metadata, if valid.
     #[must_use]
-    pub fn here(&self) -> Option<&Seen<T>> {
+    pub fn present(&self) -> Option<&Versioned<T>> {
         match self {
-            Node::Here(seen) => Some(seen),
+            Node::Present(seen) => Some(seen),
             _ => None,
         }
     }
@@ -119,13 +119,13 @@ impl<T> Node<T> {
     /// Returns the record without metadata.
     #[must_use]
     pub fn record(&self) -> Option<&T> {
-        self.here().map(|seen| &seen.record)
+        self.present().map(|seen| &seen.record)
     }
 }
 
 /// A record with its znode metadata.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Seen<T> {
+pub struct Versioned<T> {
     /// The record.
     pub record: T,
     /// The node's data version, for versioned writes.

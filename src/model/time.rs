@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_of_time_can_be_read() {
+    fn durations_are_rounded_for_the_log() {
         for (nanoseconds, text) in [(15_591_527, "15.59"), (238_126, "0.24"), (1_006_630_936, "1006.63"), (0, "0")] {
             assert_eq!(in_ms(Duration::from_nanos(nanoseconds)).to_string(), text);
         }

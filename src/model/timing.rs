@@ -8,7 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::records::Lease;
-use super::snapshot::Seen;
+use super::snapshot::Versioned;
 use super::time::Moment;
 
 /// How many timed-out calls a renewal must survive (`docs/protocol.md#lease`).
@@ -40,7 +40,7 @@ pub fn lease_length(session_timeout: Duration) -> Duration {
 /// heartbeat timeouts, the fencing budget and drift. Up to a third is added, within half the TTL, to tolerate one slow
 /// heartbeat. The TTL cap ensures that a fully isolated server is read-only within the session timeout.
 #[must_use]
-pub fn proof_length(
+pub fn failsafe_window(
     session_timeout: Duration,
     heartbeat_interval: Duration,
     heartbeat_timeout: Duration,
@@ -69,7 +69,7 @@ pub fn proof_length(
 /// This bound applies only to the first read after a reconnect (`back`). While connected, the time seen is as tight,
 /// and stays correct even if the holder's clock stopped in a paused virtual machine.
 #[must_use]
-pub fn sent_by(before: Option<&Seen<Lease>>, lease: &Lease, back: bool, seen: Moment) -> Moment {
+pub fn sent_by(before: Option<&Versioned<Lease>>, lease: &Lease, back: bool, seen: Moment) -> Moment {
     let Some(before) = before else { return seen };
     let (Some(earlier), Some(this)) = (&before.record.sent, &lease.sent) else { return seen };
     let one_process = before.record.name == lease.name && earlier.instance == this.instance;
@@ -106,9 +106,9 @@ impl Timing {
     /// Checks that the sum fits into the lease TTL.
     ///
     /// # Errors
-    /// [`TimingFault`] if it does not. The message shows the sum and the keys to change.
-    pub fn check(&self) -> Result<(), TimingFault> {
-        if self.sum() <= self.session_timeout { Ok(()) } else { Err(TimingFault { timing: *self }) }
+    /// [`TimingError`] if it does not. The message shows the sum and the keys to change.
+    pub fn check(&self) -> Result<(), TimingError> {
+        if self.sum() <= self.session_timeout { Ok(()) } else { Err(TimingError { timing: *self }) }
     }
 
     /// Returns the smallest session timeout that fits the other settings, rounded up to 100 ms.
@@ -141,12 +141,12 @@ impl Timing {
 
 /// The timing settings do not fit into the lease TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TimingFault {
+pub struct TimingError {
     /// The rejected settings.
     pub timing: Timing,
 }
 
-impl TimingFault {
+impl TimingError {
     /// Formats the violated inequality, term by term.
     #[must_use]
     pub fn what(&self) -> String {
@@ -165,7 +165,7 @@ impl TimingFault {
 
     /// Returns a hint with the keys and values to set, in configuration syntax.
     #[must_use]
-    pub fn mend(&self) -> String {
+    pub fn hint(&self) -> String {
         let raise = format!(
             "raise zookeeper.session_timeout to {}ms or more (capped by ZooKeeper's maxSessionTimeout)",
             self.timing.least_session_timeout().as_millis(),
@@ -178,7 +178,9 @@ impl TimingFault {
         };
         let Timing { session_timeout, fencing_budget, failsafe_heartbeat, .. } = self.timing;
         match failsafe_heartbeat {
-            Some((interval, timeout)) if proof_length(session_timeout, interval, timeout, fencing_budget).is_none() => {
+            Some((interval, timeout))
+                if failsafe_window(session_timeout, interval, timeout, fencing_budget).is_none() =>
+            {
                 format!(
                     "{fix}; failover.failsafe is unavailable unless heartbeat.interval + 2 × heartbeat.timeout + \
                      fencing.budget (now {}) is also below 98% of the session timeout",
@@ -190,13 +192,13 @@ impl TimingFault {
     }
 }
 
-impl fmt::Display for TimingFault {
+impl fmt::Display for TimingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; hint: {}", self.what(), self.mend())
+        write!(f, "{}; hint: {}", self.what(), self.hint())
     }
 }
 
-impl std::error::Error for TimingFault {}
+impl std::error::Error for TimingError {}
 
 /// Formats a duration in seconds, so that all terms of a sum share a unit.
 struct Seconds(Duration);
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_shows_the_whole_sum_and_both_ways_out() {
+    fn error_shows_the_sum_and_both_fixes() {
         let fault = timing(5000, 1000, 1200, 1000).check().unwrap_err();
         assert_eq!(
             fault.to_string(),
@@ -243,14 +245,14 @@ mod tests {
     }
 
     #[test]
-    fn where_no_call_limit_fits_others_are_named() {
-        let mend = timing(2000, 1000, 1200, 1000).check().unwrap_err().mend();
-        assert!(!mend.contains("op_timeout"), "{mend}");
-        assert!(mend.contains("lower zookeeper.renew_interval or fencing.budget"), "{mend}");
+    fn hint_names_other_keys_if_no_op_timeout_fits() {
+        let hint = timing(2000, 1000, 1200, 1000).check().unwrap_err().hint();
+        assert!(!hint.contains("op_timeout"), "{hint}");
+        assert!(hint.contains("lower zookeeper.renew_interval or fencing.budget"), "{hint}");
     }
 
     #[test]
-    fn what_the_mend_says_mends_it() {
+    fn following_the_hint_fixes_the_error() {
         for t in [3000, 3500, 5000, 5700] {
             let broken = timing(t, 1000, 1200, 1000);
             assert!(broken.check().is_err(), "{t}");
@@ -262,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn exactly_t_fits_and_a_millisecond_more_does_not() {
+    fn exactly_the_ttl_fits_and_a_millisecond_more_does_not() {
         // 500 + 3 × 480 + 1000 + 60 (2 % of 3000) = 3000
         assert_eq!(timing(3000, 500, 480, 1000).check(), Ok(()));
         assert!(timing(3000, 501, 480, 1000).check().is_err());
@@ -287,12 +289,12 @@ mod tests {
         Moment(at * 1_000_000)
     }
 
-    fn seen_at(at: u64, record: Lease) -> Seen<Lease> {
-        Seen { record, version: 1, owner: 0, created: 1, first_seen: ms(at) }
+    fn seen_at(at: u64, record: Lease) -> Versioned<Lease> {
+        Versioned { record, version: 1, owner: 0, created: 1, first_seen: ms(at) }
     }
 
     #[test]
-    fn a_renewal_that_came_while_we_were_cut_off_counts_from_when_it_was_sent() {
+    fn renewal_during_a_disconnect_counts_from_its_send_time() {
         let before = seen_at(50_000, lease("a", 7000));
         let back = true;
         let by = |before, lease: &Lease, back| sent_by(before, lease, back, ms(52_600));
@@ -313,7 +315,7 @@ mod tests {
     /// Waiting T from the bound outlasts the holder's T − drift, for any gap between the two versions and any clocks
     /// within the assumed drift. Without drift in the bound, this fails for gaps of T or more.
     #[test]
-    fn the_holder_ends_before_whoever_waits_from_the_bound() {
+    fn lease_ends_before_any_waiter_proceeds() {
         let t = Duration::from_secs(3);
         for distance in [1, 500, 3000, 60_000] {
             // The waiter's clock runs 2% faster than the holder's, which is taken as true time.
@@ -326,9 +328,9 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_outlasts_a_heartbeat_at_its_limit_and_never_the_session() {
+    fn failsafe_window_outlasts_a_slow_heartbeat_but_not_the_session() {
         let ms = Duration::from_millis;
-        let length = |t, interval, timeout, budget| proof_length(ms(t), ms(interval), ms(timeout), ms(budget));
+        let length = |t, interval, timeout, budget| failsafe_window(ms(t), ms(interval), ms(timeout), ms(budget));
         assert_eq!(length(10_000, 1000, 1000, 1000), Some(ms(5000)), "the defaults");
         assert_eq!(length(3000, 500, 500, 500), Some(ms(2050)), "a short session: no more than is needed");
         assert_eq!(length(60_000, 1000, 1000, 1000), Some(ms(5453)), "a long one: a third more, not more");
@@ -339,7 +341,7 @@ mod tests {
             let proof = length(t, interval, timeout, budget).unwrap();
             assert!(ms(interval + 2 * timeout + budget) + drift(proof) <= proof && proof <= ms(t), "{t}");
         }
-        assert_eq!(proof_length(Duration::MAX, Duration::MAX, Duration::MAX, Duration::MAX), None);
+        assert_eq!(failsafe_window(Duration::MAX, Duration::MAX, Duration::MAX, Duration::MAX), None);
     }
 
     #[test]

@@ -5,49 +5,49 @@ use super::time::Moment;
 
 /// Which of our operations terminated mysqld.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Hand {
+pub enum Terminator {
     /// A fence by the agent or the guard, using `fencing.command` or SIGKILL.
     Fence,
     /// A completed clone. mysqld then exits if no supervisor restarts it (error 3707).
-    Copy,
+    Clone,
 }
 
 /// A mysqld process that we terminated.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OwnEnd {
+pub struct Termination {
     /// What terminated it.
-    pub hand: Hand,
+    pub hand: Terminator,
     /// Its `ServerFacts::incarnation`.
-    pub life: String,
+    pub incarnation: String,
 }
 
-impl OwnEnd {
+impl Termination {
     /// Serializes it for the next agent process.
     #[must_use]
     pub fn text(&self) -> String {
         let hand = match self.hand {
-            Hand::Fence => "fence",
-            Hand::Copy => "copy",
+            Terminator::Fence => "fence",
+            Terminator::Clone => "copy",
         };
-        format!("{hand} {}", self.life)
+        format!("{hand} {}", self.incarnation)
     }
 
     /// Parses the persisted form. Returns `None` if it is malformed.
     #[must_use]
-    pub fn of(text: &str) -> Option<Self> {
-        let (hand, life) = text.split_once(' ')?;
+    pub fn parse(text: &str) -> Option<Self> {
+        let (hand, incarnation) = text.split_once(' ')?;
         let hand = match hand {
-            "fence" => Hand::Fence,
-            "copy" => Hand::Copy,
+            "fence" => Terminator::Fence,
+            "copy" => Terminator::Clone,
             _ => return None,
         };
-        Some(Self { hand, life: life.to_owned() })
+        Some(Self { hand, incarnation: incarnation.to_owned() })
     }
 
     /// Returns whether the incarnation ran in this boot.
     #[must_use]
     pub fn is_from(&self, boot_id: &str) -> bool {
-        self.life.strip_prefix(boot_id).is_some_and(|process| process.starts_with('/'))
+        self.incarnation.strip_prefix(boot_id).is_some_and(|process| process.starts_with('/'))
     }
 }
 
@@ -62,7 +62,7 @@ pub fn property<'a>(text: &'a str, key: &str) -> Option<&'a str> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unit {
     /// systemd did not answer. Holds the reason.
-    Silent(String),
+    Unresponsive(String),
     /// The unit is unknown, masked or invalid. Holds its `LoadState`.
     Unusable(String),
     /// The unit is starting, stopping, awaiting a restart, or has a pending job. Holds its state.
@@ -84,7 +84,7 @@ impl Unit {
         // Do not override a pending job, especially a stop.
         let waits = !matches!(job, "" | "0");
         match active {
-            "" => Self::Silent(format!("no ActiveState in '{}'", text.trim().replace('\n', " "))),
+            "" => Self::Unresponsive(format!("no ActiveState in '{}'", text.trim().replace('\n', " "))),
             _ if load != "loaded" => Self::Unusable(load.to_owned()),
             _ if waits => Self::Busy(format!("{active}, job pending")),
             "active" => Self::Active,
@@ -97,10 +97,10 @@ impl Unit {
     /// Whether the agent may start the unit after `hand` terminated mysqld. A killed unit ends as failed, so one that
     /// is inactive after a fence was stopped deliberately.
     #[must_use]
-    pub fn may_start(&self, hand: Hand) -> bool {
+    pub fn may_start(&self, hand: Terminator) -> bool {
         match self {
             Self::Failed => true,
-            Self::Inactive => hand == Hand::Copy,
+            Self::Inactive => hand == Terminator::Clone,
             _ => false,
         }
     }
@@ -109,7 +109,7 @@ impl Unit {
 impl std::fmt::Display for Unit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Silent(text) | Self::Unusable(text) | Self::Busy(text) => text,
+            Self::Unresponsive(text) | Self::Unusable(text) | Self::Busy(text) => text,
             Self::Active => "active",
             Self::Failed => "failed",
             Self::Inactive => "inactive",
@@ -119,7 +119,7 @@ impl std::fmt::Display for Unit {
 
 /// An observation of the unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UnitSeen {
+pub struct UnitObservation {
     /// The reported state.
     pub unit: Unit,
     /// When it was queried.
@@ -149,7 +149,7 @@ mod tests {
     use crate::model::server::Server;
 
     #[test]
-    fn what_systemd_says_is_understood() {
+    fn parses_systemctl_output() {
         let of = |load: &str, active: &str, sub: &str, job: &str| {
             Unit::of(&format!("LoadState={load}\nActiveState={active}\nSubState={sub}\n{job}"))
         };
@@ -162,15 +162,15 @@ mod tests {
         assert_eq!(of("loaded", "failed", "failed", "Job=7\n"), Unit::Busy("failed, job pending".into()));
         assert_eq!(of("not-found", "inactive", "dead", ""), Unit::Unusable("not-found".into()));
         assert_eq!(of("masked", "failed", "failed", ""), Unit::Unusable("masked".into()));
-        assert!(matches!(Unit::of(""), Unit::Silent(_)));
-        assert!(matches!(Unit::of("System has not been booted with systemd\n"), Unit::Silent(_)));
+        assert!(matches!(Unit::of(""), Unit::Unresponsive(_)));
+        assert!(matches!(Unit::of("System has not been booted with systemd\n"), Unit::Unresponsive(_)));
     }
 
     #[test]
-    fn a_note_counts_in_its_boot_alone() {
-        let of = |text: &str, boot_id| OwnEnd::of(text).filter(|end| end.is_from(boot_id));
-        for hand in [Hand::Fence, Hand::Copy] {
-            let end = OwnEnd { hand, life: "boot/7/9".into() };
+    fn termination_record_is_valid_only_in_its_boot() {
+        let of = |text: &str, boot_id| Termination::parse(text).filter(|end| end.is_from(boot_id));
+        for hand in [Terminator::Fence, Terminator::Clone] {
+            let end = Termination { hand, incarnation: "boot/7/9".into() };
             assert_eq!(of(&end.text(), "boot"), Some(end.clone()));
             assert_eq!(of(&end.text(), "boo"), None);
             assert_eq!(of(&end.text(), "another"), None);
@@ -181,12 +181,12 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_life_is_over_when_another_is_there() {
-        let end = OwnEnd { hand: Hand::Fence, life: "boot/7/9".into() };
-        let mut server = Server { own_end: Some(end.clone()), ..Server::default() };
-        server.found_life("boot/7/9");
-        assert_eq!(server.own_end, Some(end));
-        server.found_life("boot/8/10");
-        assert_eq!(server.own_end, None);
+    fn new_incarnation_clears_the_termination_record() {
+        let end = Termination { hand: Terminator::Fence, incarnation: "boot/7/9".into() };
+        let mut server = Server { termination: Some(end.clone()), ..Server::default() };
+        server.found_incarnation("boot/7/9");
+        assert_eq!(server.termination, Some(end));
+        server.found_incarnation("boot/8/10");
+        assert_eq!(server.termination, None);
     }
 }

@@ -2,29 +2,29 @@
 
 use std::time::Duration;
 
-use super::node_config::Own;
+use super::node_config::NodeConfig;
 use super::server::Server;
-use super::snapshot::Ensemble;
+use super::snapshot::ClusterSnapshot;
 use super::time::{Moment, Wall};
 
 /// The input to one decision.
 #[derive(Debug, Clone)]
 pub struct View {
     /// This node's identity and configuration.
-    pub own: Own,
+    pub own: NodeConfig,
     /// ZooKeeper as last seen.
-    pub ensemble: Ensemble,
+    pub snapshot: ClusterSnapshot,
     /// Our server as last seen.
     pub server: Server,
     /// The local lease state after the last renewal.
-    pub held: Option<Held>,
+    pub held: Option<LocalLease>,
     /// The wall-clock time, for display only.
     pub wall: Wall,
 }
 
 /// The local lease state after the last renewal.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Held {
+pub struct LocalLease {
     /// The epoch it was taken for.
     pub epoch: u64,
     /// sent(last acknowledged renewal) + T − drift. The server must be read-only by then.

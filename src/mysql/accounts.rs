@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connect::{Connection, Line, Row, STEP, Target, literal, within};
+use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal, within};
 use super::control::Control;
-use super::fault::{Fault, code};
-use super::outcome::{ControlError, Doing, Done};
+use super::error::{MysqlError, code};
+use super::outcome::{ActionResult, ControlError, WithOperation};
 
 /// Named lock that serializes account changes. Without it, an unlock sent by a dead agent could complete after a later
 /// eviction was verified.
@@ -27,9 +27,9 @@ const MUTEX: &str = "mysql_ha_agent.accounts";
 const MUTEX_WAIT: u32 = 2;
 
 /// Timeout for killed connections to disappear.
-const ENDING: Duration = Duration::from_secs(4);
+const KILL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Grace period for logins that were in progress when the accounts were locked.
-const LOGIN: Duration = Duration::from_millis(500);
+const LOGIN_GRACE: Duration = Duration::from_millis(500);
 /// Poll interval. MySQL offers no way to wait for a connection to close.
 const POLL: Duration = Duration::from_millis(5);
 
@@ -48,22 +48,22 @@ struct Account {
 /// Opens a session with `sql_log_bin=0` that holds the named lock until it is closed.
 async fn session(control: &Control) -> Result<Connection, ControlError> {
     const DOING: &str = "preparing to change accounts";
-    let mut session = Connection::open(control.line.target(), STEP).await.doing(DOING)?;
+    let mut session = Connection::open(control.conn.target(), STATEMENT_TIMEOUT).await.doing(DOING)?;
     let sql = format!("SELECT GET_LOCK({}, {MUTEX_WAIT}) AS got", literal(MUTEX));
-    if !session.row(&sql, STEP).await.doing(DOING)?.is_on("got") {
+    if !session.row(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?.is_on("got") {
         return Err(ControlError::NotInForce("another account change is in progress on this server".into()));
     }
-    session.run("SET SESSION sql_log_bin=0", STEP).await.doing(DOING)?;
+    session.run("SET SESSION sql_log_bin=0", STATEMENT_TIMEOUT).await.doing(DOING)?;
     Ok(session)
 }
 
 /// See `MysqlAction::ShutOut`.
-pub(crate) async fn shut_out(
+pub(crate) async fn evicted(
     control: &mut Control,
     member: &str,
     users: &BTreeSet<String>,
-) -> Result<Done, ControlError> {
-    if users.contains(control.line.target().user()) {
+) -> Result<ActionResult, ControlError> {
+    if users.contains(control.conn.target().user()) {
         return Err(ControlError::NotInForce(format!(
             "{member} replicates as mysql.user, which cannot be locked; \
              hint: set mysql.replication.user on {member} to a dedicated account"
@@ -72,39 +72,42 @@ pub(crate) async fn shut_out(
     let mut session = session(control).await?;
     for account in accounts(&mut session, users).await?.iter().filter(|account| !account.locked) {
         let sql = format!("ALTER USER {} ACCOUNT LOCK ATTRIBUTE {}", account.name, literal(&mark(Some(member))));
-        session.run(&sql, STEP).await.doing("locking a replication account")?;
+        session.run(&sql, STATEMENT_TIMEOUT).await.doing("locking a replication account")?;
     }
     all_locked(&mut session, users).await?;
     end_connections(&mut session, users).await?;
     // Verify again that no new login was possible.
     all_locked(&mut session, users).await?;
-    Ok(Done::Done)
+    Ok(ActionResult::Done)
 }
 
 /// See `MysqlAction::LetIn`.
-pub(crate) async fn let_in(control: &mut Control, member: &str) -> Result<Done, ControlError> {
+pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<ActionResult, ControlError> {
     const DOING: &str = "unlocking a replication account";
     let mut session = session(control).await?;
-    let locked = marked(&session.rows(MARKED, STEP).await.doing(DOING)?);
+    let locked = marked(&session.rows(MARKED, STATEMENT_TIMEOUT).await.doing(DOING)?);
     for (name, _) in locked.into_iter().filter(|(_, of)| of == member) {
         let sql = format!("ALTER USER {name} ACCOUNT UNLOCK ATTRIBUTE {}", literal(&mark(None)));
-        session.run(&sql, STEP).await.doing(DOING)?;
+        session.run(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
     }
-    Ok(Done::Done)
+    Ok(ActionResult::Done)
 }
 
 /// See `MysqlAction::FindLocked`.
-pub(crate) async fn find_locked(line: &mut Line) -> Result<Done, ControlError> {
-    let locked = locked_for_members(line, STEP).await.doing("listing locked replication accounts")?;
-    Ok(Done::Locked { members: locked.into_iter().map(|(_, member)| member).collect() })
+pub(crate) async fn find_locked(conn: &mut LazyConnection) -> Result<ActionResult, ControlError> {
+    let locked = locked_for_members(conn, STATEMENT_TIMEOUT).await.doing("listing locked replication accounts")?;
+    Ok(ActionResult::Locked { members: locked.into_iter().map(|(_, member)| member).collect() })
 }
 
 /// Returns the quoted name and the member of each account that an eviction has locked.
 ///
 /// # Errors
-/// See [`Fault`].
-pub async fn locked_for_members(line: &mut Line, limit: Duration) -> Result<Vec<(String, String)>, Fault> {
-    Ok(marked(&line.rows(MARKED, limit).await?))
+/// See [`MysqlError`].
+pub async fn locked_for_members(
+    conn: &mut LazyConnection,
+    limit: Duration,
+) -> Result<Vec<(String, String)>, MysqlError> {
+    Ok(marked(&conn.rows(MARKED, limit).await?))
 }
 
 /// Converts rows of [`MARKED`] to pairs of quoted account name and member.
@@ -133,7 +136,7 @@ async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<
         "SELECT User AS user, Host AS host, account_locked = 'Y' AS locked FROM mysql.user WHERE User = '' OR User IN ({})",
         list(users)
     );
-    let rows = session.rows(&sql, STEP).await.doing("reading the replication accounts")?;
+    let rows = session.rows(&sql, STATEMENT_TIMEOUT).await.doing("reading the replication accounts")?;
     let account = |row: &Row| {
         let user = row.text_or_empty("user");
         Account { name: account_name(&user, &row.text_or_empty("host")), user, locked: row.is_on("locked") }
@@ -153,13 +156,13 @@ async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<
 /// Describes any account or connection that still gives these users access. `None` means that they have none.
 ///
 /// # Errors
-/// See [`Fault`]. A server with a different `server_uuid` counts as unreachable.
-pub async fn lets_in(
+/// See [`MysqlError`]. A server with a different `server_uuid` counts as unreachable.
+pub async fn remaining_access(
     target: &Target,
     server_uuid: &str,
     users: &BTreeSet<String>,
     limit: Duration,
-) -> Result<Option<String>, Fault> {
+) -> Result<Option<String>, MysqlError> {
     let sql = format!(
         "SELECT @@server_uuid AS uuid, \
          (SELECT GROUP_CONCAT(QUOTE(User), '@', QUOTE(Host)) FROM mysql.user WHERE User = '' OR User IN ({0})) AS accounts, \
@@ -171,7 +174,7 @@ pub async fn lets_in(
         // Accounts are read before connections, to catch a login that raced with DROP USER.
         let row = Connection::open(target, limit).await?.row(&sql, limit).await?;
         if !row.text_or_empty("uuid").eq_ignore_ascii_case(server_uuid) {
-            return Err(Fault::Lost { at: at.clone(), why: "unexpected server_uuid".into() });
+            return Err(MysqlError::Lost { at: at.clone(), why: "unexpected server_uuid".into() });
         }
         let connections = row.number("connections").unwrap_or(0);
         Ok(match row.text("accounts") {
@@ -206,24 +209,24 @@ async fn end_connections(session: &mut Connection, users: &BTreeSet<String>) -> 
     let began = Instant::now();
     let mut entering: Option<BTreeSet<u64>> = None;
     loop {
-        let rows = session.rows(&sql, STEP).await.doing(DOING)?;
+        let rows = session.rows(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
         let ids = |theirs: bool| {
             rows.iter().filter(move |row| row.is_on("theirs") == theirs).filter_map(|row| row.number("id"))
         };
         let nameless: BTreeSet<u64> = ids(false).collect();
         let entered = entering.get_or_insert_with(|| nameless.clone());
         entered.retain(|id| nameless.contains(id));
-        let overdue = entered.iter().copied().filter(|_| began.elapsed() >= LOGIN);
+        let overdue = entered.iter().copied().filter(|_| began.elapsed() >= LOGIN_GRACE);
         let ending: Vec<u64> = ids(true).chain(overdue).collect();
         if ending.is_empty() && entered.is_empty() {
             return Ok(());
         }
-        if began.elapsed() >= ENDING {
+        if began.elapsed() >= KILL_TIMEOUT {
             return Err(ControlError::NotInForce(format!("{} connection(s) still open after KILL", ending.len())));
         }
         for id in ending {
-            match session.run(&format!("KILL {id}"), STEP).await {
-                Err(Fault::Server { code: code::NO_SUCH_THREAD, .. }) => {}
+            match session.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await {
+                Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
                 other => other.doing(DOING)?,
             }
         }

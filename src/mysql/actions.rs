@@ -11,29 +11,29 @@ use crate::model::action::MysqlAction;
 use crate::model::gtid::GtidSet;
 
 use super::blockers::{Session, end_sessions};
-use super::connect::{Line, STEP, identifier};
+use super::connect::{LazyConnection, STATEMENT_TIMEOUT, identifier};
 use super::control::Control;
-use super::fault::{Fault, code};
-use super::outcome::{ControlError, Doing, Done};
+use super::error::{MysqlError, code};
+use super::outcome::{ActionResult, ControlError, WithOperation};
 use super::semisync::restarts_closed;
-use super::{accounts, binlog, blockers, close, copy, delay, events, follow, heartbeats, open, plugins};
+use super::{accounts, binlog, blockers, clone, close, delay, events, follow, heartbeats, open, plugins};
 
 /// Timeout for each statement that records disabled events during a switchover.
-const BEFORE_CLOSING: Duration = Duration::from_millis(500);
+const EVENTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Further sessions are killed in the background. Thousands take seconds, and the new primary's commits may be waiting
 /// for this server to start replicating.
 const MAX_INLINE_KILLS: usize = 50;
 
 /// Grace period for running statements after a demotion. Equals the default of `route.drain`.
-const ANSWERS: Duration = Duration::from_secs(5);
+const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 impl Control {
     /// Executes one action.
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub async fn execute(&mut self, action: &MysqlAction) -> Result<Done, ControlError> {
+    pub async fn execute(&mut self, action: &MysqlAction) -> Result<ActionResult, ControlError> {
         match action {
             MysqlAction::StopIo => self.force_stop_io().await,
             MysqlAction::StartApplier => {
@@ -58,7 +58,7 @@ impl Control {
             }
             MysqlAction::Acknowledge { on } => follow::acknowledge(self, *on).await,
             MysqlAction::AwaitAcknowledgements { count } => {
-                super::semisync::await_acknowledgements(&mut self.line, *count).await
+                super::semisync::await_acknowledgements(&mut self.conn, *count).await
             }
             MysqlAction::LoadSemiSync { lift } => {
                 self.reader.forget();
@@ -67,34 +67,35 @@ impl Control {
             MysqlAction::CommitMarker => self.commit_marker().await,
             MysqlAction::ForgetSource => open::forget_source(self).await,
             MysqlAction::Open { not_after, acknowledgements } => open::open(self, *not_after, *acknowledgements).await,
-            MysqlAction::LookBeforeClose => close::look_before_switch(self).await,
+            MysqlAction::LookBeforeClose => close::precheck_switchover(self).await,
             MysqlAction::Close { limit } => {
                 // An event that was just disabled must not run on the new primary.
-                if let Err(fault) = events::note_disabled(&mut self.line, &self.settings.schema, BEFORE_CLOSING).await {
+                if let Err(fault) = events::record_disabled(&mut self.conn, &self.settings.schema, EVENTS_TIMEOUT).await
+                {
                     tracing::warn!(event = "scheduled_events", error = %fault,
                         "events disabled within the last second may run on the new primary");
                 }
-                close::close_for_switch(self, *limit).await
+                close::close_for_switchover(self, *limit).await
             }
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
                 close::fence_remote(self, address, server_uuid, *limit, *acknowledged).await
             }
             MysqlAction::Reach { address, limit } => self.reach(address, *limit).await,
             MysqlAction::FlushBinaryLog => {
-                binlog::begin_new_file(&mut self.line, binlog::WHILE_THERE_IS_TIME).await.map(|()| Done::Done)
+                binlog::begin_new_file(&mut self.conn, binlog::IDLE_ROTATE_BYTES).await.map(|()| ActionResult::Done)
             }
             MysqlAction::PersistReadOnly => self.persist_read_only().await,
             MysqlAction::CreateHeartbeatTable => self.create_heartbeat_table().await,
             MysqlAction::EndClientConnections => self.end_client_connections().await,
-            MysqlAction::ShutOut { member, users } => accounts::shut_out(self, member, users).await,
-            MysqlAction::LetIn { member } => accounts::let_in(self, member).await,
+            MysqlAction::ShutOut { member, users } => accounts::evicted(self, member, users).await,
+            MysqlAction::LetIn { member } => accounts::readmit(self, member).await,
             MysqlAction::DisconnectReplicas { replicas } => {
-                super::dump_threads::disconnect(&mut self.line, replicas).await
+                super::dump_threads::disconnect(&mut self.conn, replicas).await
             }
-            MysqlAction::FindLocked => accounts::find_locked(&mut self.line).await,
-            MysqlAction::Clone(order) => copy::begin(self, &order.address, &order.server_uuid).await,
-            MysqlAction::EndCopy => copy::end(self).await,
-            MysqlAction::ForgetCopied { .. } => copy::forget_channels(self).await,
+            MysqlAction::FindLocked => accounts::find_locked(&mut self.conn).await,
+            MysqlAction::Clone(order) => clone::begin(self, &order.address, &order.server_uuid).await,
+            MysqlAction::EndCopy => clone::end(self).await,
+            MysqlAction::ForgetCopied { .. } => clone::forget_channels(self).await,
         }
     }
 
@@ -102,30 +103,30 @@ impl Control {
     ///
     /// # Errors
     /// See [`ControlError`].
-    pub async fn last_copy(&mut self) -> Result<Option<String>, ControlError> {
-        copy::last_begun(self).await
+    pub async fn last_clone(&mut self) -> Result<Option<String>, ControlError> {
+        clone::last_start_time(self).await
     }
 
     /// Checks that `address` accepts TCP connections. Does not log in, because a hung login would be inconclusive.
-    async fn reach(&mut self, address: &str, limit: Duration) -> Result<Done, ControlError> {
-        let at = self.line.target().at(address)?.place().to_string();
+    async fn reach(&mut self, address: &str, limit: Duration) -> Result<ActionResult, ControlError> {
+        let at = self.conn.target().at(address)?.place().to_string();
         let fault = match tokio::time::timeout(limit, tokio::net::TcpStream::connect(address)).await {
-            Ok(Ok(_)) => return Ok(Done::Done),
-            Ok(Err(error)) => Fault::Refused { at, why: error.to_string() },
-            Err(_) => Fault::Timeout { at, after: limit },
+            Ok(Ok(_)) => return Ok(ActionResult::Done),
+            Ok(Err(error)) => MysqlError::Refused { at, why: error.to_string() },
+            Err(_) => MysqlError::Timeout { at, after: limit },
         };
         Err(fault).doing("checking that the primary's host is reachable")
     }
 
     /// Disables semi-sync and stops the IO thread, killing sessions that prevent it.
-    async fn force_stop_io(&mut self) -> Result<Done, ControlError> {
+    async fn force_stop_io(&mut self) -> Result<ActionResult, ControlError> {
         let stop = async {
             // In this order, so that a restarted IO thread acknowledges nothing (`docs/hazards.md#4-ack-after-vote`).
-            super::semisync::set_replica(&mut self.line, false).await?;
+            super::semisync::set_replica(&mut self.conn, false).await?;
             self.stop_io().await
         };
         let result = stop.await;
-        if let Err(ControlError::Fault { fault: Fault::Timeout { .. }, .. }) = &result {
+        if let Err(ControlError::Fault { fault: MysqlError::Timeout { .. }, .. }) = &result {
             // We may be queued behind another session's STOP REPLICA, which waits for a blocked applier. The
             // controller repeats the action.
             self.free_applier().await?;
@@ -134,7 +135,7 @@ impl Control {
     }
 
     /// Kills the client sessions that hold a metadata lock or row lock for which an applier waits.
-    async fn free_applier(&mut self) -> Result<Done, ControlError> {
+    async fn free_applier(&mut self) -> Result<ActionResult, ControlError> {
         let sql = "SELECT DISTINCT holder.PROCESSLIST_ID AS id, holder.PROCESSLIST_USER AS user FROM ( \
                SELECT waits.OWNER_THREAD_ID AS requesting, held.OWNER_THREAD_ID AS blocking \
                FROM performance_schema.metadata_locks waits \
@@ -147,27 +148,27 @@ impl Control {
              JOIN performance_schema.threads holder ON holder.THREAD_ID = lock_waits.blocking \
              WHERE (applier.NAME LIKE 'thread/sql/slave%' OR applier.NAME LIKE 'thread/sql/replica%') \
              AND holder.NAME = 'thread/sql/one_connection'";
-        for row in self.line.rows(sql, STEP).await.doing("finding sessions that block the applier")? {
+        for row in self.conn.rows(sql, STATEMENT_TIMEOUT).await.doing("finding sessions that block the applier")? {
             let (id, user) = (row.number("id").unwrap_or(0), row.text_or_empty("user"));
             tracing::warn!(event = "applier_freed", id, user, "killing a session whose lock blocks the applier");
-            match self.killer.run(&format!("KILL {id}"), STEP).await {
-                Err(Fault::Server { code: code::NO_SUCH_THREAD, .. }) => {}
+            match self.killer.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await {
+                Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
                 other => other.doing("killing a session that blocks the applier")?,
             }
         }
-        Ok(Done::Done)
+        Ok(ActionResult::Done)
     }
 
-    pub(crate) async fn persist_read_only(&mut self) -> Result<Done, ControlError> {
+    pub(crate) async fn persist_read_only(&mut self) -> Result<ActionResult, ControlError> {
         if self.is_persisted().await? {
-            return Ok(Done::Done);
+            return Ok(ActionResult::Done);
         }
         let sql = "SET PERSIST_ONLY super_read_only=ON, PERSIST_ONLY read_only=ON, PERSIST_ONLY skip_replica_start=ON";
         self.reader.forget();
-        self.line.run(sql, STEP).await.doing("persisting super_read_only and skip_replica_start")?;
-        super::semisync::persist_replica_off(&mut self.line).await?;
+        self.conn.run(sql, STATEMENT_TIMEOUT).await.doing("persisting super_read_only and skip_replica_start")?;
+        super::semisync::persist_replica_off(&mut self.conn).await?;
         if self.is_persisted().await? {
-            return Ok(Done::Done);
+            return Ok(ActionResult::Done);
         }
         Err(ControlError::NotInForce(
             "a restart would ignore the persisted super_read_only or skip_replica_start; \
@@ -178,18 +179,18 @@ impl Control {
 
     async fn is_persisted(&mut self) -> Result<bool, ControlError> {
         const SQL: &str = concat!("SELECT ", restarts_closed!(), " AS persisted");
-        Ok(self.line.row(SQL, STEP).await.doing("reading persisted variables")?.is_on("persisted"))
+        Ok(self.conn.row(SQL, STATEMENT_TIMEOUT).await.doing("reading persisted variables")?.is_on("persisted"))
     }
 
     /// Creates the probe tables. `heartbeat` has one replicated row per server. `local` has one row that is written
     /// without logging, to distinguish a hung storage engine from a missing acknowledgement.
-    async fn create_heartbeat_table(&mut self) -> Result<Done, ControlError> {
+    async fn create_heartbeat_table(&mut self) -> Result<ActionResult, ControlError> {
         let schema = identifier(&self.settings.schema);
         // Check first. `IF NOT EXISTS` is logged even if it creates nothing, which would add GTIDs on every restart.
-        let missing = |error: &Fault| matches!(error.code(), Some(code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE));
+        let missing = |error: &MysqlError| matches!(error.code(), Some(code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE));
         let look = format!("SELECT 1 FROM {schema}.heartbeat, {schema}.local LIMIT 0");
-        match self.line.rows(&look, STEP).await {
-            Ok(_) => return Ok(Done::Done),
+        match self.conn.rows(&look, STATEMENT_TIMEOUT).await {
+            Ok(_) => return Ok(ActionResult::Done),
             Err(fault) if missing(&fault) => {}
             other => drop(other.doing("checking for the heartbeat table")?),
         }
@@ -206,13 +207,13 @@ impl Control {
                  written_at TIMESTAMP(6) NOT NULL) ENGINE=InnoDB COMMENT 'written unlogged by every server for itself'"
             ),
         ] {
-            self.line.run(&sql, STEP).await.doing("creating the heartbeat table")?;
+            self.conn.run(&sql, STATEMENT_TIMEOUT).await.doing("creating the heartbeat table")?;
         }
-        Ok(Done::Done)
+        Ok(ActionResult::Done)
     }
 
     /// Commits a marker in the background, because it may block on semi-sync like any other commit.
-    async fn commit_marker(&mut self) -> Result<Done, ControlError> {
+    async fn commit_marker(&mut self) -> Result<ActionResult, ControlError> {
         const ROWS: u32 = 64;
         self.markers = self.markers.wrapping_add(1);
         let sql = format!(
@@ -222,35 +223,38 @@ impl Control {
             self.markers % ROWS,
             self.markers
         );
-        let mut line = Line::patient(self.line.target().clone());
-        heartbeats::open(&mut line, STEP, STEP).await.doing("connecting to write a marker transaction")?;
-        tokio::spawn(async move { line.run(&sql, Duration::from_secs(24 * 3600)).await });
-        Ok(Done::Done)
+        let mut conn = LazyConnection::patient(self.conn.target().clone());
+        heartbeats::open(&mut conn, STATEMENT_TIMEOUT, STATEMENT_TIMEOUT)
+            .await
+            .doing("connecting to write a marker transaction")?;
+        tokio::spawn(async move { conn.run(&sql, Duration::from_secs(24 * 3600)).await });
+        Ok(ActionResult::Done)
     }
 
     /// Kills client sessions so that applications reconnect to the new primary. Busy sessions get a grace period, which
     /// runs in the background so that it does not block the executor.
-    async fn end_client_connections(&mut self) -> Result<Done, ControlError> {
-        let own = self.line.target().user().to_owned();
-        let mut sessions = blockers::sessions(&mut self.line, STEP).await.doing("reading the process list")?;
+    async fn end_client_connections(&mut self) -> Result<ActionResult, ControlError> {
+        let own = self.conn.target().user().to_owned();
+        let mut sessions =
+            blockers::sessions(&mut self.conn, STATEMENT_TIMEOUT).await.doing("reading the process list")?;
         let spared = |session: &Session| session.user == own || self.settings.spare_users.contains(&session.user);
         // The server counts as a replica as soon as it is read-only, so newer sessions are readers and may stay. After
         // an agent restart the cutoff is unknown, and they are killed too.
         let came_since = |session: &Session| self.newest_at_close.is_some_and(|newest| session.id > newest);
-        sessions.retain(|session| !spared(session) && !came_since(session) && !session.is_systems());
+        sessions.retain(|session| !spared(session) && !came_since(session) && !session.is_system());
         let (idle, busy): (Vec<Session>, Vec<Session>) =
             sessions.into_iter().partition(|session| session.command == "Sleep");
         let [mut idle, busy] =
             [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());
         let more_idle = idle.split_off(idle.len().min(MAX_INLINE_KILLS));
-        let mut line = Line::new(self.line.target().clone());
-        let drained = Instant::now() + ANSWERS;
+        let mut conn = LazyConnection::new(self.conn.target().clone());
+        let drained = Instant::now() + DRAIN_TIME;
         tokio::spawn(async move {
-            end_sessions(&mut line, more_idle).await?;
+            end_sessions(&mut conn, more_idle).await?;
             tokio::time::sleep_until(drained).await;
-            end_sessions(&mut line, busy).await
+            end_sessions(&mut conn, busy).await
         });
-        end_sessions(&mut self.line, idle).await.doing("killing client connections")?;
-        Ok(Done::Done)
+        end_sessions(&mut self.conn, idle).await.doing("killing client connections")?;
+        Ok(ActionResult::Done)
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::blockers::{self, Session};
-use super::connect::Line;
-use super::fault::Fault;
+use super::connect::LazyConnection;
+use super::error::MysqlError;
 use crate::core::health::write_progress::LogBytes;
 
 const LOG_BYTES: &str = "SELECT \
@@ -29,19 +29,19 @@ pub(super) struct Activity {
 /// What may explain a write that does not finish.
 #[derive(Debug)]
 pub(super) struct Diagnosis {
-    pub(super) sessions: Result<Vec<Session>, Fault>,
+    pub(super) sessions: Result<Vec<Session>, MysqlError>,
     pub(super) disk_full: bool,
 }
 
 /// Takes a sample. `limit` applies to each statement.
-pub(super) async fn read(line: &mut Line, diagnose: bool, limit: Duration) -> Result<Activity, Fault> {
-    let row = line.row(LOG_BYTES, limit).await?;
+pub(super) async fn read(conn: &mut LazyConnection, diagnose: bool, limit: Duration) -> Result<Activity, MysqlError> {
+    let row = conn.row(LOG_BYTES, limit).await?;
     let bytes = |column| row.number(column).unwrap_or(0);
     let logs = LogBytes { binlog: bytes("binlog_bytes"), redo: bytes("redo_bytes") };
     if !diagnose {
         return Ok(Activity { logs, diagnosis: None });
     }
-    let disk_full = line.rows(DISK_FULL, limit).await.is_ok_and(|rows| !rows.is_empty());
-    let sessions = blockers::sessions(line, limit).await;
+    let disk_full = conn.rows(DISK_FULL, limit).await.is_ok_and(|rows| !rows.is_empty());
+    let sessions = blockers::sessions(conn, limit).await;
     Ok(Activity { logs, diagnosis: Some(Diagnosis { sessions, disk_full }) })
 }

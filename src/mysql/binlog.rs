@@ -4,24 +4,25 @@
 //! first write on a new primary waits for that scan (observed on 9.7). A file of `max_binlog_size`, 1 GiB, takes
 //! seconds.
 
-use super::connect::{Line, STEP};
-use super::outcome::{ControlError, Doing};
-use super::wording::Version;
+use super::connect::{LazyConnection, STATEMENT_TIMEOUT};
+use super::dialect::Version;
+use super::outcome::{ControlError, WithOperation};
 
 /// Rotation threshold in bytes while no client waits. Scanning a smaller file is faster than rotating it.
-pub(crate) const WHILE_THERE_IS_TIME: u64 = 64 << 10;
+pub(crate) const IDLE_ROTATE_BYTES: u64 = 64 << 10;
 /// Rotation threshold while clients wait. It is higher because rotation syncs and may purge expired files.
-pub(crate) const WHILE_CLIENTS_WAIT: u64 = 16 << 20;
+pub(crate) const URGENT_ROTATE_BYTES: u64 = 16 << 20;
 
 /// Rotates the binlog if the current file exceeds `limit` bytes.
-pub(crate) async fn begin_new_file(line: &mut Line, limit: u64) -> Result<(), ControlError> {
+pub(crate) async fn begin_new_file(conn: &mut LazyConnection, limit: u64) -> Result<(), ControlError> {
     const DOING: &str = "reading the binlog position";
-    let version = line.row("SELECT @@version AS version", STEP).await.doing(DOING)?.text_or_empty("version");
+    let version =
+        conn.row("SELECT @@version AS version", STATEMENT_TIMEOUT).await.doing(DOING)?.text_or_empty("version");
     let statement = Version::parse(&version).unwrap_or(Version::OLDEST).binary_log_status();
-    let row = line.row(statement, STEP).await.doing(DOING)?;
+    let row = conn.row(statement, STATEMENT_TIMEOUT).await.doing(DOING)?;
     if row.number("Position").is_none_or(|position| position <= limit) {
         return Ok(());
     }
     // LOCAL: neither logged nor replicated.
-    line.run("FLUSH LOCAL BINARY LOGS", STEP).await.doing("rotating the binlog")
+    conn.run("FLUSH LOCAL BINARY LOGS", STATEMENT_TIMEOUT).await.doing("rotating the binlog")
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::connect::{Line, Row, STEP};
-use super::fault::{Fault, code};
+use super::connect::{LazyConnection, Row, STATEMENT_TIMEOUT};
+use super::error::{MysqlError, code};
 
 /// A session as the process list shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +58,7 @@ const EXCUSES: [(&str, &str); 7] = [
 
 /// Returns a benign explanation for a session state. There is none for a full disk or a hung storage engine.
 #[must_use]
-pub fn excuse(state: &str) -> Option<&'static str> {
+pub fn benign_explanation(state: &str) -> Option<&'static str> {
     EXCUSES.iter().find(|(start, _)| state.starts_with(start)).map(|(_, words)| *words)
 }
 
@@ -87,7 +87,7 @@ impl Session {
 
     /// Whether this is a server thread, a dump thread or an unfinished login. These never count as blockers.
     #[must_use]
-    pub fn is_systems(&self) -> bool {
+    pub fn is_system(&self) -> bool {
         matches!(self.user.as_str(), "system user" | "event_scheduler" | "unauthenticated user")
             || matches!(self.command.as_str(), "Daemon" | "Binlog Dump" | "Binlog Dump GTID" | "Register Replica")
     }
@@ -95,16 +95,16 @@ impl Session {
     /// Whether this session has held a lock that blocks read-only for over a second. Ordinary statements finish sooner.
     #[must_use]
     pub fn holds_up(&self) -> bool {
-        self.holds && !self.is_systems() && self.seconds >= 2
+        self.holds && !self.is_system() && self.seconds >= 2
     }
 
     /// Describes the session's activity and its duration.
     #[must_use]
     pub fn for_how_long(&self) -> String {
-        format!("{} (for {} s)", self.in_words(), self.seconds)
+        format!("{} (for {} s)", self.describe(), self.seconds)
     }
 
-    fn in_words(&self) -> String {
+    fn describe(&self) -> String {
         let does = match (self.state.as_str(), self.statement.as_str()) {
             ("", "") => "idle in a transaction or holding locks".to_owned(),
             (state, "") => state.to_owned(),
@@ -118,8 +118,8 @@ impl Session {
 /// Lists all other sessions. Reads only `performance_schema`, so their locks cannot block it.
 ///
 /// # Errors
-/// See [`Fault`].
-pub async fn sessions(line: &mut Line, limit: Duration) -> Result<Vec<Session>, Fault> {
+/// See [`MysqlError`].
+pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
     // Each index lookup in performance_schema scans the table, which is quadratic in a join. A hash join is linear.
     let sql = "SELECT p.ID = CONNECTION_ID() AS own, p.ID AS id, p.USER AS user, p.COMMAND AS command, p.STATE AS state, \
          p.TIME AS seconds, LEFT(p.INFO, 120) AS statement, \
@@ -128,31 +128,31 @@ pub async fn sessions(line: &mut Line, limit: Duration) -> Result<Vec<Session>, 
          FROM performance_schema.processlist p USE INDEX () \
          JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID";
     let (own, others): (Vec<Row>, Vec<Row>) =
-        line.rows(sql, limit).await?.into_iter().partition(|row| row.is_on("own"));
+        conn.rows(sql, limit).await?.into_iter().partition(|row| row.is_on("own"));
     // Mistaking this for an empty list could let unacknowledged commits return OK (`docs/hazards.md#8-clean-shutdown`,
     // `docs/hazards.md#10-released-commits`).
     if own.is_empty() {
-        return Err(Fault::Blind { at: line.target().place().to_string() });
+        return Err(MysqlError::Blind { at: conn.target().place().to_string() });
     }
     Ok(others.iter().map(session).collect())
 }
 
 /// Interval between two samples of the sessions.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the sessions that would block read-only. They must appear in two samples: locks and sessions are not read
 /// atomically, so a long-idle session that just started writing can look like a long lock holder.
 ///
 /// # Errors
-/// See [`Fault`].
-pub async fn holding_up(line: &mut Line, limit: Duration) -> Result<Vec<Session>, Fault> {
-    let mut first = sessions(line, limit).await?;
+/// See [`MysqlError`].
+pub async fn holding_up(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
+    let mut first = sessions(conn, limit).await?;
     first.retain(Session::holds_up);
     if first.is_empty() {
         return Ok(first);
     }
-    tokio::time::sleep(LOOK_AGAIN).await;
-    let mut again = sessions(line, limit).await?;
+    tokio::time::sleep(SAMPLE_INTERVAL).await;
+    let mut again = sessions(conn, limit).await?;
     again.retain(|session| session.holds_up() && first.iter().any(|before| before.id == session.id));
     Ok(again)
 }
@@ -171,29 +171,28 @@ fn session(row: &Row) -> Session {
 
 /// Describes up to three lock holders that are not waiting themselves. Empty if there are none.
 #[must_use]
-pub fn holders_in_words(sessions: &[Session]) -> String {
-    let holds =
-        |session: &&Session| session.holds && !session.is_systems() && !session.state.starts_with("Waiting for");
-    sessions.iter().filter(holds).take(3).map(Session::in_words).collect::<Vec<_>>().join("; ")
+pub fn describe_holders(sessions: &[Session]) -> String {
+    let holds = |session: &&Session| session.holds && !session.is_system() && !session.state.starts_with("Waiting for");
+    sessions.iter().filter(holds).take(3).map(Session::describe).collect::<Vec<_>>().join("; ")
 }
 
 /// Describes the likely blockers for an error message.
 #[must_use]
-pub fn in_words(sessions: &[Session]) -> String {
+pub fn describe(sessions: &[Session]) -> String {
     let waits: Vec<_> = sessions.iter().filter(|session| session.waits_for_ack()).collect();
     if !waits.is_empty() {
         return format!("{} commit(s) waiting for a semi-sync acknowledgement", waits.len());
     }
-    let busy = |session: &&Session| !session.is_systems() && (session.holds || session.command == "Query");
-    let names: Vec<_> = sessions.iter().filter(busy).take(5).map(Session::in_words).collect();
+    let busy = |session: &&Session| !session.is_system() && (session.holds || session.command == "Query");
+    let names: Vec<_> = sessions.iter().filter(busy).take(5).map(Session::describe).collect();
     if names.is_empty() { "no blocking session found".into() } else { names.join("; ") }
 }
 
 /// Kills the sessions with these ids. Ignores those that have ended already.
-pub(crate) async fn end_sessions(line: &mut Line, ids: Vec<u64>) -> Result<(), Fault> {
+pub(crate) async fn end_sessions(conn: &mut LazyConnection, ids: Vec<u64>) -> Result<(), MysqlError> {
     for id in ids {
-        match line.run(&format!("KILL {id}"), STEP).await {
-            Err(Fault::Server { code: code::NO_SUCH_THREAD, .. }) => {}
+        match conn.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await {
+            Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
             other => other?,
         }
     }
@@ -205,16 +204,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_no_excuse() {
-        assert!(excuse("Waiting for semi-sync ACK from replica").is_some());
-        assert!(excuse("Waiting for semi-sync ACK from slave").is_some());
+    fn full_disk_is_not_a_benign_wait() {
+        assert!(benign_explanation("Waiting for semi-sync ACK from replica").is_some());
+        assert!(benign_explanation("Waiting for semi-sync ACK from slave").is_some());
         for state in ["waiting for handler commit", "", "Waiting for disk space", "updating"] {
-            assert_eq!(excuse(state), None, "{state}");
+            assert_eq!(benign_explanation(state), None, "{state}");
         }
     }
 
     #[test]
-    fn an_account_statement_that_waits_is_named_by_its_effect_and_never_by_its_text() {
+    fn waiting_account_statement_is_described_without_its_text() {
         let session = |state: &str, statement: &str| Session {
             id: 1,
             user: "root".into(),
@@ -229,11 +228,11 @@ mod tests {
         let said = without_acknowledgement(&[commit.clone(), account.clone()]);
         assert!(said.starts_with(NO_ACKNOWLEDGEMENT) && said.contains("logins") && !said.contains("secret"), "{said}");
         assert_eq!(without_acknowledgement(&[commit]), NO_ACKNOWLEDGEMENT);
-        assert_eq!(in_words(&[account]), "session 1 of root: an account statement");
+        assert_eq!(describe(&[account]), "session 1 of root: an account statement");
     }
 
     #[test]
-    fn threads_of_the_server_are_never_named() {
+    fn system_threads_are_never_reported() {
         let session = |user: &str, command: &str| Session {
             id: 1,
             user: user.into(),
@@ -244,11 +243,11 @@ mod tests {
             seconds: 0,
         };
         let all = [session("repl", "Binlog Dump GTID"), session("event_scheduler", "Daemon"), session("app", "Sleep")];
-        assert_eq!(in_words(&all), "session 1 of app: SELECT 1");
+        assert_eq!(describe(&all), "session 1 of app: SELECT 1");
     }
 
     #[test]
-    fn who_holds_for_long_is_told_from_who_writes_just_now() {
+    fn distinguishes_long_lock_holders_from_short_writes() {
         let session = |command: &str, state: &str, seconds| Session {
             id: 7,
             user: "app".into(),
@@ -267,6 +266,6 @@ mod tests {
             "session 7 of app: idle in a transaction or holding locks (for 60 s)"
         );
         let all = [session("Query", "Waiting for global read lock", 60), session("Sleep", "", 3)];
-        assert_eq!(holders_in_words(&all), "session 7 of app: idle in a transaction or holding locks");
+        assert_eq!(describe_holders(&all), "session 7 of app: idle in a transaction or holding locks");
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::connect::{Connection, Row, identifier};
-use super::fault::{Fault, code};
+use super::error::{MysqlError, code};
 
 /// `SOURCE_RETRY_COUNT`: 100 days at one attempt per second. The default in 9.x is only 10. The value also identifies a
 /// channel that the agent has configured.
@@ -27,7 +27,7 @@ pub(super) async fn classify(
     mut status: Vec<Row>,
     schema: &str,
     limit: Duration,
-) -> Result<Channels, Fault> {
+) -> Result<Channels, MysqlError> {
     status.retain(|row| !name(row).starts_with("group_replication_"));
     let managed = find_managed(connection, &status, schema, limit).await?.map(|index| status.remove(index));
     Ok(Channels { managed, extra: status.iter().map(name).collect() })
@@ -39,7 +39,7 @@ async fn find_managed(
     status: &[Row],
     schema: &str,
     limit: Duration,
-) -> Result<Option<usize>, Fault> {
+) -> Result<Option<usize>, MysqlError> {
     let default = status.iter().position(|row| name(row).is_empty());
     let configured_by_agent =
         status.iter().position(|row| row.number("Source_Retry_Count") == Some(RETRY_COUNT.into()));
@@ -53,9 +53,9 @@ async fn find_managed(
         identifier(schema)
     );
     let primaries = match connection.rows(&sql, limit).await {
-        Err(Fault::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Vec::new(),
+        Err(MysqlError::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Vec::new(),
         // A locked table must not stall a server that has only one channel.
-        Err(Fault::Server { .. }) if status.len() == 1 => Vec::new(),
+        Err(MysqlError::Server { .. }) if status.len() == 1 => Vec::new(),
         other => other?,
     };
     let from_primary =

@@ -13,10 +13,10 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::channel;
-use super::connect::{Connection, Line, Row, STEP, Target, literal};
-use super::fault::Fault;
-use super::outcome::{ControlError, Doing};
-use crate::model::snapshot::Ensemble;
+use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
+use super::error::MysqlError;
+use super::outcome::{ControlError, WithOperation};
+use crate::model::snapshot::ClusterSnapshot;
 use crate::store::{self, StateFile, StoreError};
 
 /// How long to wait for another member or for the disk. Either may hang.
@@ -73,14 +73,14 @@ pub(super) struct ChannelOptions {
 }
 
 impl ChannelOptions {
-    pub(super) async fn read(connection: &mut Connection, name: String) -> Result<Option<Self>, Fault> {
+    pub(super) async fn read(connection: &mut Connection, name: String) -> Result<Option<Self>, MysqlError> {
         // All columns, because they differ between versions.
         let sql = format!(
             "SELECT * FROM performance_schema.replication_connection_configuration \
              JOIN performance_schema.replication_applier_configuration USING (CHANNEL_NAME) WHERE CHANNEL_NAME = {}",
             literal(&name)
         );
-        let Some(row) = connection.rows(&sql, STEP).await?.pop() else { return Ok(None) };
+        let Some(row) = connection.rows(&sql, STATEMENT_TIMEOUT).await?.pop() else { return Ok(None) };
         let values = OPTIONS.iter().filter_map(|(option, column, _)| {
             Some(((*option).to_owned(), row.text(column).filter(|value| !value.is_empty())?))
         });
@@ -148,11 +148,11 @@ pub(super) struct OptionStore {
     /// A copy of the state file, in case the disk fails.
     saved: Option<ChannelOptions>,
     file: Option<StateFile<ChannelOptions>>,
-    cluster: Option<watch::Receiver<Arc<Ensemble>>>,
+    cluster: Option<watch::Receiver<Arc<ClusterSnapshot>>>,
 }
 
 impl OptionStore {
-    pub(super) fn new(state_dir: &Path, cluster: watch::Receiver<Arc<Ensemble>>) -> Self {
+    pub(super) fn new(state_dir: &Path, cluster: watch::Receiver<Arc<ClusterSnapshot>>) -> Self {
         Self { saved: None, file: Some(store::channel_options(state_dir)), cluster: Some(cluster) }
     }
 
@@ -190,9 +190,9 @@ impl OptionStore {
 }
 
 /// Saves the options of the channel whose `SHOW REPLICA STATUS` row is `status`.
-pub(super) async fn save(store: &mut OptionStore, line: &mut Line, status: &Row) -> Result<(), ControlError> {
+pub(super) async fn save(store: &mut OptionStore, conn: &mut LazyConnection, status: &Row) -> Result<(), ControlError> {
     const DOING: &str = "reading the channel options";
-    let connection = line.open(STEP).await.doing(DOING)?;
+    let connection = conn.open(STATEMENT_TIMEOUT).await.doing(DOING)?;
     if let Some(options) = ChannelOptions::read(connection, channel::name(status)).await.doing(DOING)? {
         store.saved = Some(options.clone());
         store.access_file(move |file| file.write(&options)).await;
@@ -203,17 +203,17 @@ pub(super) async fn save(store: &mut OptionStore, line: &mut Line, status: &Row)
 /// Returns the options for a new channel to `source`: this server's saved options, or else another member's.
 pub(super) async fn for_new_channel(
     store: &OptionStore,
-    line: &mut Line,
+    conn: &mut LazyConnection,
     schema: &str,
     source: &str,
 ) -> Result<ChannelOptions, ControlError> {
     const DOING: &str = "reading the source's channel options";
-    let own_files = line.row(TLS_FILES, STEP).await.doing("reading the TLS settings")?;
-    let mut connection = Connection::open(&line.target().at(source)?, STEP).await.doing(DOING)?;
+    let own_files = conn.row(TLS_FILES, STATEMENT_TIMEOUT).await.doing("reading the TLS settings")?;
+    let mut connection = Connection::open(&conn.target().at(source)?, STATEMENT_TIMEOUT).await.doing(DOING)?;
     // A new primary keeps its channel until a replica connects. So no commit waits while the others are asked.
     let inherited = match inherit(&mut connection, schema, &own_files).await.doing(DOING)? {
         Some(options) => Some(options),
-        None => inherit_from_replicas(store, line.target(), schema, source, &own_files).await,
+        None => inherit_from_replicas(store, conn.target(), schema, source, &own_files).await,
     };
     let options = match (store.load().await, inherited) {
         (Some(mut saved), inherited) => {
@@ -243,7 +243,7 @@ async fn inherit_from_replicas(
     addresses.retain(|address| address != source);
     let requests = addresses.into_iter().map(|address| {
         timeout(OPTIONAL_STEP, async move {
-            let mut connection = Connection::open(&target.at(&address).ok()?, STEP).await.ok()?;
+            let mut connection = Connection::open(&target.at(&address).ok()?, STATEMENT_TIMEOUT).await.ok()?;
             inherit(&mut connection, schema, own_files).await.ok()?
         })
     });
@@ -251,12 +251,14 @@ async fn inherit_from_replicas(
 }
 
 /// Reads another member's options and adapts them to this host.
-async fn inherit(member: &mut Connection, schema: &str, own_files: &Row) -> Result<Option<ChannelOptions>, Fault> {
-    let status = member.rows("SHOW REPLICA STATUS", STEP).await?;
-    let Some(status) = channel::classify(member, status, schema, STEP).await?.managed else { return Ok(None) };
+async fn inherit(member: &mut Connection, schema: &str, own_files: &Row) -> Result<Option<ChannelOptions>, MysqlError> {
+    let status = member.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await?;
+    let Some(status) = channel::classify(member, status, schema, STATEMENT_TIMEOUT).await?.managed else {
+        return Ok(None);
+    };
     let Some(mut options) = ChannelOptions::read(member, channel::name(&status)).await? else { return Ok(None) };
     options.values.retain(|option, _| !HOST_SPECIFIC.contains(&option.as_str()));
-    let their_files = member.row(TLS_FILES, STEP).await?;
+    let their_files = member.row(TLS_FILES, STATEMENT_TIMEOUT).await?;
     for (option, value) in &mut options.values {
         if their_files.text(option).as_ref() == Some(value)
             && let Some(own) = own_files.text(option).filter(|own| !own.is_empty())
@@ -268,10 +270,10 @@ async fn inherit(member: &mut Connection, schema: &str, own_files: &Row) -> Resu
 }
 
 /// Returns whether the server accepts TLS connections.
-pub(super) async fn offers_tls(connection: &mut Connection) -> Result<bool, Fault> {
+pub(super) async fn offers_tls(connection: &mut Connection) -> Result<bool, MysqlError> {
     let sql = "SELECT VALUE AS enabled FROM performance_schema.tls_channel_status \
                WHERE CHANNEL = 'mysql_main' AND PROPERTY = 'Enabled'";
-    Ok(connection.rows(sql, STEP).await?.first().is_none_or(|row| row.is_on("enabled")))
+    Ok(connection.rows(sql, STATEMENT_TIMEOUT).await?.first().is_none_or(|row| row.is_on("enabled")))
 }
 
 #[cfg(test)]

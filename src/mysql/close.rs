@@ -16,10 +16,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connect::{Row, STEP};
+use super::connect::{Row, STATEMENT_TIMEOUT};
 use super::control::Control;
-use super::fault::Fault;
-use super::outcome::{ControlError, Doing, Done};
+use super::error::MysqlError;
+use super::outcome::{ActionResult, ControlError, WithOperation};
 use super::peer::{connect_to, killer_for};
 use super::{blockers, facts, xa};
 
@@ -31,11 +31,11 @@ const COUNTED: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_xa_start'
 
 /// See `MysqlAction::Close`. If XA transactions do not finish, the server stays read-only and
 /// the caller re-enables writes under its lease.
-pub(crate) async fn close_for_switch(control: &mut Control, limit: Duration) -> Result<Done, ControlError> {
+pub(crate) async fn close_for_switchover(control: &mut Control, limit: Duration) -> Result<ActionResult, ControlError> {
     let begun = Instant::now();
     let done = close(control, limit).await?;
     // XA transactions that start later cannot write. Those from before mysqld started failed the precheck.
-    let counted = control.line.rows(COUNTED, STEP).await.doing("checking for XA transactions")?;
+    let counted = control.conn.rows(COUNTED, STATEMENT_TIMEOUT).await.doing("checking for XA transactions")?;
     let count = |name: &str| {
         counted.iter().find(|row| row.text_or_empty("Variable_name") == name).and_then(|row| row.number("Value"))
     };
@@ -44,12 +44,12 @@ pub(crate) async fn close_for_switch(control: &mut Control, limit: Duration) -> 
         return Ok(done);
     }
     let left = limit.saturating_sub(begun.elapsed());
-    if !xa::settle(&mut control.line, left).await.doing("waiting for XA transactions")? {
+    if !xa::settle(&mut control.conn, left).await.doing("waiting for XA transactions")? {
         let limit = limit.as_millis();
         let why = format!("XA transactions did not finish within {limit} ms");
         return Err(ControlError::NotInForce(why));
     }
-    let after = control.line.row(STATE, STEP).await.doing("reading the final GTID set")?;
+    let after = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("reading the final GTID set")?;
     if after.is_on("closed") { closed(control, &after) } else { Err(cleared()) }
 }
 
@@ -58,26 +58,26 @@ fn cleared() -> ControlError {
 }
 
 /// Makes the local server read-only.
-pub(crate) async fn close(control: &mut Control, limit: Duration) -> Result<Done, ControlError> {
-    let before = control.line.row(STATE, STEP).await.doing("reading super_read_only")?;
+pub(crate) async fn close(control: &mut Control, limit: Duration) -> Result<ActionResult, ControlError> {
+    let before = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("reading super_read_only")?;
     if before.is_on("closed") {
         return closed(control, &before);
     }
-    look(control).await?;
-    let mut connection = match control.line.take() {
+    check_blockers(control).await?;
+    let mut connection = match control.conn.take() {
         Some(connection) => connection,
-        None => super::connect::Connection::open(control.line.target(), STEP).await.doing("connecting")?,
+        None => super::connect::Connection::open(control.conn.target(), STATEMENT_TIMEOUT).await.doing("connecting")?,
     };
     let outcome = connection.run_or_kill(READ_ONLY, limit, &mut control.killer).await;
-    control.line.put(connection);
+    control.conn.put(connection);
     match outcome {
         Ok(()) => {}
-        Err(Fault::Timeout { .. } | Fault::Lost { .. }) => {
+        Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) => {
             return settle(control, limit, before.is_on("read_only")).await;
         }
         Err(fault) => return Err(fault).doing("making the server read-only"),
     }
-    let after = control.line.row(STATE, STEP).await.doing("verifying super_read_only")?;
+    let after = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?;
     if after.is_on("closed") {
         return closed(control, &after);
     }
@@ -85,11 +85,11 @@ pub(crate) async fn close(control: &mut Control, limit: Duration) -> Result<Done
 }
 
 /// See `MysqlAction::LookBeforeClose`.
-pub(crate) async fn look_before_switch(control: &mut Control) -> Result<Done, ControlError> {
-    look(control).await?;
-    match xa::left_behind(&mut control.line).await.doing("checking for XA transactions")? {
-        0 => Ok(Done::Done),
-        left => Err(ControlError::HeldUp {
+pub(crate) async fn precheck_switchover(control: &mut Control) -> Result<ActionResult, ControlError> {
+    check_blockers(control).await?;
+    match xa::left_behind(&mut control.conn).await.doing("checking for XA transactions")? {
+        0 => Ok(ActionResult::Done),
+        left => Err(ControlError::Blocked {
             blockers: format!(
                 "{left} prepared XA transaction(s); \
                  hint: run XA RECOVER, then XA COMMIT or XA ROLLBACK (if none is listed, wait for InnoDB crash \
@@ -99,37 +99,41 @@ pub(crate) async fn look_before_switch(control: &mut Control) -> Result<Done, Co
     }
 }
 
-pub(crate) async fn look(control: &mut Control) -> Result<(), ControlError> {
+pub(crate) async fn check_blockers(control: &mut Control) -> Result<(), ControlError> {
     // Connect in advance. A 25 ms login is too slow in the middle of a switchover.
-    control.killer.open(STEP).await.doing("opening a second connection for KILL QUERY")?;
+    control.killer.open(STATEMENT_TIMEOUT).await.doing("opening a second connection for KILL QUERY")?;
     // If sessions cannot be listed, proceed and rely on the timeout.
-    let held_up_by = blockers::holding_up(&mut control.killer, STEP).await.unwrap_or_default();
+    let held_up_by = blockers::holding_up(&mut control.killer, STATEMENT_TIMEOUT).await.unwrap_or_default();
     if held_up_by.is_empty() {
         return Ok(());
     }
-    Err(ControlError::HeldUp { blockers: blockers::in_words(&held_up_by) })
+    Err(ControlError::Blocked { blockers: blockers::describe(&held_up_by) })
 }
 
 /// Takes the final GTID set from the row that confirmed read-only, so that no further query delays the release.
-fn closed(control: &Control, row: &Row) -> Result<Done, ControlError> {
-    let at = control.line.target().place().to_string();
+fn closed(control: &Control, row: &Row) -> Result<ActionResult, ControlError> {
+    let at = control.conn.target().place().to_string();
     let executed = facts::set(&row.text_or_empty("executed"), &at).doing("reading gtid_executed")?;
-    Ok(Done::Closed { executed })
+    Ok(ActionResult::Closed { executed })
 }
 
 /// After a timeout, either confirms that the server is read-only or restores its previous state.
-async fn settle(control: &mut Control, limit: Duration, was_read_only: bool) -> Result<Done, ControlError> {
-    let blockers = match blockers::sessions(&mut control.killer, STEP).await {
-        Ok(sessions) => blockers::in_words(&sessions),
+async fn settle(control: &mut Control, limit: Duration, was_read_only: bool) -> Result<ActionResult, ControlError> {
+    let blockers = match blockers::sessions(&mut control.killer, STATEMENT_TIMEOUT).await {
+        Ok(sessions) => blockers::describe(&sessions),
         Err(fault) => format!("unknown: {fault}"),
     };
-    let after = control.line.row(STATE, STEP).await.doing("verifying super_read_only")?;
+    let after = control.conn.row(STATE, STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?;
     if after.is_on("closed") {
         return closed(control, &after);
     }
     if after.is_on("read_only") && !was_read_only {
         // Only read_only was set. Turning it off never blocks.
-        control.line.run("SET GLOBAL read_only=OFF", STEP).await.doing("making the server writable again")?;
+        control
+            .conn
+            .run("SET GLOBAL read_only=OFF", STATEMENT_TIMEOUT)
+            .await
+            .doing("making the server writable again")?;
     }
     Err(ControlError::NotClosed { limit, blockers })
 }
@@ -141,7 +145,7 @@ pub(crate) async fn fence_remote(
     server_uuid: &str,
     limit: Duration,
     acknowledged: bool,
-) -> Result<Done, ControlError> {
+) -> Result<ActionResult, ControlError> {
     const OFFLINE: &str = "SET GLOBAL offline_mode=ON";
     const CUTTING: &str = "disconnecting the old primary's clients";
     let work = async {
@@ -169,7 +173,7 @@ pub(crate) async fn fence_remote(
         }
         Ok(())
     };
-    let late = Fault::Timeout { at: address.to_owned(), after: limit };
+    let late = MysqlError::Timeout { at: address.to_owned(), after: limit };
     let outcome = tokio::time::timeout(limit, work).await;
-    outcome.unwrap_or_else(|_| Err(late).doing("making the old primary read-only")).map(|()| Done::Done)
+    outcome.unwrap_or_else(|_| Err(late).doing("making the old primary read-only")).map(|()| ActionResult::Done)
 }

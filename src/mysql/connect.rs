@@ -15,20 +15,20 @@ use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::fault::{Fault, code};
+use super::error::{MysqlError, code};
 use crate::driver;
 use crate::tls::files::{Files, Material};
 
 /// Default statement timeout. The slowest statements, which start and stop replication, take about 10 ms on an idle
 /// server.
-pub(crate) const STEP: Duration = Duration::from_secs(5);
+pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to wait for a killed statement to return.
 const KILL_GRACE: Duration = Duration::from_millis(200);
 
 /// Where a server listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum Location {
     /// A unix socket.
     Socket(PathBuf),
     /// TCP.
@@ -45,7 +45,7 @@ pub enum Place {
 #[error("invalid address '{0}'; hint: use host:port, or [address]:port for IPv6")]
 pub struct BadAddress(String);
 
-impl Place {
+impl Location {
     /// Reads `host:port` or `[address]:port`.
     ///
     /// # Errors
@@ -59,7 +59,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Socket(path) => write!(f, "{}", path.display()),
@@ -72,7 +72,7 @@ impl fmt::Display for Place {
 /// A server and the account to use on it. Its `Debug` hides the password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Target {
-    place: Place,
+    place: Location,
     user: String,
     password: String,
     /// `None` disables TLS. Ignored for unix sockets.
@@ -82,7 +82,7 @@ pub struct Target {
 impl Target {
     /// Creates a target without TLS.
     #[must_use]
-    pub fn new(place: Place, user: &str, password: &str) -> Self {
+    pub fn new(place: Location, user: &str, password: &str) -> Self {
         Self { place, user: user.to_owned(), password: password.to_owned(), tls: None }
     }
 
@@ -105,12 +105,12 @@ impl Target {
     /// # Errors
     /// [`BadAddress`].
     pub fn at(&self, address: &str) -> Result<Self, BadAddress> {
-        Ok(Self { place: Place::tcp(address)?, ..self.clone() })
+        Ok(Self { place: Location::tcp(address)?, ..self.clone() })
     }
 
     /// Returns the server's address.
     #[must_use]
-    pub fn place(&self) -> &Place {
+    pub fn place(&self) -> &Location {
         &self.place
     }
 
@@ -138,8 +138,8 @@ impl Target {
         let line = |key: &str, value: &str| format!("{key}=\"{}\"\n", escape(value));
         let mut text = format!("[client]\n{}{}", line("user", &self.user), line("password", &self.password));
         match &self.place {
-            Place::Socket(path) => text += &line("socket", &path.to_string_lossy()),
-            Place::Tcp { host, port } => {
+            Location::Socket(path) => text += &line("socket", &path.to_string_lossy()),
+            Location::Tcp { host, port } => {
                 text += &format!("{}port={port}\nprotocol=TCP\nget-server-public-key\n", line("host", host));
                 for (key, file) in self.tls.iter().flat_map(Files::named) {
                     text += &line(key, &file.to_string_lossy());
@@ -155,8 +155,8 @@ impl Target {
     /// chooses, runs outside the runtime's worker threads. `limit` does not interrupt that computation.
     ///
     /// # Errors
-    /// See [`Fault`].
-    pub(crate) async fn try_login(self, limit: Duration) -> Result<(), Fault> {
+    /// See [`MysqlError`].
+    pub(crate) async fn try_login(self, limit: Duration) -> Result<(), MysqlError> {
         let at = self.place.to_string();
         let login = async move {
             let exchange = async {
@@ -170,10 +170,10 @@ impl Target {
             Builder::new_current_thread().enable_all().build().map(|runtime| runtime.block_on(login))
         });
         let result = thread.await.unwrap_or_else(|error| Err(error.into()));
-        result.unwrap_or_else(|error| Err(Fault::Lost { at, why: error.to_string() }))
+        result.unwrap_or_else(|error| Err(MysqlError::Lost { at, why: error.to_string() }))
     }
 
-    async fn opts(&self) -> Result<Opts, Fault> {
+    async fn opts(&self) -> Result<Opts, MysqlError> {
         let opts = OptsBuilder::default()
             .user(Some(self.user.clone()))
             .pass(Some(self.password.clone()))
@@ -184,23 +184,24 @@ impl Target {
             .wait_timeout(Some(1 << 24))
             .stmt_cache_size(Some(0));
         let (host, port) = match &self.place {
-            Place::Socket(path) => return Ok(opts.socket(Some(path.to_string_lossy())).into()),
-            Place::Tcp { host, port } => (host, port),
+            Location::Socket(path) => return Ok(opts.socket(Some(path.to_string_lossy())).into()),
+            Location::Tcp { host, port } => (host, port),
         };
         let opts = opts.ip_or_hostname(host.clone()).tcp_port(*port).tcp_nodelay(true);
         let Some(files) = &self.tls else { return Ok(opts.into()) };
-        let bad = |bad: crate::tls::files::BadFile| Fault::Tls { at: self.place.to_string(), why: bad.to_string() };
+        let bad =
+            |bad: crate::tls::files::BadFile| MysqlError::Tls { at: self.place.to_string(), why: bad.to_string() };
         Ok(opts.ssl_opts(secured(&*files.current().await.map_err(bad)?)).into())
     }
 
     /// Classifies a connection error, with a specific diagnosis for TLS failures.
-    fn fault(&self, error: mysql_async::Error) -> Fault {
+    fn fault(&self, error: mysql_async::Error) -> MysqlError {
         let host = match &self.place {
-            Place::Tcp { host, .. } => host.as_str(),
-            Place::Socket(_) => "",
+            Location::Tcp { host, .. } => host.as_str(),
+            Location::Socket(_) => "",
         };
-        Fault::of_tls(&error, &self.place.to_string(), host, self.tls.as_ref())
-            .unwrap_or_else(|| Fault::of(error, &self.place.to_string(), true))
+        MysqlError::of_tls(&error, &self.place.to_string(), host, self.tls.as_ref())
+            .unwrap_or_else(|| MysqlError::of(error, &self.place.to_string(), true))
     }
 }
 
@@ -321,16 +322,16 @@ impl Connection {
     /// Connects, logs in and initializes the session, all within `limit`.
     ///
     /// # Errors
-    /// See [`Fault`].
-    pub async fn open(target: &Target, limit: Duration) -> Result<Self, Fault> {
+    /// See [`MysqlError`].
+    pub async fn open(target: &Target, limit: Duration) -> Result<Self, MysqlError> {
         Self::open_waiting(target, limit, 1).await
     }
 
     /// Like [`Connection::open`], for statements that may wait longer for metadata locks (in seconds).
     ///
     /// # Errors
-    /// See [`Fault`].
-    pub async fn open_waiting(target: &Target, limit: Duration, lock_wait: u64) -> Result<Self, Fault> {
+    /// See [`MysqlError`].
+    pub async fn open_waiting(target: &Target, limit: Duration, lock_wait: u64) -> Result<Self, MysqlError> {
         let at = target.place.to_string();
         let opening = async {
             let conn = driver::connect(target.opts().await?).await.map_err(|error| target.fault(error))?;
@@ -341,7 +342,7 @@ impl Connection {
         match timeout(limit, opening).await {
             Ok(Ok(conn)) => Ok(Self { id: conn.id(), conn: Some(conn), at }),
             Ok(Err(fault)) => Err(fault),
-            Err(_) => Err(Fault::Timeout { at, after: limit }),
+            Err(_) => Err(MysqlError::Timeout { at, after: limit }),
         }
     }
 
@@ -366,23 +367,23 @@ impl Connection {
     /// Executes a statement without result.
     ///
     /// # Errors
-    /// See [`Fault`]; after [`Fault::breaks`] the connection is closed.
-    pub async fn run(&mut self, sql: &str, limit: Duration) -> Result<(), Fault> {
+    /// See [`MysqlError`]; after [`MysqlError::breaks`] the connection is closed.
+    pub async fn run(&mut self, sql: &str, limit: Duration) -> Result<(), MysqlError> {
         self.rows(sql, limit).await.map(drop)
     }
 
     /// Executes a query and returns all its rows.
     ///
     /// # Errors
-    /// See [`Fault`]; after [`Fault::breaks`] the connection is closed.
-    pub async fn rows(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>, Fault> {
+    /// See [`MysqlError`]; after [`MysqlError::breaks`] the connection is closed.
+    pub async fn rows(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>, MysqlError> {
         self.query_encoded(sql.as_bytes(), limit).await
     }
 
     /// Executes a statement that is already encoded in the session's `character_set_client`.
-    pub(super) async fn query_encoded(&mut self, sql: &[u8], limit: Duration) -> Result<Vec<Row>, Fault> {
+    pub(super) async fn query_encoded(&mut self, sql: &[u8], limit: Duration) -> Result<Vec<Row>, MysqlError> {
         let Some(conn) = self.conn.take() else {
-            return Err(Fault::Lost { at: self.at.clone(), why: "closed after an earlier failure".into() });
+            return Err(MysqlError::Lost { at: self.at.clone(), why: "closed after an earlier failure".into() });
         };
         // Put the connection back only after a response. Cancelling this future then closes it instead of leaving a
         // response pending.
@@ -393,33 +394,38 @@ impl Connection {
                 Ok(rows.into_iter().map(Row).collect())
             }
             Ok(Err(error)) => {
-                let fault = Fault::of(error, &self.at, false);
+                let fault = MysqlError::of(error, &self.at, false);
                 if !fault.breaks() {
                     self.conn = Some(conn.finish());
                 }
                 Err(fault)
             }
-            Err(_) => Err(Fault::Timeout { at: self.at.clone(), after: limit }),
+            Err(_) => Err(MysqlError::Timeout { at: self.at.clone(), after: limit }),
         }
     }
 
     /// Executes a query and returns its first row.
     ///
     /// # Errors
-    /// The result is empty or the query fails. After [`Fault::breaks`] the connection is closed.
-    pub async fn row(&mut self, sql: &str, limit: Duration) -> Result<Row, Fault> {
+    /// The result is empty or the query fails. After [`MysqlError::breaks`] the connection is closed.
+    pub async fn row(&mut self, sql: &str, limit: Duration) -> Result<Row, MysqlError> {
         first(self.rows(sql, limit).await?, &self.at)
     }
 
     /// Executes a statement. After `limit`, kills it through `killer` and waits for its outcome.
     ///
     /// # Errors
-    /// [`Fault::Timeout`]: the statement was aborted. [`Fault::Lost`]: the outcome is unknown.
-    pub async fn run_or_kill(&mut self, sql: &str, limit: Duration, killer: &mut Line) -> Result<(), Fault> {
+    /// [`MysqlError::Timeout`]: the statement was aborted. [`MysqlError::Lost`]: the outcome is unknown.
+    pub async fn run_or_kill(
+        &mut self,
+        sql: &str,
+        limit: Duration,
+        killer: &mut LazyConnection,
+    ) -> Result<(), MysqlError> {
         let (at, id) = (self.at.clone(), self.id);
-        let interrupted = |fault: Fault| match fault {
-            Fault::Server { at, code: code::INTERRUPTED | code::LOCK_WAIT_TIMEOUT, .. } => {
-                Fault::Timeout { at, after: limit }
+        let interrupted = |fault: MysqlError| match fault {
+            MysqlError::Server { at, code: code::INTERRUPTED | code::LOCK_WAIT_TIMEOUT, .. } => {
+                MysqlError::Timeout { at, after: limit }
             }
             other => other,
         };
@@ -433,21 +439,21 @@ impl Connection {
         match timeout(KILL_GRACE, statement).await {
             Ok(end) => end.map_err(interrupted),
             // Dropping the unfinished statement closes the connection.
-            Err(_) => Err(Fault::Lost { at, why: "statement still running after KILL QUERY".into() }),
+            Err(_) => Err(MysqlError::Lost { at, why: "statement still running after KILL QUERY".into() }),
         }
     }
 }
 
 /// A dedicated connection that opens on first use and reconnects when lost.
 #[derive(Debug)]
-pub struct Line {
+pub struct LazyConnection {
     target: Target,
     /// `lock_wait_timeout` of its sessions, in seconds.
     lock_wait: u64,
     connection: Option<Connection>,
 }
 
-impl Line {
+impl LazyConnection {
     /// Creates the handle without connecting.
     #[must_use]
     pub fn new(target: Target) -> Self {
@@ -483,8 +489,8 @@ impl Line {
     /// Returns the connection, opening it within `limit` if necessary.
     ///
     /// # Errors
-    /// See [`Fault`].
-    pub async fn open(&mut self, limit: Duration) -> Result<&mut Connection, Fault> {
+    /// See [`MysqlError`].
+    pub async fn open(&mut self, limit: Duration) -> Result<&mut Connection, MysqlError> {
         match self.connection.take().filter(Connection::usable) {
             Some(connection) => Ok(self.connection.insert(connection)),
             None => {
@@ -514,19 +520,19 @@ impl Line {
     /// killed while idle.
     ///
     /// # Errors
-    /// See [`Fault`].
-    pub async fn run(&mut self, sql: &str, limit: Duration) -> Result<(), Fault> {
+    /// See [`MysqlError`].
+    pub async fn run(&mut self, sql: &str, limit: Duration) -> Result<(), MysqlError> {
         self.rows(sql, limit).await.map(drop)
     }
 
     /// Returns the rows of an idempotent query. Retries once if an existing connection was lost.
     ///
     /// # Errors
-    /// See [`Fault`].
-    pub async fn rows(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>, Fault> {
+    /// See [`MysqlError`].
+    pub async fn rows(&mut self, sql: &str, limit: Duration) -> Result<Vec<Row>, MysqlError> {
         let was_open = self.id().is_some();
         match self.open(limit).await?.rows(sql, limit).await {
-            Err(Fault::Lost { .. }) if was_open => self.open(limit).await?.rows(sql, limit).await,
+            Err(MysqlError::Lost { .. }) if was_open => self.open(limit).await?.rows(sql, limit).await,
             other => other,
         }
     }
@@ -534,23 +540,23 @@ impl Line {
     /// Returns the first row of an idempotent query.
     ///
     /// # Errors
-    /// The result is empty or the query fails. See [`Fault`].
-    pub async fn row(&mut self, sql: &str, limit: Duration) -> Result<Row, Fault> {
+    /// The result is empty or the query fails. See [`MysqlError`].
+    pub async fn row(&mut self, sql: &str, limit: Duration) -> Result<Row, MysqlError> {
         first(self.rows(sql, limit).await?, &self.target.place.to_string())
     }
 }
 
-fn first(rows: Vec<Row>, at: &str) -> Result<Row, Fault> {
-    rows.into_iter().next().ok_or_else(|| Fault::Lost { at: at.to_owned(), why: "empty result set".into() })
+fn first(rows: Vec<Row>, at: &str) -> Result<Row, MysqlError> {
+    rows.into_iter().next().ok_or_else(|| MysqlError::Lost { at: at.to_owned(), why: "empty result set".into() })
 }
 
 /// Applies one timeout to work that takes several round trips.
 pub(crate) async fn within<T>(
     limit: Duration,
     at: &str,
-    work: impl Future<Output = Result<T, Fault>>,
-) -> Result<T, Fault> {
-    timeout(limit, work).await.unwrap_or_else(|_| Err(Fault::Timeout { at: at.to_owned(), after: limit }))
+    work: impl Future<Output = Result<T, MysqlError>>,
+) -> Result<T, MysqlError> {
+    timeout(limit, work).await.unwrap_or_else(|_| Err(MysqlError::Timeout { at: at.to_owned(), after: limit }))
 }
 
 /// Quotes an SQL string literal. Backslash escapes apply, because our sessions have an empty `sql_mode`. Quotes are
@@ -579,38 +585,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_password_does_not_show() {
-        let target = Target::new(Place::tcp("db1:3306").unwrap(), "agent", "se\"cret");
-        assert!(!format!("{target:?} {:?}", Line::new(target.clone())).contains("cret"));
+    fn debug_hides_the_password() {
+        let target = Target::new(Location::tcp("db1:3306").unwrap(), "agent", "se\"cret");
+        assert!(!format!("{target:?} {:?}", LazyConnection::new(target.clone())).contains("cret"));
     }
 
     /// Matches how the 9.7 client tools parse option files.
     #[test]
-    fn the_client_tools_read_any_password() {
-        let target = Target::new(Place::Socket("/run/s".into()), "agent", r#"a"b\#c 'd"#);
+    fn option_file_quotes_any_password() {
+        let target = Target::new(Location::Socket("/run/s".into()), "agent", r#"a"b\#c 'd"#);
         let lines = ["[client]", r#"user="agent""#, r#"password="a\"b\\#c 'd""#, r#"socket="/run/s""#, ""];
         assert_eq!(target.option_file(), lines.join("\n"));
         assert!(target.at("[::1]:3306").unwrap().option_file().contains("host=\"::1\"\nport=3306\nprotocol=TCP\n"));
     }
 
     #[test]
-    fn addresses_are_read_and_printed_alike() {
+    fn host_and_port_round_trip() {
         for text in ["db1:3306", "10.0.0.1:1", "[fe80::1]:3306"] {
-            assert_eq!(Place::tcp(text).unwrap().to_string(), text);
+            assert_eq!(Location::tcp(text).unwrap().to_string(), text);
         }
         for text in ["db1", "db1:", ":3306", "db1:0", "db1:70000"] {
-            assert!(Place::tcp(text).is_err(), "{text}");
+            assert!(Location::tcp(text).is_err(), "{text}");
         }
     }
 
     #[test]
     fn a_line_break_cannot_add_a_client_option() {
-        let target = Target::new(Place::tcp("db1\nplugin-dir=/tmp\n:3306").unwrap(), "agent", "secret");
+        let target = Target::new(Location::tcp("db1\nplugin-dir=/tmp\n:3306").unwrap(), "agent", "secret");
         assert!(!target.option_file().contains("\nplugin-dir"));
     }
 
     #[test]
-    fn quotes_cannot_be_left() {
+    fn quoting_cannot_be_escaped() {
         assert_eq!(literal(r"a'b\"), r"'a''b\\'");
         assert_eq!(identifier("a`b"), "`a``b`");
     }

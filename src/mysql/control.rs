@@ -9,18 +9,18 @@ use tokio::time::Instant;
 
 use crate::model::facts::{Channel, IoThread};
 use crate::model::gtid::GtidSet;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 
 use super::channel::{self, Channels};
 use super::channel_options::{self, OptionStore};
-use super::connect::{Line, Row, STEP, Target, literal};
+use super::connect::{LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
+use super::error::MysqlError;
 use super::facts;
-use super::fault::Fault;
-use super::outcome::Doing;
-pub use super::outcome::{ControlError, Done};
+use super::outcome::WithOperation;
+pub use super::outcome::{ActionResult, ControlError};
 
 /// Interval between checks that the applier is still running.
-const LOOK: Duration = Duration::from_millis(250);
+const APPLIER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The largest GTID set to put into a statement. MySQL needs quadratic time for it: 4 s for 50,000 intervals on 9.7.
 pub(crate) const MAX_INTERVALS_IN_SQL: usize = 1000;
@@ -50,9 +50,9 @@ impl std::fmt::Debug for Settings {
 /// Executes actions on the local server and, for some actions, on other members.
 #[derive(Debug)]
 pub struct Control {
-    pub(crate) line: Line,
+    pub(crate) conn: LazyConnection,
     /// Kills statements on `line` that time out.
-    pub(crate) killer: Line,
+    pub(crate) killer: LazyConnection,
     pub(crate) settings: Settings,
     pub(super) reader: facts::Reader,
     pub(super) option_store: OptionStore,
@@ -90,9 +90,9 @@ impl Control {
     pub fn new(target: Target, settings: Settings) -> Self {
         let reader = facts::Reader::new(&settings.schema);
         let copied = watch::Sender::new(0);
-        let (line, killer) = (Line::new(target.clone()), Line::new(target));
+        let (conn, killer) = (LazyConnection::new(target.clone()), LazyConnection::new(target));
         Self {
-            line,
+            conn,
             killer,
             settings,
             reader,
@@ -105,7 +105,7 @@ impl Control {
     }
 
     /// Persists channel options in `state_dir`, and lets a new channel inherit them from the members of `cluster`.
-    pub fn preserve_channel_options(&mut self, state_dir: &Path, cluster: watch::Receiver<Arc<Ensemble>>) {
+    pub fn preserve_channel_options(&mut self, state_dir: &Path, cluster: watch::Receiver<Arc<ClusterSnapshot>>) {
         self.option_store = OptionStore::new(state_dir, cluster);
     }
 
@@ -117,7 +117,7 @@ impl Control {
 
     /// Applies reloaded settings.
     pub fn configure(&mut self, target: Target, settings: Settings) {
-        self.line.retarget(target.clone());
+        self.conn.retarget(target.clone());
         self.killer.retarget(target);
         self.reader = facts::Reader::new(&settings.schema);
         self.settings = settings;
@@ -125,19 +125,19 @@ impl Control {
 
     /// Connects in advance of the first action. Returns whether both connections work.
     pub async fn warm(&mut self, limit: Duration) -> bool {
-        self.line.rows("SELECT 1", limit).await.is_ok() && self.killer.rows("SELECT 1", limit).await.is_ok()
+        self.conn.rows("SELECT 1", limit).await.is_ok() && self.killer.rows("SELECT 1", limit).await.is_ok()
     }
 
     /// Reads the server's state on the connection that executes actions, so that it reflects their changes.
     ///
     /// # Errors
-    /// See [`Fault`].
-    pub async fn read(&mut self, incarnation: &str, limit: Duration) -> Result<facts::Reading, Fault> {
-        self.reader.read(self.line.open(limit).await?, incarnation, limit).await
+    /// See [`MysqlError`].
+    pub async fn read(&mut self, incarnation: &str, limit: Duration) -> Result<facts::Reading, MysqlError> {
+        self.reader.read(self.conn.open(limit).await?, incarnation, limit).await
     }
 
     pub(crate) async fn channel(&mut self) -> Result<Option<Channel>, ControlError> {
-        let at = self.line.target().place().to_string();
+        let at = self.conn.target().place().to_string();
         let row = self.replica_status().await?;
         row.map(|row| facts::channel(&row, &at)).transpose().doing("reading the replication status")
     }
@@ -149,43 +149,46 @@ impl Control {
 
     pub(super) async fn channels(&mut self) -> Result<Channels, ControlError> {
         const DOING: &str = "reading the replication status";
-        let status = self.line.rows("SHOW REPLICA STATUS", STEP).await.doing(DOING)?;
-        let connection = self.line.open(STEP).await.doing(DOING)?;
-        channel::classify(connection, status, &self.settings.schema, STEP).await.doing(DOING)
+        let status = self.conn.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await.doing(DOING)?;
+        let connection = self.conn.open(STATEMENT_TIMEOUT).await.doing(DOING)?;
+        channel::classify(connection, status, &self.settings.schema, STATEMENT_TIMEOUT).await.doing(DOING)
     }
 
     /// Saves the managed channel's options before a promotion or a clone deletes the channel.
     pub(super) async fn save_channel_options(&mut self) -> Result<(), ControlError> {
         let Some(status) = self.replica_status().await? else { return Ok(()) };
-        channel_options::save(&mut self.option_store, &mut self.line, &status).await
+        channel_options::save(&mut self.option_store, &mut self.conn, &status).await
     }
 
     /// Runs a replication statement on the managed channel only. Does nothing if there is none.
     pub(super) async fn run_on_channel(&mut self, statement: &str, doing: &'static str) -> Result<(), ControlError> {
         let Some(status) = self.replica_status().await? else { return Ok(()) };
         let sql = format!("{statement} FOR CHANNEL {}", literal(&channel::name(&status)));
-        self.line.run(&sql, STEP).await.doing(doing)
+        self.conn.run(&sql, STATEMENT_TIMEOUT).await.doing(doing)
     }
 
     pub(crate) async fn position(&mut self) -> Result<Position, ControlError> {
         // Read the channel first. See `facts` for the reason.
         let channel = self.channel().await?;
-        let row =
-            self.line.row("SELECT @@global.gtid_executed AS executed", STEP).await.doing("reading gtid_executed")?;
+        let row = self
+            .conn
+            .row("SELECT @@global.gtid_executed AS executed", STATEMENT_TIMEOUT)
+            .await
+            .doing("reading gtid_executed")?;
         let executed = facts::set(&row.text_or_empty("executed"), "").doing("reading gtid_executed")?;
         Ok(Position { channel, executed })
     }
 
     /// Stops the IO thread and verifies that it stopped. Does nothing without a channel.
-    pub(crate) async fn stop_io(&mut self) -> Result<Done, ControlError> {
+    pub(crate) async fn stop_io(&mut self) -> Result<ActionResult, ControlError> {
         match self.channel().await? {
-            None => return Ok(Done::Done),
+            None => return Ok(ActionResult::Done),
             // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
             Some(_) => self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?,
         }
         match self.channel().await?.map(|channel| channel.io) {
-            None | Some(IoThread::No) => Ok(Done::Done),
-            Some(_) => Err(runs_again()),
+            None | Some(IoThread::No) => Ok(ActionResult::Done),
+            Some(_) => Err(io_thread_restarted()),
         }
     }
 
@@ -195,60 +198,60 @@ impl Control {
         self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
         let position = self.position().await?;
         if position.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No) {
-            return Err(runs_again());
+            return Err(io_thread_restarted());
         }
         Ok(position)
     }
 
-    pub(crate) async fn start_applier(&mut self) -> Result<Done, ControlError> {
+    pub(crate) async fn start_applier(&mut self) -> Result<ActionResult, ControlError> {
         match self.channel().await? {
-            None => return Ok(Done::Done),
-            Some(channel) if channel.sql_running => return Ok(Done::Done),
+            None => return Ok(ActionResult::Done),
+            Some(channel) if channel.sql_running => return Ok(ActionResult::Done),
             Some(_) => {
                 // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
-                super::semisync::stop_waiting(&mut self.line).await?;
+                super::semisync::disable_source(&mut self.conn).await?;
                 self.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
             }
         }
         match self.channel().await? {
             Some(channel) if !channel.sql_running => Err(ControlError::Replication(applier_error(&channel))),
-            _ => Ok(Done::Done),
+            _ => Ok(ActionResult::Done),
         }
     }
 
     /// Waits for `set` in short intervals, because `WAIT_FOR_EXECUTED_GTID_SET` does not notice a stopped applier.
-    pub(crate) async fn wait_applied(&mut self, set: &GtidSet, limit: Duration) -> Result<Done, ControlError> {
+    pub(crate) async fn wait_applied(&mut self, set: &GtidSet, limit: Duration) -> Result<ActionResult, ControlError> {
         let deadline = Instant::now() + limit;
         let mut wanted = set.clone();
         loop {
-            let slice = LOOK.min(deadline.saturating_duration_since(Instant::now()));
+            let slice = APPLIER_CHECK_INTERVAL.min(deadline.saturating_duration_since(Instant::now()));
             let part = wanted.first_intervals(MAX_INTERVALS_IN_SQL);
             let sql = format!(
                 "SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {}) AS timed_out",
                 literal(&part.to_string()),
                 slice.as_secs_f64().max(0.001)
             );
-            let row = self.line.row(&sql, slice + STEP).await.doing("waiting for the applier")?;
+            let row = self.conn.row(&sql, slice + STATEMENT_TIMEOUT).await.doing("waiting for the applier")?;
             if row.number("timed_out") == Some(0) && part == wanted {
-                return Ok(Done::Done);
+                return Ok(ActionResult::Done);
             }
             let position = self.position().await?;
             let missing = set.subtract(&position.executed);
             if missing.is_empty() {
-                return Ok(Done::Done);
+                return Ok(ActionResult::Done);
             }
             if let Some(channel) = position.channel.filter(|channel| !channel.sql_running) {
                 return Err(ControlError::Replication(applier_error(&channel)));
             }
             if Instant::now() >= deadline {
-                return Ok(Done::NotYet { missing });
+                return Ok(ActionResult::NotYet { missing });
             }
             wanted = missing;
         }
     }
 }
 
-fn runs_again() -> ControlError {
+fn io_thread_restarted() -> ControlError {
     ControlError::NotInForce(
         "another client restarted the IO thread; hint: check for tools or operators running START REPLICA".into(),
     )

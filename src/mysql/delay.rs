@@ -7,13 +7,13 @@
 
 use super::connect::literal;
 use super::control::Control;
-use super::outcome::{ControlError, Done};
+use super::outcome::{ActionResult, ControlError};
 
 /// See `MysqlAction::LiftDelay`.
-pub(crate) async fn lift(control: &mut Control) -> Result<Done, ControlError> {
+pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlError> {
     let position = control.stop_receiving().await?;
     let Some(delay) = position.channel.map(|channel| channel.delay).filter(|delay| !delay.is_zero()) else {
-        return Ok(Done::Done);
+        return Ok(ActionResult::Done);
     };
     control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
     let lifted = without_delay(control).await;
@@ -27,7 +27,7 @@ pub(crate) async fn lift(control: &mut Control) -> Result<Done, ControlError> {
          REPLICA SQL_THREAD",
         delay.as_secs()
     );
-    Ok(Done::Done)
+    Ok(ActionResult::Done)
 }
 
 async fn without_delay(control: &mut Control) -> Result<(), ControlError> {

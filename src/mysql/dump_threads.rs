@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::connect::{Connection, Line, Row, STEP};
-use super::fault::{Fault, code};
-use super::outcome::{ControlError, Doing, Done};
+use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT};
+use super::error::{MysqlError, code};
+use super::outcome::{ActionResult, ControlError, WithOperation};
 use crate::model::facts::DumpThread;
 
 /// A replica identifies itself and requests semi-sync through user variables. Servers before 8.0.26 and the old plugin
@@ -19,7 +19,7 @@ const QUERY: &str = "SELECT t.PROCESSLIST_ID AS id, t.PROCESSLIST_USER AS user, 
      FROM performance_schema.threads t WHERE t.PROCESSLIST_COMMAND LIKE 'Binlog Dump%'";
 
 /// Returns the dump threads, or none if the account may not see them (`check` reports the missing privilege).
-pub(super) async fn read(connection: &mut Connection, limit: Duration) -> Result<Vec<DumpThread>, Fault> {
+pub(super) async fn read(connection: &mut Connection, limit: Duration) -> Result<Vec<DumpThread>, MysqlError> {
     match connection.rows(QUERY, limit).await {
         Err(fault) if fault.is_denied() => Ok(Vec::new()),
         rows => Ok(parse(&rows?)),
@@ -48,13 +48,16 @@ fn parse(rows: &[Row]) -> Vec<DumpThread> {
 }
 
 /// See `MysqlAction::DisconnectReplicas`.
-pub(super) async fn disconnect(line: &mut Line, replicas: &BTreeSet<String>) -> Result<Done, ControlError> {
-    let threads = parse(&line.rows(QUERY, STEP).await.doing("listing dump threads")?);
+pub(super) async fn disconnect(
+    conn: &mut LazyConnection,
+    replicas: &BTreeSet<String>,
+) -> Result<ActionResult, ControlError> {
+    let threads = parse(&conn.rows(QUERY, STATEMENT_TIMEOUT).await.doing("listing dump threads")?);
     for thread in threads.iter().filter(|thread| replicas.contains(&thread.replica)) {
-        match line.run(&format!("KILL {}", thread.connection), STEP).await {
-            Err(Fault::Server { code: code::NO_SUCH_THREAD, .. }) => {}
+        match conn.run(&format!("KILL {}", thread.connection), STATEMENT_TIMEOUT).await {
+            Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
             result => result.doing("disconnecting an unmanaged replica")?,
         }
     }
-    Ok(Done::Done)
+    Ok(ActionResult::Done)
 }

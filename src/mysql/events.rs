@@ -16,8 +16,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::connect::{Connection, Line, Row, STEP, Target, UTF8, identifier, literal};
-use super::fault::{Fault, code};
+use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, UTF8, identifier, literal};
+use super::error::{MysqlError, code};
 
 /// Lists the events from other servers that a new primary takes over. Older versions say `SLAVESIDE_DISABLED`, and
 /// newer ones `REPLICA_SIDE_DISABLED`. A local event with that status was disabled manually and is excluded.
@@ -36,7 +36,7 @@ const NOT_ENABLED: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, \
 
 /// A heartbeat table row that records an event's status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Note {
+struct EventRecord {
     /// The number in the row's key, as in `event-1`.
     number: u64,
     /// The event's qualified name.
@@ -45,17 +45,21 @@ struct Note {
     off: bool,
 }
 
-async fn notes(connection: &mut Connection, schema: &str, limit: Duration) -> Result<Vec<Note>, Fault> {
+async fn event_records(
+    connection: &mut Connection,
+    schema: &str,
+    limit: Duration,
+) -> Result<Vec<EventRecord>, MysqlError> {
     let sql = format!(
         "SELECT SUBSTRING(server_uuid, 7) AS number, name, epoch AS off FROM {}.heartbeat WHERE server_uuid LIKE 'event-%'",
         identifier(schema)
     );
     let note = |row: &Row| {
-        Some(Note { number: row.number("number")?, event: row.text_or_empty("name"), off: row.is_on("off") })
+        Some(EventRecord { number: row.number("number")?, event: row.text_or_empty("name"), off: row.is_on("off") })
     };
     match connection.rows(&sql, limit).await {
         Ok(rows) => Ok(rows.iter().filter_map(note).collect()),
-        Err(Fault::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Ok(Vec::new()),
+        Err(MysqlError::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Ok(Vec::new()),
         Err(fault) => Err(fault),
     }
 }
@@ -68,19 +72,19 @@ fn named(row: &Row) -> String {
 /// disabled events remain for [`enable`].
 ///
 /// # Errors
-/// See [`Fault`]. The write fails harmlessly if the server has become read-only.
-pub async fn note_disabled(line: &mut Line, schema: &str, limit: Duration) -> Result<bool, Fault> {
-    let connection = line.open(limit).await?;
+/// See [`MysqlError`]. The write fails harmlessly if the server has become read-only.
+pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Duration) -> Result<bool, MysqlError> {
+    let connection = conn.open(limit).await?;
     let (mut wished, mut others) = (BTreeSet::new(), BTreeSet::new());
     for row in connection.rows(NOT_ENABLED, limit).await? {
         let off = if row.is_on("wished") { &mut wished } else { &mut others };
         off.insert(named(&row));
     }
-    let changed = changes(&wished, &others, &notes(connection, schema, limit).await?);
+    let changed = changes(&wished, &others, &event_records(connection, schema, limit).await?);
     if changed.is_empty() {
         return Ok(!others.is_empty());
     }
-    let row = |note: &Note| {
+    let row = |note: &EventRecord| {
         format!("('event-{}', {}, {}, 0, UTC_TIMESTAMP(6))", note.number, literal(&note.event), u8::from(note.off))
     };
     // Omit INTO, because probes identify the heartbeat by `REPLACE INTO`.
@@ -90,7 +94,7 @@ pub async fn note_disabled(line: &mut Line, schema: &str, limit: Duration) -> Re
         changed.iter().map(row).collect::<Vec<_>>().join(", ")
     );
     connection.run(&sql, limit).await?;
-    for Note { event, off, .. } in &changed {
+    for EventRecord { event, off, .. } in &changed {
         tracing::info!(event = "event_noted", scheduled = %event, off,
             "recorded the event's status for the next primary");
     }
@@ -98,14 +102,14 @@ pub async fn note_disabled(line: &mut Line, schema: &str, limit: Duration) -> Re
 }
 
 /// Returns the rows to write. `wished` are the manually disabled events, and `others` the replica-side disabled ones.
-fn changes(wished: &BTreeSet<String>, others: &BTreeSet<String>, notes: &[Note]) -> Vec<Note> {
+fn changes(wished: &BTreeSet<String>, others: &BTreeSet<String>, notes: &[EventRecord]) -> Vec<EventRecord> {
     let off = |event: &String| notes.iter().any(|note| note.off && note.event == *event);
     let ended = notes.iter().filter(|note| note.off && !wished.contains(&note.event) && !others.contains(&note.event));
-    let ended = ended.map(|note| Note { off: false, ..note.clone() });
+    let ended = ended.map(|note| EventRecord { off: false, ..note.clone() });
     let taken: BTreeSet<u64> = notes.iter().filter(|note| note.off).map(|note| note.number).collect();
     let free = (1..).filter(|number| !taken.contains(number));
     let begun = wished.iter().filter(|event| !off(event)).zip(free);
-    ended.chain(begun.map(|(event, number)| Note { number, event: event.clone(), off: true })).collect()
+    ended.chain(begun.map(|(event, number)| EventRecord { number, event: event.clone(), off: true })).collect()
 }
 
 /// Enables all events except those disabled on the old primary, and logs any that need manual action. Uses a separate
@@ -114,10 +118,10 @@ fn changes(wished: &BTreeSet<String>, others: &BTreeSet<String>, notes: &[Note])
 /// Returns whether `agent::events` should retry, for example because a commit timed out waiting for semi-sync.
 pub async fn enable(target: Target, schema: String) -> bool {
     let found = async {
-        let mut connection = Connection::open(&target, STEP).await?;
-        let events = connection.rows(OF_OTHERS, STEP).await?;
-        let notes = notes(&mut connection, &schema, STEP).await?;
-        Ok::<_, Fault>((connection, events, notes))
+        let mut connection = Connection::open(&target, STATEMENT_TIMEOUT).await?;
+        let events = connection.rows(OF_OTHERS, STATEMENT_TIMEOUT).await?;
+        let notes = event_records(&mut connection, &schema, STATEMENT_TIMEOUT).await?;
+        Ok::<_, MysqlError>((connection, events, notes))
     };
     let (mut connection, events, notes) = match found.await {
         Ok(found) => found,
@@ -141,7 +145,7 @@ pub async fn enable(target: Target, schema: String) -> bool {
             Ok(true) => {
                 tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event enabled on this primary")
             }
-            Err(fault @ Fault::Server { .. }) => tracing::warn!(event = "scheduled_events",
+            Err(fault @ MysqlError::Server { .. }) => tracing::warn!(event = "scheduled_events",
                 %db, scheduled = %event, error = %fault,
                 "event not enabled; hint: run ALTER DEFINER=… EVENT … ENABLE, and grant the agent SET_ANY_DEFINER"
             ),
@@ -156,7 +160,7 @@ pub async fn enable(target: Target, schema: String) -> bool {
 }
 
 /// Sets the event's state. Returns false, without a change, if no safe statement exists.
-async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bool, Fault> {
+async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bool, MysqlError> {
     let text = |column| row.text_or_empty(column);
     let alter = format!("ALTER DEFINER = {} EVENT {} {state}", account(&text("definer")), named(row));
     let (charset, statement) = match encode(connection, &alter, &text("client")).await? {
@@ -170,11 +174,11 @@ async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bo
         literal(&charset),
         literal(&text("collation")),
     );
-    connection.run(&session, STEP).await?;
-    let altered = connection.query_encoded(&statement, STEP).await;
+    connection.run(&session, STATEMENT_TIMEOUT).await?;
+    let altered = connection.query_encoded(&statement, STATEMENT_TIMEOUT).await;
     // Reported as a lost connection so that the caller sends nothing more in the wrong character set.
-    let restored = connection.run(&format!("SET {UTF8}"), STEP).await;
-    restored.map_err(|fault| Fault::Lost { at: connection.at().to_owned(), why: fault.to_string() })?;
+    let restored = connection.run(&format!("SET {UTF8}"), STATEMENT_TIMEOUT).await;
+    restored.map_err(|fault| MysqlError::Lost { at: connection.at().to_owned(), why: fault.to_string() })?;
     altered.map(|_| true)
 }
 
@@ -182,13 +186,13 @@ async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bo
 /// closing backtick into one gbk, big5 or sjis character.
 ///
 /// Returns `None` if the conversion loses a character or changes the number of backtick bytes (`é` is one in swe7).
-async fn encode(connection: &mut Connection, statement: &str, charset: &str) -> Result<Option<Vec<u8>>, Fault> {
+async fn encode(connection: &mut Connection, statement: &str, charset: &str) -> Result<Option<Vec<u8>>, MysqlError> {
     if statement.is_ascii() {
         return Ok(Some(statement.into()));
     }
     let converted = format!("CONVERT({} USING {})", literal(statement), literal(charset));
     let sql = format!("SELECT CAST({converted} AS BINARY) AS encoded, CONVERT({converted} USING utf8mb4) AS decoded");
-    let row = connection.row(&sql, STEP).await?;
+    let row = connection.row(&sql, STATEMENT_TIMEOUT).await?;
     let lossless = row.text_or_empty("decoded") == statement;
     let backticks = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'`').count();
     Ok(row.bytes("encoded").filter(|encoded| lossless && backticks(encoded) == backticks(statement.as_bytes())))
@@ -208,12 +212,12 @@ mod tests {
         names.map(str::to_owned).into()
     }
 
-    fn note(number: u64, event: &str, off: bool) -> Note {
-        Note { number, event: event.to_owned(), off }
+    fn note(number: u64, event: &str, off: bool) -> EventRecord {
+        EventRecord { number, event: event.to_owned(), off }
     }
 
     #[test]
-    fn only_what_has_changed_is_noted() {
+    fn only_changed_events_are_recorded() {
         let none = events([]);
         assert_eq!(changes(&events(["a", "b"]), &none, &[]), [note(1, "a", true), note(2, "b", true)]);
         let noted = [note(1, "a", true), note(2, "b", true)];
@@ -229,12 +233,12 @@ mod tests {
 
     /// The new primary has processed neither event yet. On the old one, `a` was disabled and `b` enabled.
     #[test]
-    fn what_replication_has_disabled_stays_as_it_was_noted() {
+    fn events_disabled_by_replication_keep_their_record() {
         assert_eq!(changes(&events([]), &events(["a", "b"]), &[note(1, "a", true)]), []);
     }
 
     #[test]
-    fn definers_are_parted_at_the_last_at_sign() {
+    fn definers_are_split_at_the_last_at_sign() {
         assert_eq!(account("a@b@%"), "`a@b`@`%`");
         assert_eq!(account("root@localhost"), "`root`@`localhost`");
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::connect::{Connection, Target, within};
+use super::error::MysqlError;
 use super::facts::set;
-use super::fault::Fault;
 use crate::model::gtid::GtidSet;
 
 /// The query's result.
@@ -21,8 +21,8 @@ pub struct Executed {
 /// Connects and runs the query, all within `limit`.
 ///
 /// # Errors
-/// See [`Fault`].
-pub async fn read(target: &Target, limit: Duration) -> Result<Executed, Fault> {
+/// See [`MysqlError`].
+pub async fn read(target: &Target, limit: Duration) -> Result<Executed, MysqlError> {
     let at = target.place().to_string();
     let asked = async {
         let mut connection = Connection::open(target, limit).await?;

@@ -13,10 +13,10 @@ use crate::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSync
 use crate::model::gtid::GtidSet;
 
 use super::channel::{self, Channels};
-use super::connect::{Connection, Line, Place, Row, identifier, literal};
-use super::fault::{Fault, code};
+use super::connect::{Connection, LazyConnection, Location, Row, identifier, literal};
+use super::dialect::{Flavor, SemiSync as Generation, Version};
+use super::error::{MysqlError, code};
 use super::semisync::restarts_closed;
-use super::wording::{Flavor, SemiSync as Generation, Version};
 
 /// The result of reading a server.
 #[derive(Debug, Clone, PartialEq)]
@@ -85,9 +85,9 @@ struct Settings {
 /// Reads the server once, for subcommands. The incarnation is left empty.
 ///
 /// # Errors
-/// See [`Fault`].
-pub async fn once(line: &mut Line, schema: &str, limit: Duration) -> Result<Reading, Fault> {
-    Reader::new(schema).read(line.open(limit).await?, "", limit).await
+/// See [`MysqlError`].
+pub async fn once(conn: &mut LazyConnection, schema: &str, limit: Duration) -> Result<Reading, MysqlError> {
+    Reader::new(schema).read(conn.open(limit).await?, "", limit).await
 }
 
 impl Reader {
@@ -110,13 +110,13 @@ impl Reader {
     /// Reads the server within a total of `limit`. `incarnation` identifies the mysqld process.
     ///
     /// # Errors
-    /// See [`Fault`].
+    /// See [`MysqlError`].
     pub async fn read(
         &mut self,
         connection: &mut Connection,
         incarnation: &str,
         limit: Duration,
-    ) -> Result<Reading, Fault> {
+    ) -> Result<Reading, MysqlError> {
         self.read_with_lock_wait(connection, incarnation, limit, limit / 4).await
     }
 
@@ -127,7 +127,7 @@ impl Reader {
         incarnation: &str,
         limit: Duration,
         lock_wait: Duration,
-    ) -> Result<Reading, Fault> {
+    ) -> Result<Reading, MysqlError> {
         let at = connection.at().to_owned();
         super::connect::within(limit, &at, self.read_all(connection, incarnation, limit, lock_wait)).await
     }
@@ -138,7 +138,7 @@ impl Reader {
         incarnation: &str,
         limit: Duration,
         lock_wait: Duration,
-    ) -> Result<Reading, Fault> {
+    ) -> Result<Reading, MysqlError> {
         let status = match connection.rows("SHOW REPLICA STATUS", limit).await {
             // MySQL copies the retrieved set before it checks the threads. An IO thread that stopped in between may
             // have acknowledged more than the row shows, and a vote would omit that. So read again.
@@ -147,12 +147,12 @@ impl Reader {
             }
             Ok(status) => status,
             // Servers before 8.0.22 lack this statement. They are identified below.
-            Err(Fault::Server { code: code::PARSE_ERROR, .. }) => Vec::new(),
+            Err(MysqlError::Server { code: code::PARSE_ERROR, .. }) => Vec::new(),
             Err(fault) => return Err(fault),
         };
         let globals = match connection.row(GLOBALS, limit).await {
             Ok(row) => row,
-            Err(fault @ Fault::Server { .. }) => return foreign(connection, fault, limit).await,
+            Err(fault @ MysqlError::Server { .. }) => return foreign(connection, fault, limit).await,
             Err(fault) => return Err(fault),
         };
         let mut settings = match self.settings.clone().filter(|settings| settings.holds(incarnation)) {
@@ -162,7 +162,7 @@ impl Reader {
         let Channels { managed, extra } = channel::classify(connection, status, &self.schema, limit).await?;
         let mut channel = managed.as_ref().map(|row| channel(row, connection.at())).transpose()?;
         if let (Some(channel), Some(row)) = (&mut channel, &managed) {
-            workers_word(connection, channel, &channel::name(row), limit).await?;
+            worker_error(connection, channel, &channel::name(row), limit).await?;
         }
         if let Some(why) = flavor(&globals, settings.group_member).unsupported() {
             return Ok(Reading::Unsupported(why));
@@ -170,7 +170,7 @@ impl Reader {
         let replicas = connection.rows("SHOW REPLICAS", limit).await?;
         let semi_sync = match semi_sync(connection, &settings, limit).await {
             // A plugin was uninstalled.
-            Err(Fault::Server { code: code::UNKNOWN_VARIABLE, .. }) => {
+            Err(MysqlError::Server { code: code::UNKNOWN_VARIABLE, .. }) => {
                 settings = read_settings(connection, incarnation, self.settings.as_ref(), limit).await?;
                 semi_sync(connection, &settings, limit).await?
             }
@@ -236,7 +236,7 @@ impl Settings {
 
 /// Reads the semi-sync variables by name. That takes 0.5 ms, against 1.2 ms for a lookup in performance_schema (9.7,
 /// `SHOW PROFILES`).
-async fn semi_sync(connection: &mut Connection, settings: &Settings, limit: Duration) -> Result<SemiSync, Fault> {
+async fn semi_sync(connection: &mut Connection, settings: &Settings, limit: Duration) -> Result<SemiSync, MysqlError> {
     let (source, replica) = (settings.source_side, settings.replica_side);
     let columns: Vec<String> = source.map(source_columns).into_iter().chain(replica.map(replica_columns)).collect();
     if columns.is_empty() {
@@ -259,7 +259,9 @@ async fn semi_sync(connection: &mut Connection, settings: &Settings, limit: Dura
         source: source.map(|_| SemiSyncSource {
             on: row.is_on("source_enabled") && row.is_on("source_status"),
             count: row.number("count").and_then(|count| u32::try_from(count).ok()).unwrap_or(u32::MAX),
-            strict: row.number("timeout").is_some_and(|timeout| timeout >= u64::from(super::semisync::FOR_EVER))
+            strict: row
+                .number("timeout")
+                .is_some_and(|timeout| timeout >= u64::from(super::semisync::INFINITE_TIMEOUT))
                 && row.is_on("wait_no_replica")
                 && row.text_or_empty("wait_point") == "AFTER_SYNC",
         }),
@@ -286,7 +288,7 @@ async fn read_settings(
     incarnation: &str,
     previous: Option<&Settings>,
     limit: Duration,
-) -> Result<Settings, Fault> {
+) -> Result<Settings, MysqlError> {
     // Binlog filters change only with a restart. Reading them takes the binary log's lock, which a large commit holds.
     let log_filters = match previous
         .filter(|previous| previous.incarnation == incarnation && previous.connection == connection.id())
@@ -326,7 +328,7 @@ fn files(row: &Row) -> Option<ServerFiles> {
 }
 
 /// Handles a failed query of the globals. Reports old MySQL and MariaDB as unsupported, and otherwise returns `fault`.
-async fn foreign(connection: &mut Connection, fault: Fault, limit: Duration) -> Result<Reading, Fault> {
+async fn foreign(connection: &mut Connection, fault: MysqlError, limit: Duration) -> Result<Reading, MysqlError> {
     let row = connection.row("SELECT @@version AS version, @@version_comment AS comment", limit).await?;
     // Assume valid settings, so that only the version and vendor are checked.
     let flavor = Flavor {
@@ -374,7 +376,7 @@ fn filter(name: &str, list: &str) -> Option<String> {
 }
 
 /// Reads the global replication filters, which `SHOW REPLICA STATUS` does not show on a primary.
-async fn global_filters(connection: &mut Connection, limit: Duration) -> Result<Vec<String>, Fault> {
+async fn global_filters(connection: &mut Connection, limit: Duration) -> Result<Vec<String>, MysqlError> {
     const SQL: &str = "SELECT FILTER_NAME, FILTER_RULE FROM performance_schema.replication_applier_global_filters";
     let rows = connection.rows(SQL, limit).await?;
     let find = |name: &str| rows.iter().find(|row| row.text_or_empty("FILTER_NAME").eq_ignore_ascii_case(name));
@@ -382,7 +384,7 @@ async fn global_filters(connection: &mut Connection, limit: Duration) -> Result<
 }
 
 /// Reads the binlog filters, which no system variable exposes.
-async fn log_filters(connection: &mut Connection, limit: Duration) -> Result<Vec<String>, Fault> {
+async fn log_filters(connection: &mut Connection, limit: Duration) -> Result<Vec<String>, MysqlError> {
     let version = connection.row("SELECT @@version AS version", limit).await?.text_or_empty("version");
     let statement = Version::parse(&version).unwrap_or(Version::OLDEST).binary_log_status();
     // There is no row if the binlog is disabled.
@@ -391,12 +393,12 @@ async fn log_filters(connection: &mut Connection, limit: Duration) -> Result<Vec
 }
 
 /// Replaces the coordinator's generic error with the failed worker's, which names the table and cause.
-async fn workers_word(
+async fn worker_error(
     connection: &mut Connection,
     channel: &mut Channel,
     name: &str,
     limit: Duration,
-) -> Result<(), Fault> {
+) -> Result<(), MysqlError> {
     if !channel.sql_error.contains("replication_applier_status_by_worker") {
         return Ok(());
     }
@@ -413,16 +415,16 @@ async fn workers_word(
             Ok(())
         }
         // Without the privilege, keep the coordinator's error.
-        Err(Fault::Server { .. }) => Ok(()),
+        Err(MysqlError::Server { .. }) => Ok(()),
         Err(fault) => Err(fault),
     }
 }
 
 /// Parses a row of `SHOW REPLICA STATUS`.
-pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, Fault> {
+pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
     Ok(Channel {
         // Formatted for comparison with `mysql.advertise`, with IPv6 addresses in brackets.
-        source: Place::Tcp {
+        source: Location::Tcp {
             host: row.text_or_empty("Source_Host"),
             port: row.number("Source_Port").and_then(|port| u16::try_from(port).ok()).unwrap_or(0),
         }
@@ -448,29 +450,31 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, Fault> {
 }
 
 /// Reads [`Channel::row_operations`] from the table I/O instrument, which is enabled by default.
-async fn applier_row_operations(connection: &mut Connection, limit: Duration) -> Result<u64, Fault> {
+async fn applier_row_operations(connection: &mut Connection, limit: Duration) -> Result<u64, MysqlError> {
     const SQL: &str = "SELECT STRAIGHT_JOIN SUM(COUNT_STAR) AS operations \
          FROM performance_schema.replication_applier_status_by_worker \
          JOIN performance_schema.events_waits_summary_by_thread_by_event_name USING (THREAD_ID) \
          WHERE EVENT_NAME = 'wait/io/table/sql/handler'";
     match connection.row(SQL, limit).await {
         Ok(row) => Ok(row.number("operations").unwrap_or(0)),
-        Err(Fault::Server { .. }) => Ok(0),
+        Err(MysqlError::Server { .. }) => Ok(0),
         Err(fault) => Err(fault),
     }
 }
 
 /// Parses a GTID set from the server.
-pub(crate) fn set(text: &str, at: &str) -> Result<GtidSet, Fault> {
-    text.parse()
-        .map_err(|error| Fault::Lost { at: at.to_owned(), why: format!("invalid GTID set in the response: {error}") })
+pub(crate) fn set(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
+    text.parse().map_err(|error| MysqlError::Lost {
+        at: at.to_owned(),
+        why: format!("invalid GTID set in the response: {error}"),
+    })
 }
 
 /// Parses `@@gtid_owned`, such as `UUID:5#12:6#13`. Each `#` precedes a thread id, which the next UUID may follow
 /// without a separator.
 ///
 /// Read it before `gtid_executed`, or a transaction that commits in between is in neither set.
-pub(crate) fn owned(text: &str, at: &str) -> Result<GtidSet, Fault> {
+pub(crate) fn owned(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
     const UUID: usize = 36;
     let (mut origin, mut all) = (String::new(), Vec::new());
     for part in text.split(':') {
@@ -510,7 +514,7 @@ async fn heartbeat(
     writer: &str,
     limit: Duration,
     lock_wait: Duration,
-) -> Result<Option<Beat>, Fault> {
+) -> Result<Option<Beat>, MysqlError> {
     // A table lock or pending DDL can block this read on a healthy server. The probe must go on, so that its write can
     // identify the blocker. A server-side timeout keeps the connection usable. 0 would disable it.
     let wait = lock_wait.as_millis().max(1);
@@ -524,8 +528,10 @@ async fn heartbeat(
     );
     match connection.rows(&sql, limit).await {
         Ok(rows) => Ok(Some(Beat { age: rows.first().and_then(|row| row.number("age")).map(Duration::from_micros) })),
-        Err(Fault::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Ok(None),
-        Err(Fault::Server { code: code::QUERY_TIMEOUT | code::LOCK_WAIT_TIMEOUT, .. }) => Ok(Some(Beat { age: None })),
+        Err(MysqlError::Server { code: code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. }) => Ok(None),
+        Err(MysqlError::Server { code: code::QUERY_TIMEOUT | code::LOCK_WAIT_TIMEOUT, .. }) => {
+            Ok(Some(Beat { age: None }))
+        }
         Err(fault) => Err(fault),
     }
 }
@@ -535,7 +541,7 @@ mod tests {
     use super::owned;
 
     #[test]
-    fn what_sessions_have_in_hand_is_read() {
+    fn parses_gtid_owned() {
         const A: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
         const B: &str = "4e11fa47-71ca-11e1-9e33-c80aa9429562";
         for (text, set) in [

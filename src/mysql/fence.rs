@@ -15,27 +15,27 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::core::fencing::escalation::{Rung, Step, ladder};
+use crate::core::fencing::escalation::{FenceStep, ScheduledStep, escalation};
 use crate::host::command;
-use crate::host::process::{Life, Mysqld};
+use crate::host::process::{Mysqld, ProcessId};
 use crate::host::shutdown::{self, Shutdown};
 
 use super::blockers::{self, Session};
-use super::connect::{Line, Place, Target, literal};
-use super::fault::{Fault, code};
-use super::spared::{Goes, is_spared};
+use super::connect::{LazyConnection, Location, Target, literal};
+use super::error::{MysqlError, code};
+use super::spared::{DisconnectPolicy, is_spared};
 use super::xa;
 
 /// Interval and timeout of keepalives on the idle connections.
-pub const KEEP_OPEN: Duration = Duration::from_millis(500);
+pub const KEEPALIVE: Duration = Duration::from_millis(500);
 /// Minimum keepalive timeout. A shorter one would drop connections to a server that is merely busy.
-const SHORTEST_USE: Duration = Duration::from_millis(50);
+const MIN_KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Interval between rounds of KILL. Accounts that are exempt from `offline_mode` can keep reconnecting.
-const ROUND: Duration = Duration::from_millis(20);
+const KILL_INTERVAL: Duration = Duration::from_millis(20);
 /// Statement timeout after a fence has finished or been cancelled.
-const AFTERWARDS: Duration = Duration::from_millis(200);
+const CLEANUP_TIMEOUT: Duration = Duration::from_millis(200);
 /// Delay before retrying after a refused connection or a lock wait timeout.
-const AGAIN: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 const READ_ONLY: &str = "SET GLOBAL super_read_only = ON";
 const OFFLINE: &str = "SET GLOBAL offline_mode = ON";
 const CLOSED: &str = "SELECT @@server_uuid AS uuid, @@global.super_read_only AND @@global.read_only AS closed";
@@ -60,13 +60,13 @@ pub struct Report {
     /// The server's resulting state.
     pub fenced: Fenced,
     /// The last escalation step used. `None` if the server was already read-only or dead.
-    pub rung: Option<Rung>,
+    pub fence_step: Option<FenceStep>,
     /// Time until the server could no longer acknowledge writes (read-only or killed). `None` if unconfirmed.
     pub harmless: Option<Duration>,
     /// Blockers and errors, for the log.
     pub trouble: Vec<String>,
     /// The process that `fencing.command` or SIGKILL killed, if any.
-    pub killed: Option<Life>,
+    pub killed: Option<ProcessId>,
     /// The server is read-only without `offline_mode`, which looks like an operator's change ([`Fence::mark`]).
     pub unmarked: bool,
 }
@@ -76,7 +76,7 @@ impl Report {
     pub(super) fn begun() -> Self {
         Self {
             fenced: Fenced::Failed(String::new()),
-            rung: None,
+            fence_step: None,
             harmless: None,
             trouble: Vec::new(),
             killed: None,
@@ -88,8 +88,8 @@ impl Report {
 /// Returns the timeout for each of `uses` idle queries, when fencing may be due in `left`. It leaves a margin so that a
 /// hung server cannot delay the fence. `None` if too little time is left.
 #[must_use]
-pub fn limit_of_use(left: Duration, uses: u32) -> Option<Duration> {
-    Some(KEEP_OPEN.min(left / (uses + 1))).filter(|limit| *limit >= SHORTEST_USE)
+pub fn keepalive_timeout(left: Duration, uses: u32) -> Option<Duration> {
+    Some(KEEPALIVE.min(left / (uses + 1))).filter(|limit| *limit >= MIN_KEEPALIVE_TIMEOUT)
 }
 
 /// Executes the fencing escalation on dedicated connections.
@@ -97,13 +97,13 @@ pub fn limit_of_use(left: Duration, uses: u32) -> Option<Duration> {
 pub struct Fence {
     user: String,
     spare_users: Vec<String>,
-    goes: Goes,
+    goes: DisconnectPolicy,
     /// `fencing.command`.
     command: Option<Vec<String>>,
     /// Runs the read-only statement.
-    closer: Line,
+    closer: LazyConnection,
     /// Inspects, kills and verifies.
-    pub(super) hand: Line,
+    pub(super) hand: LazyConnection,
     /// The current mysqld process, if known.
     pub(super) mysqld: watch::Receiver<Option<Arc<Mysqld>>>,
 }
@@ -113,9 +113,9 @@ impl Fence {
     /// `mysqld` is the process to kill as a last resort.
     #[must_use]
     pub fn new(target: &Target, spare_users: Vec<String>, mysqld: watch::Receiver<Option<Arc<Mysqld>>>) -> Self {
-        let line = || Line::new(target.clone());
+        let line = || LazyConnection::new(target.clone());
         let user = target.user().to_owned();
-        Self { user, spare_users, goes: Goes::All, command: None, closer: line(), hand: line(), mysqld }
+        Self { user, spare_users, goes: DisconnectPolicy::All, command: None, closer: line(), hand: line(), mysqld }
     }
 
     /// Sets `fencing.command`, which is tried before SIGKILL.
@@ -126,8 +126,8 @@ impl Fence {
 
     /// Makes later fences honour `fencing.kill_connections` and `fencing.spare_users` (see `spared`). The caller must
     /// record each fence in a file, and call [`Fence::mark`] if that fails.
-    pub fn heed(&mut self, kill_connections: bool) {
-        self.goes = Goes::by(kill_connections, &self.spare_users);
+    pub fn set_kill_connections(&mut self, kill_connections: bool) {
+        self.goes = DisconnectPolicy::by(kill_connections, &self.spare_users);
     }
 
     /// Whether there is a `fencing.command`.
@@ -138,8 +138,8 @@ impl Fence {
     /// Pings both connections, opening them if necessary. Call it regularly while idle.
     ///
     /// # Errors
-    /// See [`Fault`]. A fence would then have to connect first.
-    pub async fn keep_open(&mut self, limit: Duration) -> Result<(), Fault> {
+    /// See [`MysqlError`]. A fence would then have to connect first.
+    pub async fn keep_open(&mut self, limit: Duration) -> Result<(), MysqlError> {
         self.closer.run("DO 1", limit).await?;
         self.hand.run("DO 1", limit).await
     }
@@ -148,20 +148,20 @@ impl Fence {
     /// ([`crate::host::memory`]).
     ///
     /// # Errors
-    /// See [`Fault`]. The caller should retry.
-    pub async fn rehearse(&mut self, limit: Duration) -> Result<(), Fault> {
-        self.look(limit).await?;
+    /// See [`MysqlError`]. The caller should retry.
+    pub async fn rehearse(&mut self, limit: Duration) -> Result<(), MysqlError> {
+        self.read_state(limit).await?;
         self.closer.run("DO 0", limit).await?;
         let all = blockers::sessions(&mut self.hand, limit).await?;
-        let _ = blockers::in_words(&all);
+        let _ = blockers::describe(&all);
         match self.hand.run("KILL 0", limit).await {
-            Ok(()) | Err(Fault::Server { .. }) => {}
+            Ok(()) | Err(MysqlError::Server { .. }) => {}
             Err(fault) => return Err(fault),
         }
-        if self.goes != Goes::All {
+        if self.goes != DisconnectPolicy::All {
             let _ = timeout(limit, xa::is_used(&mut self.hand)).await;
         }
-        let _ = self.process_lives();
+        let _ = self.process_is_alive();
         Ok(())
     }
 
@@ -181,15 +181,15 @@ impl Fence {
     /// Whether the server is read-only, and its `server_uuid`.
     ///
     /// # Errors
-    /// See [`Fault`].
-    pub async fn look(&mut self, limit: Duration) -> Result<(bool, String), Fault> {
+    /// See [`MysqlError`].
+    pub async fn read_state(&mut self, limit: Duration) -> Result<(bool, String), MysqlError> {
         let row = self.hand.row(CLOSED, limit).await?;
         Ok((row.is_on("closed"), row.text_or_empty("uuid")))
     }
 
     /// Whether the process is known and has not exited.
     #[must_use]
-    pub fn process_lives(&self) -> bool {
+    pub fn process_is_alive(&self) -> bool {
         self.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited())
     }
 
@@ -197,34 +197,34 @@ impl Fence {
     ///
     /// Checks `needed` before killing sessions or the process. If the lease was renewed and writes were re-enabled
     /// meanwhile, a kill would hit legitimate commits.
-    pub async fn climb(&mut self, budget: Duration, needed: impl Fn() -> bool) -> Report {
+    pub async fn escalate(&mut self, budget: Duration, needed: impl Fn() -> bool) -> Report {
         // Pin the process. A restarted mysqld has super_read_only persisted and must not be killed by this fence.
         let mysqld = self.mysqld.borrow().clone();
         let exited = mysqld.as_deref().is_some_and(Mysqld::has_exited);
         let mysqld = mysqld.as_deref().filter(|_| !exited);
         let start = Instant::now();
         let mut report = Report::begun();
-        let steps = ladder(budget, mysqld.is_some(), self.has_command());
-        let end = |rung| start + ends(&steps, rung);
-        let briefly = ends(&steps, Rung::ReadOnly) / 2;
-        let mut seen = self.look(briefly).await;
-        if exited && matches!(seen, Err(Fault::Lost { .. })) {
+        let steps = escalation(budget, mysqld.is_some(), self.has_command());
+        let end = |fence_step| start + ends(&steps, fence_step);
+        let briefly = ends(&steps, FenceStep::ReadOnly) / 2;
+        let mut seen = self.read_state(briefly).await;
+        if exited && matches!(seen, Err(MysqlError::Lost { .. })) {
             // That connection belonged to the exited process.
-            seen = self.look(briefly).await;
+            seen = self.read_state(briefly).await;
         }
         match seen {
             Ok((true, _)) => return Report { fenced: Fenced::ReadOnly, harmless: Some(start.elapsed()), ..report },
             // An exit alone is not enough. An unwatched mysqld may be listening, and must be fenced without a pid.
-            Err(Fault::Refused { .. }) if exited || mysqld.is_some_and(is_disconnected) => {
+            Err(MysqlError::Refused { .. }) if exited || mysqld.is_some_and(is_disconnected) => {
                 return Report { fenced: Fenced::Dead, harmless: Some(Duration::ZERO), ..report };
             }
             _ => {}
         }
-        let ends = [end(Rung::ReadOnly), end(Rung::Offline), end(Rung::KillSessions)];
+        let ends = [end(FenceStep::ReadOnly), end(FenceStep::Offline), end(FenceStep::KillSessions)];
         if self.close(ends, mysqld, &needed, &mut report).await {
             // Another client may have undone it. Only an explicit OFF counts, not a failed query.
-            let left = end(Rung::KillSessions).saturating_duration_since(Instant::now());
-            if self.look(left).await.map_or(true, |(closed, _)| closed) {
+            let left = end(FenceStep::KillSessions).saturating_duration_since(Instant::now());
+            if self.read_state(left).await.map_or(true, |(closed, _)| closed) {
                 report.fenced = Fenced::ReadOnly;
                 report.harmless = Some(start.elapsed());
                 return report;
@@ -233,7 +233,7 @@ impl Fence {
             report.unmarked = false;
         }
         if !needed() {
-            self.take_back(&mut report).await;
+            self.cancel_read_only(&mut report).await;
             return report;
         }
         report.fenced = match mysqld {
@@ -253,7 +253,7 @@ impl Fence {
 
     /// Sets `offline_mode` after a fence that is [`Report::unmarked`] and could not be recorded.
     pub async fn mark(&mut self) {
-        if let Err(fault) = self.hand.run(OFFLINE, AFTERWARDS).await {
+        if let Err(fault) = self.hand.run(OFFLINE, CLEANUP_TIMEOUT).await {
             tracing::warn!(event = "fence_unmarked", error = %fault,
                 "cannot set offline_mode; a restarted agent may mistake this fence for a manual change");
         }
@@ -265,10 +265,10 @@ impl Fence {
         &self,
         mysqld: &Mysqld,
         start: Instant,
-        steps: &[Step],
+        steps: &[ScheduledStep],
         report: &mut Report,
     ) -> Fenced {
-        let until = start + ends(steps, Rung::Command);
+        let until = start + ends(steps, FenceStep::Command);
         let left = until.saturating_duration_since(Instant::now());
         // Only an exit after this point is attributed to the fence.
         let lives = !mysqld.has_exited();
@@ -276,17 +276,17 @@ impl Fence {
             let _ = timeout_at(until, mysqld.exited()).await;
         }
         if mysqld.has_exited() {
-            report.killed = (lives && self.has_command()).then(|| mysqld.life());
+            report.killed = (lives && self.has_command()).then(|| mysqld.process_id());
             report.harmless = Some(start.elapsed());
             return Fenced::Dead;
         }
-        report.rung = Some(Rung::KillProcess);
+        report.fence_step = Some(FenceStep::KillProcess);
         if let Err(error) = mysqld.kill() {
             return Fenced::Failed(error.to_string());
         }
-        report.killed = Some(mysqld.life());
+        report.killed = Some(mysqld.process_id());
         report.harmless = Some(start.elapsed());
-        if timeout_at(start + ends(steps, Rung::KillProcess), mysqld.exited()).await.is_err() {
+        if timeout_at(start + ends(steps, FenceStep::KillProcess), mysqld.exited()).await.is_err() {
             let pid = mysqld.pid();
             if self.another_serves(mysqld) {
                 return Fenced::Failed(format!(
@@ -301,15 +301,17 @@ impl Fence {
     /// Returns whether another mysqld now owns the socket, as after a restore to a new disk while the old one hangs.
     fn another_serves(&self, mysqld: &Mysqld) -> bool {
         match self.hand.target().place() {
-            Place::Socket(socket) => Mysqld::behind(socket).is_ok_and(|found| found.life() != mysqld.life()),
-            Place::Tcp { .. } => false,
+            Location::Socket(socket) => {
+                Mysqld::behind(socket).is_ok_and(|found| found.process_id() != mysqld.process_id())
+            }
+            Location::Tcp { .. } => false,
         }
     }
 
     /// Runs `fencing.command`, if configured. Returns whether it reported success.
     async fn by_command(&self, limit: Duration, report: &mut Report) -> bool {
         let Some(words) = &self.command else { return false };
-        report.rung = Some(Rung::Command);
+        report.fence_step = Some(FenceStep::Command);
         let ended = command::run(words, limit).await;
         if !ended.is_success() {
             note(report, format!("fencing.command ({}): {ended}", words.join(" ")));
@@ -318,19 +320,19 @@ impl Fence {
     }
 
     /// Cancels a pending read-only statement, which could otherwise take effect after writes were re-enabled.
-    async fn take_back(&mut self, report: &mut Report) {
+    async fn cancel_read_only(&mut self, report: &mut Report) {
         report.fenced = Fenced::Withdrawn;
         let sql = format!(
             "SELECT ID AS id FROM performance_schema.processlist WHERE USER = {} AND INFO = {}",
             literal(&self.user),
             literal(READ_ONLY)
         );
-        let waiting = match self.hand.rows(&sql, AFTERWARDS).await {
+        let waiting = match self.hand.rows(&sql, CLEANUP_TIMEOUT).await {
             Ok(rows) => rows,
             Err(fault) => return note(report, format!("cannot cancel SET GLOBAL super_read_only: {fault}")),
         };
         for id in waiting.iter().filter_map(|row| row.number("id")) {
-            if let Err(fault) = self.hand.run(&format!("KILL {id}"), AFTERWARDS).await {
+            if let Err(fault) = self.hand.run(&format!("KILL {id}"), CLEANUP_TIMEOUT).await {
                 note(report, format!("KILL {id}: {fault}"));
             }
         }
@@ -346,9 +348,9 @@ impl Fence {
         report: &mut Report,
     ) -> bool {
         let [settled, cut, end] = ends;
-        report.rung = Some(Rung::ReadOnly);
+        report.fence_step = Some(FenceStep::ReadOnly);
         let Self { user, spare_users, goes, closer, hand, .. } = self;
-        let mut closing = std::pin::pin!(say_until(closer, READ_ONLY, end));
+        let mut closing = std::pin::pin!(retry_until(closer, READ_ONLY, end));
         let closed = wait(&mut closing, settled, mysqld).await;
         let (now, limit) = (Instant::now(), cut - settled);
         report.unmarked = closed == Some(true) && goes.without_offline(hand, user, spare_users, now + limit / 2).await;
@@ -359,17 +361,17 @@ impl Fence {
         if let Some(closed) = closed {
             return closed;
         }
-        report.rung = Some(Rung::Offline);
+        report.fence_step = Some(FenceStep::Offline);
         if let Some(closed) = wait(&mut closing, cut, mysqld).await {
             return closed;
         }
-        report.rung = Some(Rung::KillSessions);
+        report.fence_step = Some(FenceStep::KillSessions);
         loop {
             if !needed() {
                 return false;
             }
             let round = timeout_at(end, kill_blockers(hand, user, spare_users, end, report)).await;
-            let until = (Instant::now() + ROUND).min(end);
+            let until = (Instant::now() + KILL_INTERVAL).min(end);
             if let Some(closed) = wait(&mut closing, until, mysqld).await {
                 return closed;
             }
@@ -386,7 +388,7 @@ fn is_disconnected(mysqld: &Mysqld) -> bool {
 }
 
 /// Disconnects waiting clients before anything can release their commits.
-async fn go_offline(hand: &mut Line, end: Instant, report: &mut Report) {
+async fn go_offline(hand: &mut LazyConnection, end: Instant, report: &mut Report) {
     let left = end.saturating_duration_since(Instant::now());
     if let Err(fault) = hand.run(OFFLINE, left).await {
         report.trouble.push(format!("setting offline_mode: {fault}"));
@@ -394,8 +396,8 @@ async fn go_offline(hand: &mut Line, end: Instant, report: &mut Report) {
 }
 
 /// Returns a step's deadline relative to the start, or zero if the step is not scheduled.
-pub(super) fn ends(steps: &[Step], rung: Rung) -> Duration {
-    steps.iter().find(|step| step.rung == rung).map_or(Duration::ZERO, |step| step.ends)
+pub(super) fn ends(steps: &[ScheduledStep], fence_step: FenceStep) -> Duration {
+    steps.iter().find(|step| step.fence_step == fence_step).map_or(Duration::ZERO, |step| step.ends)
 }
 
 /// Returns the statement's result, or `None` if it is still pending at `until`. An exit of mysqld counts as failure.
@@ -419,21 +421,21 @@ async fn wait(
 }
 
 /// Retries a statement until `end`. Returns whether it succeeded.
-async fn say_until(line: &mut Line, sql: &str, end: Instant) -> bool {
+async fn retry_until(conn: &mut LazyConnection, sql: &str, end: Instant) -> bool {
     loop {
         let left = end.saturating_duration_since(Instant::now());
         if left.is_zero() {
             return false;
         }
-        if line.run(sql, left).await.is_ok() {
+        if conn.run(sql, left).await.is_ok() {
             return true;
         }
-        sleep(AGAIN.min(left)).await;
+        sleep(RETRY_DELAY.min(left)).await;
     }
 }
 
 /// Runs one round of the KILL step.
-async fn kill_blockers(hand: &mut Line, user: &str, spare: &[String], end: Instant, report: &mut Report) {
+async fn kill_blockers(hand: &mut LazyConnection, user: &str, spare: &[String], end: Instant, report: &mut Report) {
     let left = end.saturating_duration_since(Instant::now());
     let mut all = match blockers::sessions(hand, left).await {
         Ok(all) => all,
@@ -442,12 +444,12 @@ async fn kill_blockers(hand: &mut Line, user: &str, spare: &[String], end: Insta
             return;
         }
     };
-    note(report, blockers::in_words(&all));
+    note(report, blockers::describe(&all));
     // Lock holders first: killing thousands of idle sessions can take longer than the fencing budget.
     all.sort_by_key(|session| !session.holds);
-    for session in all.iter().filter(|session| is_to_go(session, user, spare)) {
+    for session in all.iter().filter(|session| should_kill(session, user, spare)) {
         match hand.run(&format!("KILL {}", session.id), left).await {
-            Ok(()) | Err(Fault::Server { code: code::NO_SUCH_THREAD, .. }) => {}
+            Ok(()) | Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
             Err(fault) => note(report, format!("KILL {}: {fault}", session.id)),
         }
     }
@@ -455,9 +457,9 @@ async fn kill_blockers(hand: &mut Line, user: &str, spare: &[String], end: Insta
 
 /// Returns whether to kill a session. Spared users and the agent are killed only if they block read-only, as a
 /// heartbeat does while it waits for an acknowledgement.
-fn is_to_go(session: &Session, user: &str, spare: &[String]) -> bool {
+fn should_kill(session: &Session, user: &str, spare: &[String]) -> bool {
     let closes = session.user == user && session.statement.starts_with(READ_ONLY);
-    !session.is_systems() && !closes && (session.holds || !is_spared(session, user, spare))
+    !session.is_system() && !closes && (session.holds || !is_spared(session, user, spare))
 }
 
 fn note(report: &mut Report, text: String) {
@@ -483,17 +485,17 @@ mod tests {
     }
 
     #[test]
-    fn all_uses_together_leave_time_before_a_fence() {
+    fn keepalives_leave_time_for_a_fence() {
         let ms = Duration::from_millis;
-        assert_eq!(limit_of_use(Duration::MAX, 2), Some(KEEP_OPEN));
-        assert_eq!(limit_of_use(ms(600), 2), Some(ms(200)));
-        assert_eq!(limit_of_use(ms(199), 3), None);
+        assert_eq!(keepalive_timeout(Duration::MAX, 2), Some(KEEPALIVE));
+        assert_eq!(keepalive_timeout(ms(600), 2), Some(ms(200)));
+        assert_eq!(keepalive_timeout(ms(199), 3), None);
     }
 
     #[test]
-    fn who_is_spared_goes_only_when_in_the_way() {
+    fn spared_user_is_killed_only_if_it_blocks() {
         let spare = ["backup".to_owned()];
-        let goes = |user: &str, holds, statement: &str| is_to_go(&session(user, holds, statement), "agent", &spare);
+        let goes = |user: &str, holds, statement: &str| should_kill(&session(user, holds, statement), "agent", &spare);
         assert!(goes("app", false, "SELECT 1"));
         assert!(!goes("backup", false, "SELECT 1") && goes("backup", true, "SELECT 1"));
         assert!(!goes("agent", false, "SELECT 1") && goes("agent", true, "REPLACE INTO heartbeat"));

@@ -13,26 +13,26 @@ use crate::model::gtid::GtidSet;
 
 use super::channel::RETRY_COUNT;
 use super::channel_options::{self, ChannelOptions};
-use super::connect::{Connection, Place, Row, STEP, literal};
+use super::connect::{Connection, Location, Row, STATEMENT_TIMEOUT, literal};
 use super::control::{Control, MAX_INTERVALS_IN_SQL, applier_error};
+use super::error::{MysqlError, code};
 use super::facts;
-use super::fault::{Fault, code};
-use super::outcome::{ControlError, Doing, Done};
-use super::peer::{connect_as, connect_to, executed_there};
+use super::outcome::{ActionResult, ControlError, WithOperation};
+use super::peer::{connect_as, connect_to, remote_gtids};
 
 /// Poll interval. MySQL offers no way to wait for the IO thread's progress.
 const POLL: Duration = Duration::from_millis(5);
 
 /// How long to wait for a newly started applier's first transaction. If it is slower, the next attempt finds it
 /// running.
-const BEGINS: Duration = Duration::from_secs(1);
+const APPLIER_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long to wait for the applier before changing the source. It suffices for a replica without lag, and is short
 /// because commits on the new primary may be waiting for this replica.
-const KEEPS_UP: Duration = Duration::from_millis(100);
+const APPLIER_WAIT: Duration = Duration::from_millis(100);
 
 /// Minimum time that a fetch gives the IO thread to connect, even beyond its timeout.
-const CONNECTS: Duration = Duration::from_secs(1);
+const MIN_CONNECT_TIME: Duration = Duration::from_secs(1);
 
 /// How long to wait for a restarted IO thread to connect.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ pub(crate) async fn follow(
     server_uuid: &str,
     promised: &GtidSet,
     acknowledge: bool,
-) -> Result<Done, ControlError> {
+) -> Result<ActionResult, ControlError> {
     // Disable writes first, even on a diverged server, so that clients cannot add transactions.
     close_for_following(control).await?;
     // Read the local set first, or transactions committed between the reads would look errant.
@@ -58,42 +58,46 @@ pub(crate) async fn follow(
     // the IO thread connects (`Channel::source_uuid`).
     if !settled {
         let primary = connect_to_compare(control, address, server_uuid).await?;
-        let extra = extra_here(primary, address, &own).await?;
+        let extra = errant_gtids(primary, address, &own).await?;
         if !extra.is_empty() {
-            return Ok(Done::Diverged { extra });
+            return Ok(ActionResult::Diverged { extra });
         }
         let missing = super::relay_log::reset_if_damaged(control, address, server_uuid).await?;
         if !missing.is_empty() {
             // These may have been acknowledged. The agent must observe the loss before the server receives again,
-            // so that its vote does not count until it has caught up (`core::holdings`).
-            return Ok(Done::NotYet { missing });
+            // so that its vote does not count until it has caught up (`core::high_water`).
+            return Ok(ActionResult::NotYet { missing });
         }
     }
-    let was_source = super::semisync::nobody_waits(&mut control.line).await?;
-    repoint(control, address, &own_account(control)).await?;
-    super::semisync::set_replica(&mut control.line, acknowledge).await?;
+    let was_source = super::semisync::check_no_waiting_commits(&mut control.conn).await?;
+    ensure_source(control, address, &own_account(control)).await?;
+    super::semisync::set_replica(&mut control.conn, acknowledge).await?;
     if was_source {
         // The applier is still running if the role moves back within a second. It would block on semi-sync.
         control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
         // Disabling source-side semi-sync can take a second, the ack receiver's poll interval (observed on 9.7). Start
         // the IO thread first, because with two members the new primary's commits wait for this server.
         control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
-        super::semisync::stop_waiting(&mut control.line).await?;
+        super::semisync::disable_source(&mut control.conn).await?;
     }
     control.run_on_channel("START REPLICA", "starting replication").await?;
     match control.channel().await? {
         Some(channel) if !channel.sql_running => Err(ControlError::Replication(applier_error(&channel))),
-        Some(_) => Ok(Done::Done),
+        Some(_) => Ok(ActionResult::Done),
         None => Err(ControlError::NotInForce("another client reset the new replication channel".into())),
     }
 }
 
 /// See `MysqlAction::Compare`.
-pub(crate) async fn compare(control: &mut Control, address: &str, server_uuid: &str) -> Result<Done, ControlError> {
+pub(crate) async fn compare(
+    control: &mut Control,
+    address: &str,
+    server_uuid: &str,
+) -> Result<ActionResult, ControlError> {
     let own = to_compare(control, server_uuid, &GtidSet::new()).await?;
     let primary = connect_to_compare(control, address, server_uuid).await?;
-    let extra = extra_here(primary, address, &own).await?;
-    Ok(if extra.is_empty() { Done::Done } else { Done::Diverged { extra } })
+    let extra = errant_gtids(primary, address, &own).await?;
+    Ok(if extra.is_empty() { ActionResult::Done } else { ActionResult::Diverged { extra } })
 }
 
 /// Returns the local received set, minus what the primary is known to have or is about to have.
@@ -115,11 +119,11 @@ fn all_of(server_uuid: &str) -> Result<GtidSet, ControlError> {
 }
 
 /// Returns the GTIDs in `own` that the primary has not executed and is not committing.
-async fn extra_here(mut primary: Connection, address: &str, own: &GtidSet) -> Result<GtidSet, ControlError> {
+async fn errant_gtids(mut primary: Connection, address: &str, own: &GtidSet) -> Result<GtidSet, ControlError> {
     if own.is_empty() {
         return Ok(GtidSet::new());
     }
-    let (executed, _) = executed_there(&mut primary, address).await?;
+    let (executed, _) = remote_gtids(&mut primary, address).await?;
     let extra = own.subtract(&executed);
     if extra.is_empty() {
         return Ok(extra);
@@ -127,9 +131,9 @@ async fn extra_here(mut primary: Connection, address: &str, own: &GtidSet) -> Re
     // Another replica may have relayed a transaction that the primary is still committing.
     let part = extra.first_intervals(MAX_INTERVALS_IN_SQL);
     let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {IN_COMMIT})", literal(&part.to_string()));
-    primary.rows(&wait, STEP).await.doing("waiting for the primary's commits")?;
+    primary.rows(&wait, STATEMENT_TIMEOUT).await.doing("waiting for the primary's commits")?;
     // A commit that is still pending waits for an acknowledgement, possibly from this server.
-    let (executed, committing) = executed_there(&mut primary, address).await?;
+    let (executed, committing) = remote_gtids(&mut primary, address).await?;
     Ok(own.subtract(&executed).subtract(&committing))
 }
 
@@ -138,11 +142,13 @@ async fn extra_here(mut primary: Connection, address: &str, own: &GtidSet) -> Re
 /// Falls back to the replication account if the agent's is refused (expired, locked or changed). Otherwise no replica
 /// would attach to a new primary, and its commits would block until it degrades.
 async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str) -> Result<Connection, ControlError> {
-    match connect_to(control, address, server_uuid, STEP).await {
-        Err(refused @ ControlError::Fault { fault: Fault::RefusedPassword { .. }, .. }) if can_be_tried(control) => {
+    match connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await {
+        Err(refused @ ControlError::Fault { fault: MysqlError::RefusedPassword { .. }, .. })
+            if can_be_tried(control) =>
+        {
             let account = own_account(control);
-            let target = control.line.target().account_at(address, &account.user, &account.password)?;
-            connect_as(&target, address, server_uuid, STEP).await.or(Err(refused))
+            let target = control.conn.target().account_at(address, &account.user, &account.password)?;
+            connect_as(&target, address, server_uuid, STATEMENT_TIMEOUT).await.or(Err(refused))
         }
         result => result,
     }
@@ -151,12 +157,12 @@ async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str)
 /// Makes a rejoining server read-only, then clears `offline_mode`.
 async fn close_for_following(control: &mut Control) -> Result<(), ControlError> {
     let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.offline_mode AS offline";
-    let row = control.line.row(sql, STEP).await.doing("reading super_read_only")?;
+    let row = control.conn.row(sql, STATEMENT_TIMEOUT).await.doing("reading super_read_only")?;
     if !row.is_on("closed") {
-        super::close::close(control, STEP).await?;
+        super::close::close(control, STATEMENT_TIMEOUT).await?;
     }
     if row.is_on("offline") {
-        control.line.run("SET GLOBAL offline_mode=OFF", STEP).await.doing("disabling offline_mode")?;
+        control.conn.run("SET GLOBAL offline_mode=OFF", STATEMENT_TIMEOUT).await.doing("disabling offline_mode")?;
     }
     Ok(())
 }
@@ -180,13 +186,13 @@ fn own_account(control: &Control) -> Account {
 /// during an election, and `Follow` always uses the replication account.
 async fn account_for_fetching(control: &Control, from: &str, limit: Duration) -> Result<Account, ControlError> {
     let own = own_account(control);
-    let agents = control.line.target();
+    let agents = control.conn.target();
     // MySQL limits replication passwords to 32 characters.
     if !can_be_tried(control) || agents.password().len() > 32 {
         return Ok(own);
     }
     match Connection::open(&agents.account_at(from, &own.user, &own.password)?, limit).await {
-        Err(Fault::RefusedPassword { .. } | Fault::Server { code: code::OFFLINE_MODE, .. }) => {
+        Err(MysqlError::RefusedPassword { .. } | MysqlError::Server { code: code::OFFLINE_MODE, .. }) => {
             Ok(Account { user: agents.user().to_owned(), password: agents.password().to_owned() })
         }
         // The IO thread reports any other problem.
@@ -196,7 +202,7 @@ async fn account_for_fetching(control: &Control, from: &str, limit: Duration) ->
 
 /// Returns whether the agent can log in with the replication account. If that requires TLS, it needs `mysql.tls`.
 fn can_be_tried(control: &Control) -> bool {
-    control.settings.replication_tls != Some(true) || control.line.target().tls().is_some()
+    control.settings.replication_tls != Some(true) || control.conn.target().tls().is_some()
 }
 
 /// How the IO thread reaches its source.
@@ -215,7 +221,7 @@ async fn transport(control: &mut Control) -> Result<Transport, ControlError> {
     Ok(match control.settings.replication_tls {
         None => Transport::Unchanged,
         Some(false) => Transport::Plain,
-        Some(true) => authorities(control).await?.map_or(Transport::Tls, Transport::Verified),
+        Some(true) => ca_file(control).await?.map_or(Transport::Tls, Transport::Verified),
     })
 }
 
@@ -223,11 +229,11 @@ async fn transport(control: &mut Control) -> Result<Transport, ControlError> {
 ///
 /// This is mysqld's own `ssl_ca`. mysqld reads the file on every connection, and permissions, AppArmor or SELinux may
 /// deny it access to `mysql.tls.ca_file`.
-pub(crate) async fn authorities(control: &mut Control) -> Result<Option<String>, ControlError> {
-    if control.line.target().tls().is_none() {
+pub(crate) async fn ca_file(control: &mut Control) -> Result<Option<String>, ControlError> {
+    if control.conn.target().tls().is_none() {
         return Ok(None);
     }
-    let row = control.line.row("SELECT @@global.ssl_ca AS ca", STEP).await.doing("reading ssl_ca")?;
+    let row = control.conn.row("SELECT @@global.ssl_ca AS ca", STATEMENT_TIMEOUT).await.doing("reading ssl_ca")?;
     let ca = row.text_or_empty("ca");
     if ca.is_empty() {
         tracing::warn!(
@@ -239,12 +245,12 @@ pub(crate) async fn authorities(control: &mut Control) -> Result<Option<String>,
 }
 
 /// Stops the IO thread and changes the source to `address`. Does nothing if the channel already matches.
-async fn repoint(control: &mut Control, address: &str, account: &Account) -> Result<(), ControlError> {
-    let Place::Tcp { host, port } = Place::tcp(address)? else { return Ok(()) };
+async fn ensure_source(control: &mut Control, address: &str, account: &Account) -> Result<(), ControlError> {
+    let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(()) };
     let transport = transport(control).await?;
     let row = control.replica_status().await?;
     let present = row.as_ref();
-    if present.is_some_and(|row| points_there(row, &host, port, &transport, account)) {
+    if present.is_some_and(|row| channel_matches(row, &host, port, &transport, account)) {
         return Ok(());
     }
     if present.is_some_and(|row| another_account(row, &host, port, control)) {
@@ -266,8 +272,8 @@ async fn repoint(control: &mut Control, address: &str, account: &Account) -> Res
     let (name, options) = match present {
         Some(row) => (super::channel::name(row), ChannelOptions::default()),
         None => {
-            let Control { option_store, line, settings, .. } = control;
-            let mut options = channel_options::for_new_channel(option_store, line, &settings.schema, address).await?;
+            let Control { option_store, conn, settings, .. } = control;
+            let mut options = channel_options::for_new_channel(option_store, conn, &settings.schema, address).await?;
             // Never overwrite one of the operator's other channels.
             if control.channels().await?.extra.iter().any(|name| name.eq_ignore_ascii_case(&options.name)) {
                 options.name.clear();
@@ -277,7 +283,7 @@ async fn repoint(control: &mut Control, address: &str, account: &Account) -> Res
     };
     let change = change_source(&transport, options, account, &host, port, present.is_none() || by_position);
     let sql = format!("{change} FOR CHANNEL {}", literal(&name));
-    control.line.run(&sql, STEP).await.doing("changing the replication source")?;
+    control.conn.run(&sql, STATEMENT_TIMEOUT).await.doing("changing the replication source")?;
     if present.is_none() {
         control.option_store.clear().await;
     }
@@ -286,7 +292,7 @@ async fn repoint(control: &mut Control, address: &str, account: &Account) -> Res
 
 /// Returns whether the channel already has these settings. A rejected password counts as a mismatch, because the
 /// configured one may be new and MySQL does not show the stored one.
-fn points_there(row: &Row, host: &str, port: u16, transport: &Transport, account: &Account) -> bool {
+fn channel_matches(row: &Row, host: &str, port: u16, transport: &Transport, account: &Account) -> bool {
     let reached = match transport {
         Transport::Unchanged | Transport::Plain => row.is_on("Get_Source_public_key"),
         Transport::Tls => row.is_on("Source_SSL_Allowed"),
@@ -330,13 +336,13 @@ async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: Gtid
     }
     // If the applier stops between the last check and the change, the relay log is purged. That is harmless once
     // everything is applied. A lagging replica accepts the risk instead of waiting for hours: it receives the lost
-    // transactions again, and its vote does not count until then (`core::holdings`).
-    control.wait_applied(&missing, KEEPS_UP).await.map(drop)
+    // transactions again, and its vote does not count until then (`core::high_water`).
+    control.wait_applied(&missing, APPLIER_WAIT).await.map(drop)
 }
 
 /// Returns whether a newly started applier makes progress. One that is about to fail also shows as running briefly.
 async fn begins_to_apply(control: &mut Control, missing: &GtidSet) -> Result<bool, ControlError> {
-    let end = Instant::now() + BEGINS;
+    let end = Instant::now() + APPLIER_START_TIMEOUT;
     while Instant::now() < end {
         let position = control.position().await?;
         if !position.channel.as_ref().is_some_and(|channel| channel.sql_running) {
@@ -364,8 +370,8 @@ async fn try_account(control: &Control, address: &str) -> Result<(), ControlErro
         return Ok(());
     }
     let own = own_account(control);
-    let target = control.line.target().account_at(address, &own.user, &own.password)?;
-    let tried = Connection::open(&target, STEP).await;
+    let target = control.conn.target().account_at(address, &own.user, &own.password)?;
+    let tried = Connection::open(&target, STATEMENT_TIMEOUT).await;
     tried.map(drop).doing("testing the new mysql.replication account (the current account stays in use)")
 }
 
@@ -406,24 +412,24 @@ pub(crate) async fn fetch(
     from: &str,
     set: &GtidSet,
     limit: Duration,
-) -> Result<Done, ControlError> {
+) -> Result<ActionResult, ControlError> {
     let mut deadline = Instant::now() + limit;
     let position = control.position().await?;
     let connected = |channel: &Channel| channel.source == from && channel.io == IoThread::Yes;
     if !position.received().contains(set) && !position.channel.as_ref().is_some_and(connected) {
         start_fetch(control, from, limit).await?;
-        deadline = deadline.max(Instant::now() + CONNECTS);
+        deadline = deadline.max(Instant::now() + MIN_CONNECT_TIME);
     }
     finish_fetch(control, from, set, deadline).await
 }
 
 async fn start_fetch(control: &mut Control, from: &str, limit: Duration) -> Result<(), ControlError> {
-    super::semisync::set_replica(&mut control.line, false).await?;
+    super::semisync::set_replica(&mut control.conn, false).await?;
     // Use at most half of the timeout. A late fetch could start after this server's claim (rule R14).
     let account = account_for_fetching(control, from, limit / 2).await?;
     // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
-    super::semisync::stop_waiting(&mut control.line).await?;
-    repoint(control, from, &account).await?;
+    super::semisync::disable_source(&mut control.conn).await?;
+    ensure_source(control, from, &account).await?;
     control.run_on_channel("START REPLICA", "starting replication").await?;
     Ok(())
 }
@@ -434,7 +440,7 @@ async fn finish_fetch(
     from: &str,
     set: &GtidSet,
     deadline: Instant,
-) -> Result<Done, ControlError> {
+) -> Result<ActionResult, ControlError> {
     loop {
         let position = control.position().await?;
         let missing = set.subtract(&position.received());
@@ -449,7 +455,7 @@ async fn finish_fetch(
                 Some(channel) if channel.io != IoThread::Yes => {
                     Err(ControlError::Replication(format!("not connected to {from}")))
                 }
-                _ => Ok(Done::NotYet { missing }),
+                _ => Ok(ActionResult::NotYet { missing }),
             };
         }
         sleep(POLL).await;
@@ -457,14 +463,14 @@ async fn finish_fetch(
 }
 
 /// See `MysqlAction::Acknowledge`.
-pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<Done, ControlError> {
-    super::semisync::set_replica(&mut control.line, on).await?;
+pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<ActionResult, ControlError> {
+    super::semisync::set_replica(&mut control.conn, on).await?;
     if control.channel().await?.is_some_and(|channel| channel.io != IoThread::No) {
         control.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
         control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
         connected_again(control).await?;
     }
-    Ok(Done::Done)
+    Ok(ActionResult::Done)
 }
 
 /// Waits briefly for the IO thread to reconnect. Otherwise the next probe would show a disconnected replica, and a

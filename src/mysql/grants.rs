@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::connect::{Line, Row};
-use super::fault::Fault;
+use super::connect::{LazyConnection, Row};
+use super::error::MysqlError;
 
 /// The scope of a privilege.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,22 +33,22 @@ pub struct Grants(Vec<Grant>);
 /// Reads the privileges of the session's account and its active roles.
 ///
 /// # Errors
-/// See [`Fault`].
-pub async fn of_session(line: &mut Line, limit: Duration) -> Result<Grants, Fault> {
-    let sql = match active_roles(line, limit).await? {
+/// See [`MysqlError`].
+pub async fn of_session(conn: &mut LazyConnection, limit: Duration) -> Result<Grants, MysqlError> {
+    let sql = match active_roles(conn, limit).await? {
         None => "SHOW GRANTS FOR CURRENT_USER()".to_owned(),
         Some(roles) => format!("SHOW GRANTS FOR CURRENT_USER() USING {roles}"),
     };
-    let rows = line.rows(&sql, limit).await?;
+    let rows = conn.rows(&sql, limit).await?;
     Ok(Grants::of(rows.iter().filter_map(Row::first_text)))
 }
 
 /// Returns the session's active roles as a list quoted by the server, if there are any.
 ///
 /// # Errors
-/// See [`Fault`].
-pub async fn active_roles(line: &mut Line, limit: Duration) -> Result<Option<String>, Fault> {
-    let roles = line.row("SELECT CURRENT_ROLE() AS roles", limit).await?.text_or_empty("roles");
+/// See [`MysqlError`].
+pub async fn active_roles(conn: &mut LazyConnection, limit: Duration) -> Result<Option<String>, MysqlError> {
+    let roles = conn.row("SELECT CURRENT_ROLE() AS roles", limit).await?.text_or_empty("roles");
     Ok(Some(roles).filter(|roles| !matches!(roles.as_str(), "NONE" | "")))
 }
 
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn global_privileges_of_both_kinds_are_read() {
+    fn parses_static_and_dynamic_global_privileges() {
         for name in ["RELOAD", "REPLICATION CLIENT", "CREATE USER", "EVENT", "BACKUP_ADMIN", "SYSTEM_USER"] {
             assert!(shown().has(name), "{name}");
         }
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_is_covered_by_its_pattern_and_by_everything() {
+    fn schema_is_covered_by_pattern_and_global_grants() {
         let grants = shown();
         assert!(grants.has_on("mysql_ha", "UPDATE") && !grants.has_on("mysql_ha", "DROP"));
         assert!(!grants.has_on("mysqlxha", "SELECT"), "an escaped underscore stands for itself");
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_read_one_by_one_or_with_their_table() {
+    fn parses_column_and_table_grants() {
         let grants = shown();
         assert!(grants.reads("mysql", "user", &["User", "Host", "account_locked"]));
         assert!(!grants.reads("mysql", "user", &["User", "authentication_string"]));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_counts_as_a_grant() {
+    fn other_lines_are_not_grants() {
         let odd = [
             "GRANT USAGE ON *.* TO `a`@`%`",
             "GRANT `app`@`%` TO `a`@`%`",
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn quoted_names_and_patterns_are_taken_as_the_server_means_them() {
+    fn quoted_names_and_patterns_match_like_mysql() {
         assert_eq!(identifier("`a``b`.*"), Some(("a`b".to_owned(), ".*")));
         for (pattern, name, fits) in [
             ("my%", "mysql_ha", true),

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use crate::model::gtid::GtidSet;
 
-use super::connect::{Connection, Line, Row, STEP, identifier, literal, within};
+use super::connect::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, identifier, literal, within};
 use super::control::Control;
-use super::fault::Fault;
-use super::outcome::{ControlError, Doing, Done};
-use super::peer::{connect_to, executed_there};
+use super::error::MysqlError;
+use super::outcome::{ActionResult, ControlError, WithOperation};
+use super::peer::{connect_to, remote_gtids};
 
 /// Timeout for all commits together. One that waits for semi-sync continues on the server, and a retry skips it.
 const LIMIT: Duration = Duration::from_secs(3);
@@ -19,9 +19,13 @@ const LIMIT: Duration = Duration::from_secs(3);
 ///
 /// `limit` applies to the setup statement. Like the heartbeat, it can block on a healthy server
 /// (`docs/hazards.md#16-stuck-commits`).
-pub(super) async fn open(line: &mut Line, login: Duration, limit: Duration) -> Result<&mut Connection, Fault> {
-    let is_new = line.id().is_none();
-    let connection = line.open(login).await?;
+pub(super) async fn open(
+    conn: &mut LazyConnection,
+    login: Duration,
+    limit: Duration,
+) -> Result<&mut Connection, MysqlError> {
+    let is_new = conn.id().is_none();
+    let connection = conn.open(login).await?;
     // Continue if the variable is unknown or the account may not set it.
     if is_new
         && let Err(fault) = connection.run("SET SESSION binlog_transaction_compression=OFF", limit).await
@@ -40,17 +44,17 @@ pub(crate) async fn give(
     address: &str,
     server_uuid: &str,
     set: &GtidSet,
-) -> Result<Done, ControlError> {
+) -> Result<ActionResult, ControlError> {
     let schema = identifier(&control.settings.schema);
     // Skip the primary's row, which it updates continuously.
     let sql = format!(
         "SELECT server_uuid, name, epoch, sequence, written_at FROM {schema}.heartbeat WHERE server_uuid <> {}",
         literal(server_uuid)
     );
-    let rows = control.line.rows(&sql, STEP).await.doing("reading the local heartbeats")?;
+    let rows = control.conn.rows(&sql, STATEMENT_TIMEOUT).await.doing("reading the local heartbeats")?;
     let rows = statement(&schema, &rows);
-    let mut primary = connect_to(control, address, server_uuid, STEP).await?;
-    let (executed, committing) = executed_there(&mut primary, address).await?;
+    let mut primary = connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await?;
+    let (executed, committing) = remote_gtids(&mut primary, address).await?;
     let missing = set.subtract(&executed).subtract(&committing);
     let first = set.each().next();
     let committed = async {
@@ -61,7 +65,7 @@ pub(crate) async fn give(
                 primary.run(sql, LIMIT).await?;
             }
         }
-        Ok(Done::Done)
+        Ok(ActionResult::Done)
     };
     within(LIMIT, address, committed).await.doing("committing this server's heartbeats on the primary")
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connect::{Line, STEP, identifier};
+use super::connect::{LazyConnection, STATEMENT_TIMEOUT, identifier};
+use super::dialect::SemiSync;
 use super::facts;
-use super::outcome::{ControlError, Doing};
+use super::outcome::{ControlError, WithOperation};
 use super::semisync;
-use super::wording::SemiSync;
 use crate::model::gtid::GtidSet;
 
 /// Interval between reads of the primary's heartbeat.
@@ -26,8 +26,8 @@ pub struct Before {
 ///
 /// # Errors
 /// See [`ControlError`].
-pub async fn server_uuid(line: &mut Line) -> Result<String, ControlError> {
-    let row = line.row("SELECT @@server_uuid AS uuid", STEP).await.doing("reading server_uuid")?;
+pub async fn server_uuid(conn: &mut LazyConnection) -> Result<String, ControlError> {
+    let row = conn.row("SELECT @@server_uuid AS uuid", STATEMENT_TIMEOUT).await.doing("reading server_uuid")?;
     Ok(row.text_or_empty("uuid"))
 }
 
@@ -36,27 +36,29 @@ pub async fn server_uuid(line: &mut Line) -> Result<String, ControlError> {
 ///
 /// # Errors
 /// See [`ControlError`]. It is safe to retry.
-pub async fn stop_acknowledging(line: &mut Line) -> Result<Before, ControlError> {
-    let generation = semisync::replica_side(line).await?;
+pub async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Before, ControlError> {
+    let generation = semisync::replica_side(conn).await?;
     let acknowledging = match generation {
-        Some(generation) if is_on(line, &format!("{}_enabled", generation.replica())).await? => Some(generation),
+        Some(generation) if is_on(conn, &format!("{}_enabled", generation.replica())).await? => Some(generation),
         _ => None,
     };
     // An interrupted `leave` leaves only the applier running. Count that as replicating, so the IO thread is restarted.
-    let receiving = threads(line).await?.is_some_and(|[io, sql]| io != "No" || sql == "Yes");
+    let receiving = threads(conn).await?.is_some_and(|[io, sql]| io != "No" || sql == "Yes");
     if let Some(generation) = generation {
         let variable = format!("{}_enabled", generation.replica());
-        line.run(&format!("SET GLOBAL {variable}=OFF"), STEP).await.doing("disabling semi-sync acknowledgements")?;
-        reset_persisted(line, &variable).await?;
+        conn.run(&format!("SET GLOBAL {variable}=OFF"), STATEMENT_TIMEOUT)
+            .await
+            .doing("disabling semi-sync acknowledgements")?;
+        reset_persisted(conn, &variable).await?;
     }
-    if threads(line).await?.is_some() {
-        line.run("STOP REPLICA IO_THREAD", STEP).await.doing("stopping the IO thread")?;
+    if threads(conn).await?.is_some() {
+        conn.run("STOP REPLICA IO_THREAD", STATEMENT_TIMEOUT).await.doing("stopping the IO thread")?;
     }
     let off = match generation {
-        Some(generation) => !is_on(line, &format!("{}_enabled", generation.replica())).await?,
+        Some(generation) => !is_on(conn, &format!("{}_enabled", generation.replica())).await?,
         None => true,
     };
-    if !off || threads(line).await?.is_some_and(|[io, _]| io != "No") {
+    if !off || threads(conn).await?.is_some_and(|[io, _]| io != "No") {
         return Err(ControlError::NotInForce("another client re-enabled semi-sync or restarted the IO thread".into()));
     }
     Ok(Before { receiving, acknowledging })
@@ -66,13 +68,13 @@ pub async fn stop_acknowledging(line: &mut Line) -> Result<Before, ControlError>
 ///
 /// # Errors
 /// See [`ControlError`].
-pub async fn receive_again(line: &mut Line, before: Before, acknowledge: bool) -> Result<(), ControlError> {
+pub async fn receive_again(conn: &mut LazyConnection, before: Before, acknowledge: bool) -> Result<(), ControlError> {
     if let Some(generation) = before.acknowledging.filter(|_| acknowledge) {
         let sql = format!("SET GLOBAL {}_enabled=ON", generation.replica());
-        line.run(&sql, STEP).await.doing("re-enabling semi-sync acknowledgements")?;
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("re-enabling semi-sync acknowledgements")?;
     }
     if before.receiving {
-        line.run("START REPLICA IO_THREAD", STEP).await.doing("starting the IO thread")?;
+        conn.run("START REPLICA IO_THREAD", STATEMENT_TIMEOUT).await.doing("starting the IO thread")?;
     }
     Ok(())
 }
@@ -82,10 +84,10 @@ pub async fn receive_again(line: &mut Line, before: Before, acknowledge: bool) -
 ///
 /// # Errors
 /// See [`ControlError`].
-pub async fn mark(primary: &mut Line, schema: &str) -> Result<(), ControlError> {
+pub async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     // Logged though it creates nothing.
     let sql = format!("CREATE DATABASE IF NOT EXISTS {}", identifier(schema));
-    primary.run(&sql, STEP).await.doing("committing a marker on the primary")
+    primary.run(&sql, STATEMENT_TIMEOUT).await.doing("committing a marker on the primary")
 }
 
 /// Waits for a heartbeat that starts after this call to commit, then returns the primary's `gtid_executed`. Such a
@@ -93,13 +95,17 @@ pub async fn mark(primary: &mut Line, schema: &str) -> Result<(), ControlError> 
 ///
 /// # Errors
 /// See [`ControlError`].
-pub async fn settled_set(primary: &mut Line, schema: &str, limit: Duration) -> Result<Option<GtidSet>, ControlError> {
+pub async fn settled_set(
+    primary: &mut LazyConnection,
+    schema: &str,
+    limit: Duration,
+) -> Result<Option<GtidSet>, ControlError> {
     let schema = identifier(schema);
     let sql = format!("SELECT MAX(sequence) AS sequence FROM {schema}.heartbeat WHERE server_uuid = @@server_uuid");
     let deadline = Instant::now() + limit;
     let mut first = None;
     loop {
-        let row = primary.row(&sql, STEP).await.doing("reading the primary's heartbeat")?;
+        let row = primary.row(&sql, STATEMENT_TIMEOUT).await.doing("reading the primary's heartbeat")?;
         match (first, row.number("sequence")) {
             (None, now) => first = now,
             // An agent restart resets the sequence.
@@ -113,7 +119,7 @@ pub async fn settled_set(primary: &mut Line, schema: &str, limit: Duration) -> R
         sleep(POLL).await;
     }
     let sql = "SELECT @@global.gtid_executed AS executed";
-    let row = primary.row(sql, STEP).await.doing("reading the primary's gtid_executed")?;
+    let row = primary.row(sql, STATEMENT_TIMEOUT).await.doing("reading the primary's gtid_executed")?;
     facts::set(&row.text_or_empty("executed"), "the primary").doing("reading the primary's gtid_executed").map(Some)
 }
 
@@ -121,11 +127,11 @@ pub async fn settled_set(primary: &mut Line, schema: &str, limit: Duration) -> R
 ///
 /// # Errors
 /// See [`ControlError`].
-pub async fn forget_persisted(line: &mut Line) -> Result<(), ControlError> {
+pub async fn forget_persisted(conn: &mut LazyConnection) -> Result<(), ControlError> {
     // At most one of these names exists.
     let semi_sync = ["rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled"];
     for variable in ["super_read_only", "read_only", "skip_replica_start"].into_iter().chain(semi_sync) {
-        reset_persisted(line, variable).await?;
+        reset_persisted(conn, variable).await?;
     }
     Ok(())
 }
@@ -134,9 +140,9 @@ pub async fn forget_persisted(line: &mut Line) -> Result<(), ControlError> {
 ///
 /// # Errors
 /// See [`ControlError`].
-pub async fn forget_primary(line: &mut Line, schema: &str) -> Result<(), ControlError> {
-    semisync::stop_waiting(line).await?;
-    if is_on(line, "super_read_only").await? {
+pub async fn forget_primary(conn: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
+    semisync::disable_source(conn).await?;
+    if is_on(conn, "super_read_only").await? {
         return Err(ControlError::NotInForce(format!(
             "cannot drop schema {schema}: the server is read-only; \
              hint: make the server writable, then drop the schema or run leave again"
@@ -145,28 +151,37 @@ pub async fn forget_primary(line: &mut Line, schema: &str) -> Result<(), Control
     let name = identifier(schema);
     for table in ["heartbeat", "local"] {
         let sql = format!("DROP TABLE IF EXISTS {name}.{table}");
-        line.run(&sql, STEP).await.doing("dropping the heartbeat tables")?;
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("dropping the heartbeat tables")?;
     }
     let literal = super::connect::literal(schema);
     let sql = format!("SELECT COUNT(*) AS others FROM information_schema.TABLES WHERE TABLE_SCHEMA = {literal}");
-    if line.row(&sql, STEP).await.doing("listing the tables in the heartbeat schema")?.number("others") == Some(0) {
-        line.run(&format!("DROP DATABASE IF EXISTS {name}"), STEP).await.doing("dropping the heartbeat schema")?;
+    if conn.row(&sql, STATEMENT_TIMEOUT).await.doing("listing the tables in the heartbeat schema")?.number("others")
+        == Some(0)
+    {
+        conn.run(&format!("DROP DATABASE IF EXISTS {name}"), STATEMENT_TIMEOUT)
+            .await
+            .doing("dropping the heartbeat schema")?;
     }
     Ok(())
 }
 
-async fn reset_persisted(line: &mut Line, variable: &str) -> Result<(), ControlError> {
-    line.run(&format!("RESET PERSIST IF EXISTS {variable}"), STEP).await.doing("resetting persisted variables")
+async fn reset_persisted(conn: &mut LazyConnection, variable: &str) -> Result<(), ControlError> {
+    conn.run(&format!("RESET PERSIST IF EXISTS {variable}"), STATEMENT_TIMEOUT)
+        .await
+        .doing("resetting persisted variables")
 }
 
-async fn is_on(line: &mut Line, variable: &str) -> Result<bool, ControlError> {
-    let row = line.row(&format!("SELECT @@global.{variable} AS value"), STEP).await.doing("reading a variable")?;
+async fn is_on(conn: &mut LazyConnection, variable: &str) -> Result<bool, ControlError> {
+    let row = conn
+        .row(&format!("SELECT @@global.{variable} AS value"), STATEMENT_TIMEOUT)
+        .await
+        .doing("reading a variable")?;
     Ok(row.is_on("value"))
 }
 
 /// Returns `Replica_IO_Running` and `Replica_SQL_Running`, or `None` without a channel.
-async fn threads(line: &mut Line) -> Result<Option<[String; 2]>, ControlError> {
-    let rows = line.rows("SHOW REPLICA STATUS", STEP).await.doing("reading the replication status")?;
+async fn threads(conn: &mut LazyConnection) -> Result<Option<[String; 2]>, ControlError> {
+    let rows = conn.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await.doing("reading the replication status")?;
     // Semi-sync is a server-wide setting, so a running IO thread counts whatever its channel.
     let running = rows.iter().find(|row| row.text_or_empty("Replica_IO_Running") != "No");
     Ok(running

@@ -2,8 +2,8 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | [`connect`], [`fault`] | connections with timeouts; error classification |
-//! | [`wording`] | version differences and unsupported servers |
+//! | [`connect`], [`error`] | connections with timeouts; error classification |
+//! | [`dialect`] | version differences and unsupported servers |
 //! | [`facts`], [`executed`] | read a server's state, or only its GTIDs |
 //! | [`probe`] | health probes and the heartbeat |
 //! | `job`, `activity` | statements that outlast a probe; what a slow server is doing |
@@ -11,7 +11,7 @@
 //! | [`control`], `outcome`, `peer` | what all actions share: connections, results, logins to other members |
 //! | `actions` | executes actions, with [`follow`], [`open`], [`close`], [`events`] and `heartbeats` |
 //! | [`accounts`] | evicts and readmits members |
-//! | [`copy`] | CLONE |
+//! | [`clone`] | CLONE |
 //! | `binlog` | binlog rotation |
 //! | `channel`, [`channel_options`] | finds the managed channel; carries its options over |
 //! | `relay_log` | recovers from damaged relay logs |
@@ -36,16 +36,17 @@ mod binlog;
 pub mod blockers;
 mod channel;
 pub mod channel_options;
+pub mod clone;
 pub mod close;
 pub mod connect;
 pub mod control;
-pub mod copy;
 mod delay;
+pub mod dialect;
 mod dump_threads;
+pub mod error;
 pub mod events;
 pub mod executed;
 pub mod facts;
-pub mod fault;
 pub mod fence;
 pub mod follow;
 pub mod grants;
@@ -64,5 +65,4 @@ mod semisync;
 pub mod setup;
 mod spared;
 pub mod stop;
-pub mod wording;
 mod xa;

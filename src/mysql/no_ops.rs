@@ -4,13 +4,13 @@
 
 use std::time::{Duration, Instant};
 
-use super::connect::{Connection, Line, STEP, Target, identifier, literal, within};
+use super::connect::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, identifier, literal, within};
 use super::control::Control;
+use super::dialect::Version;
+use super::error::MysqlError;
 use super::facts;
-use super::fault::Fault;
-use super::outcome::{ControlError, Doing, Done};
-use super::peer::{connect_to, executed_there};
-use super::wording::Version;
+use super::outcome::{ActionResult, ControlError, WithOperation};
+use super::peer::{connect_to, remote_gtids};
 use crate::core::eligibility::no_ops::Scan;
 use crate::model::gtid::GtidSet;
 
@@ -32,7 +32,7 @@ const BATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Looks up transactions in the local binary log.
 #[derive(Debug)]
 pub struct Scanner {
-    line: Line,
+    conn: LazyConnection,
     /// Two recent ends of the log (file, offset), older first. They spare reading a 1 GiB file during a failover.
     checkpoints: [Option<(String, u64)>; 2],
     checkpointed_at: Option<Instant>,
@@ -42,7 +42,7 @@ impl Scanner {
     /// Creates a scanner. It connects on first use.
     #[must_use]
     pub fn new(target: Target) -> Self {
-        Self { line: Line::new(target), checkpoints: [None, None], checkpointed_at: None }
+        Self { conn: LazyConnection::new(target), checkpoints: [None, None], checkpointed_at: None }
     }
 
     /// Forgets all log positions. Call this when the binary log may have been replaced.
@@ -56,7 +56,7 @@ impl Scanner {
             return;
         }
         let statement = Version::parse(version).unwrap_or(Version::OLDEST).binary_log_status();
-        if let Ok(row) = self.line.row(statement, STEP).await {
+        if let Ok(row) = self.conn.row(statement, STATEMENT_TIMEOUT).await {
             self.checkpoints = [self.checkpoints[1].take(), row.text("File").zip(row.number("Position"))];
         }
         self.checkpointed_at = Some(Instant::now());
@@ -66,10 +66,10 @@ impl Scanner {
     ///
     /// # Errors
     /// A query failed or timed out.
-    pub async fn scan(&mut self, wanted: &GtidSet) -> Result<Scan, Fault> {
+    pub async fn scan(&mut self, wanted: &GtidSet) -> Result<Scan, MysqlError> {
         let mut search = Search::default();
         let mut remaining = wanted.clone();
-        for log in self.line.rows("SHOW BINARY LOGS", STEP).await?.iter().rev() {
+        for log in self.conn.rows("SHOW BINARY LOGS", STATEMENT_TIMEOUT).await?.iter().rev() {
             let (file, size) = (log.text_or_empty("Log_name"), log.number("File_size").unwrap_or(0));
             search.wanted = remaining.subtract(&self.previous_gtids(&file).await?);
             remaining = remaining.subtract(&search.wanted);
@@ -84,18 +84,19 @@ impl Scanner {
         Ok(search.found)
     }
 
-    async fn previous_gtids(&mut self, file: &str) -> Result<GtidSet, Fault> {
-        let events = self.line.rows(&format!("SHOW BINLOG EVENTS IN {} LIMIT 2", literal(file)), STEP).await?;
+    async fn previous_gtids(&mut self, file: &str) -> Result<GtidSet, MysqlError> {
+        let events =
+            self.conn.rows(&format!("SHOW BINLOG EVENTS IN {} LIMIT 2", literal(file)), STATEMENT_TIMEOUT).await?;
         let previous = events.iter().find(|event| event.text_or_empty("Event_type") == "Previous_gtids");
         facts::set(&previous.map(|event| event.text_or_empty("Info")).unwrap_or_default(), file)
     }
 
     /// Feeds the events from `offset` to `end` into `search`, until it has found everything.
-    async fn read(&mut self, file: &str, mut offset: u64, end: u64, search: &mut Search) -> Result<(), Fault> {
+    async fn read(&mut self, file: &str, mut offset: u64, end: u64, search: &mut Search) -> Result<(), MysqlError> {
         search.current = None;
         while offset < end && !search.wanted.is_empty() {
             let sql = format!("SHOW BINLOG EVENTS IN {} FROM {offset} LIMIT {PAGE}", literal(file));
-            let events = self.line.rows(&sql, PAGE_TIMEOUT).await?;
+            let events = self.conn.rows(&sql, PAGE_TIMEOUT).await?;
             for event in &events {
                 search.feed(&event.text_or_empty("Event_type"), &event.text_or_empty("Info"));
             }
@@ -170,28 +171,28 @@ pub(super) async fn reconcile(
     address: &str,
     server_uuid: &str,
     set: &GtidSet,
-) -> Result<Done, ControlError> {
+) -> Result<ActionResult, ControlError> {
     let mut primary = connect_to(control, address, server_uuid, BATCH_TIMEOUT).await?;
-    let (executed, committing) = executed_there(&mut primary, address).await?;
+    let (executed, committing) = remote_gtids(&mut primary, address).await?;
     let missing = set.subtract(&executed);
     if missing.subtract(&committing) != missing {
         // An earlier commit still waits for its acknowledgement. Do not pile up sessions behind it.
-        return Ok(Done::NotYet { missing });
+        return Ok(ActionResult::NotYet { missing });
     }
     let mut markers = connect_to(control, address, server_uuid, BATCH_TIMEOUT).await?;
     let started = Instant::now();
     let commit = async {
         for gtid in missing.each().take_while(|_| started.elapsed() < BATCH_TIME) {
             // super_read_only does not refuse empty transactions, so check for a demotion here.
-            if primary.row("SELECT @@global.read_only AS read_only", STEP).await?.is_on("read_only") {
+            if primary.row("SELECT @@global.read_only AS read_only", STATEMENT_TIMEOUT).await?.is_on("read_only") {
                 break;
             }
-            primary.run(&format!("SET gtid_next = {}", literal(&gtid)), STEP).await?;
-            primary.run("BEGIN", STEP).await?;
+            primary.run(&format!("SET gtid_next = {}", literal(&gtid)), STATEMENT_TIMEOUT).await?;
+            primary.run("BEGIN", STATEMENT_TIMEOUT).await?;
             commit_with_markers(&mut primary, &mut markers, &control.settings.schema).await?;
-            primary.run("SET gtid_next = AUTOMATIC", STEP).await?;
+            primary.run("SET gtid_next = AUTOMATIC", STATEMENT_TIMEOUT).await?;
         }
-        Ok(Done::Done)
+        Ok(ActionResult::Done)
     };
     within(BATCH_TIMEOUT, address, commit).await.doing("committing empty transactions on the primary")
 }
@@ -200,17 +201,21 @@ pub(super) async fn reconcile(
 ///
 /// A replica that had the GTID when it connected never receives it, so it never acknowledges it. Clients in the same
 /// commit group would wait too. The acknowledgement of any later transaction releases them all.
-async fn commit_with_markers(primary: &mut Connection, markers: &mut Connection, schema: &str) -> Result<(), Fault> {
+async fn commit_with_markers(
+    primary: &mut Connection,
+    markers: &mut Connection,
+    schema: &str,
+) -> Result<(), MysqlError> {
     let marker = format!(
         "REPLACE INTO {}.heartbeat (server_uuid, name, epoch, sequence, written_at) \
          VALUES ('marker-no-op', 'marker', 0, 0, UTC_TIMESTAMP(6))",
         identifier(schema)
     );
-    let mut commit = std::pin::pin!(primary.run("COMMIT", STEP));
+    let mut commit = std::pin::pin!(primary.run("COMMIT", STATEMENT_TIMEOUT));
     loop {
         match tokio::time::timeout(MARKER_DELAY, &mut commit).await {
             Ok(result) => return result,
-            Err(_) => markers.run(&marker, STEP).await?,
+            Err(_) => markers.run(&marker, STATEMENT_TIMEOUT).await?,
         }
     }
 }

@@ -15,9 +15,9 @@ use std::time::Duration;
 use crate::host::clock;
 use crate::model::time::Moment;
 
-use super::connect::{Line, STEP, literal};
+use super::connect::{LazyConnection, STATEMENT_TIMEOUT, literal};
 use super::control::Control;
-use super::outcome::{ControlError, Doing, Done};
+use super::outcome::{ActionResult, ControlError, WithOperation};
 use super::{binlog, events, partial_transaction};
 
 /// See `MysqlAction::Open`.
@@ -25,25 +25,25 @@ pub(crate) async fn open(
     control: &mut Control,
     not_after: Moment,
     acknowledgements: u32,
-) -> Result<Done, ControlError> {
+) -> Result<ActionResult, ControlError> {
     end_receiving(control).await?;
     // A long rollback blocks only the rows it changed. Writes to other rows need not wait for it.
     partial_transaction::roll_back(control).await?;
     if acknowledgements > 0 {
-        super::semisync::await_acknowledgements(&mut control.line, acknowledgements).await?;
+        super::semisync::await_acknowledgements(&mut control.conn, acknowledgements).await?;
     }
-    if let Err(error) = binlog::begin_new_file(&mut control.line, binlog::WHILE_CLIENTS_WAIT).await {
+    if let Err(error) = binlog::begin_new_file(&mut control.conn, binlog::URGENT_ROTATE_BYTES).await {
         tracing::debug!(%error, "cannot rotate the binlog; replicas must scan the current file from its start");
     }
     // Clients that connect now briefly see a read-only server.
     let sql = "SELECT @@global.offline_mode AS offline";
-    if control.line.row(sql, STEP).await.doing("reading offline_mode")?.is_on("offline") {
-        control.line.run("SET GLOBAL offline_mode=OFF", STEP).await.doing("disabling offline_mode")?;
+    if control.conn.row(sql, STATEMENT_TIMEOUT).await.doing("reading offline_mode")?.is_on("offline") {
+        control.conn.run("SET GLOBAL offline_mode=OFF", STATEMENT_TIMEOUT).await.doing("disabling offline_mode")?;
     }
-    clear_read_only(&mut control.line, not_after).await?;
+    clear_read_only(&mut control.conn, not_after).await?;
     // Enabling events must not delay the promotion.
-    drop(tokio::spawn(events::enable(control.line.target().clone(), control.settings.schema.clone())));
-    Ok(Done::Done)
+    drop(tokio::spawn(events::enable(control.conn.target().clone(), control.settings.schema.clone())));
+    Ok(ActionResult::Done)
 }
 
 /// Stops the IO thread. Fails if transactions are unapplied, because they would be applied on top of new writes.
@@ -60,7 +60,7 @@ async fn end_receiving(control: &mut Control) -> Result<(), ControlError> {
 }
 
 /// See `MysqlAction::ForgetSource`.
-pub(crate) async fn forget_source(control: &mut Control) -> Result<Done, ControlError> {
+pub(crate) async fn forget_source(control: &mut Control) -> Result<ActionResult, ControlError> {
     // Check again, because `RESET REPLICA ALL` discards unapplied transactions.
     end_receiving(control).await?;
     partial_transaction::ensure_rolled_back(control).await?;
@@ -69,20 +69,20 @@ pub(crate) async fn forget_source(control: &mut Control) -> Result<Done, Control
         control.run_on_channel("STOP REPLICA", "stopping replication").await?;
         control.run_on_channel("RESET REPLICA ALL", "removing the replication channel").await?;
     }
-    Ok(Done::Done)
+    Ok(ActionResult::Done)
 }
 
-async fn clear_read_only(line: &mut Line, not_after: Moment) -> Result<(), ControlError> {
+async fn clear_read_only(conn: &mut LazyConnection, not_after: Moment) -> Result<(), ControlError> {
     let clock_sql = "SELECT UTC_TIMESTAMP(6) AS now";
-    let now = line.row(clock_sql, STEP).await.doing("reading the server's clock")?.text_or_empty("now");
+    let now = conn.row(clock_sql, STATEMENT_TIMEOUT).await.doing("reading the server's clock")?.text_or_empty("now");
     let left = not_after.until(clock::now());
     if left.is_zero() {
         return Err(ControlError::TooLate);
     }
     let sql = statement(&now, left);
-    line.run(&sql, STEP).await.doing("making the server writable")?;
+    conn.run(&sql, STATEMENT_TIMEOUT).await.doing("making the server writable")?;
     let sql = "SELECT @@global.super_read_only OR @@global.read_only AS closed";
-    match line.row(sql, STEP).await.doing("verifying super_read_only")?.is_on("closed") {
+    match conn.row(sql, STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?.is_on("closed") {
         true => Err(ControlError::TooLate),
         false => Ok(()),
     }

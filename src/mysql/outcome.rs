@@ -6,11 +6,11 @@ use std::time::Duration;
 use crate::model::gtid::GtidSet;
 
 use super::connect::BadAddress;
-use super::fault::Fault;
+use super::error::MysqlError;
 
 /// The result of an action.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Done {
+pub enum ActionResult {
     /// The action succeeded.
     Done,
     /// The server is read-only.
@@ -24,7 +24,7 @@ pub enum Done {
         missing: GtidSet,
     },
     /// The clone has started or ended. The server reports its outcome.
-    Copies {
+    Cloning {
         /// Whether it has begun to drop the local data.
         dropped: bool,
     },
@@ -50,7 +50,7 @@ pub enum ControlError {
         doing: &'static str,
         /// How it failed.
         #[source]
-        fault: Fault,
+        fault: MysqlError,
     },
     /// An address is invalid.
     #[error(transparent)]
@@ -93,7 +93,7 @@ pub enum ControlError {
     },
     /// Read-only was not attempted, because it would block and stall all writes.
     #[error("super_read_only would be blocked by {blockers}")]
-    HeldUp {
+    Blocked {
         /// A description of the blockers.
         blockers: String,
     },
@@ -109,22 +109,22 @@ impl ControlError {
     /// Returns whether the action may have changed or blocked anything before it failed.
     #[must_use]
     pub fn touched(&self) -> bool {
-        !matches!(self, Self::HeldUp { .. } | Self::BeingStopped)
+        !matches!(self, Self::Blocked { .. } | Self::BeingStopped)
     }
 
     /// Whether a statement may still take effect on the server.
     #[must_use]
     pub fn may_still_act(&self) -> bool {
-        matches!(self, Self::Fault { fault: Fault::Timeout { .. } | Fault::Lost { .. }, .. })
+        matches!(self, Self::Fault { fault: MysqlError::Timeout { .. } | MysqlError::Lost { .. }, .. })
     }
 }
 
 /// Adds the current operation to an error.
-pub(crate) trait Doing<T> {
+pub(crate) trait WithOperation<T> {
     fn doing(self, doing: &'static str) -> Result<T, ControlError>;
 }
 
-impl<T> Doing<T> for Result<T, Fault> {
+impl<T> WithOperation<T> for Result<T, MysqlError> {
     fn doing(self, doing: &'static str) -> Result<T, ControlError> {
         self.map_err(|fault| ControlError::Fault { doing, fault })
     }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::blockers::end_sessions;
-use super::connect::{STEP, literal};
+use super::connect::{STATEMENT_TIMEOUT, literal};
 use super::control::Control;
-use super::outcome::{ControlError, Doing};
+use super::outcome::{ControlError, WithOperation};
 
 /// How long one call waits for the rollback, whose duration grows with the transaction.
 const WAIT: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub(crate) async fn roll_back(control: &mut Control) -> Result<bool, ControlErro
             let threads = threads_in_transaction(control, &status.text_or_empty("Channel_Name")).await?;
             if !threads.is_empty() {
                 tracing::info!(event = "partial_transaction", "rolling back a partly received transaction");
-                end_sessions(&mut control.line, threads).await.doing("stopping the applier")?;
+                end_sessions(&mut control.conn, threads).await.doing("stopping the applier")?;
                 killed = true;
             } else if status.text_or_empty("Replica_SQL_Running_State").contains("has read all relay log") {
                 break;
@@ -56,7 +56,7 @@ async fn threads_in_transaction(control: &mut Control, channel: &str) -> Result<
     };
     let sql =
         [select("worker", "APPLYING_TRANSACTION"), select("coordinator", "PROCESSING_TRANSACTION")].join(" UNION ALL ");
-    let rows = control.line.rows(&sql, STEP).await.doing("checking for a partly received transaction")?;
+    let rows = control.conn.rows(&sql, STATEMENT_TIMEOUT).await.doing("checking for a partly received transaction")?;
     Ok(rows.iter().filter_map(|row| row.number("id")).collect())
 }
 

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::model::gtid::GtidSet;
 
-use super::connect::{Connection, Line, STEP, Target};
+use super::connect::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target};
 use super::control::Control;
 use super::facts;
-use super::outcome::{ControlError, Doing};
+use super::outcome::{ControlError, WithOperation};
 
 /// Connects to another member and verifies its `server_uuid`.
 pub(crate) async fn connect_to(
@@ -16,7 +16,7 @@ pub(crate) async fn connect_to(
     server_uuid: &str,
     limit: Duration,
 ) -> Result<Connection, ControlError> {
-    connect_as(&control.line.target().at(address)?, address, server_uuid, limit).await
+    connect_as(&control.conn.target().at(address)?, address, server_uuid, limit).await
 }
 
 pub(super) async fn connect_as(
@@ -35,15 +35,15 @@ pub(super) async fn connect_as(
 }
 
 /// Returns a connection for killing statements on another server.
-pub(crate) fn killer_for(control: &Control, address: &str) -> Result<Line, ControlError> {
-    Ok(Line::new(control.line.target().at(address)?))
+pub(crate) fn killer_for(control: &Control, address: &str) -> Result<LazyConnection, ControlError> {
+    Ok(LazyConnection::new(control.conn.target().at(address)?))
 }
 
 /// Returns another server's `gtid_executed` and `gtid_owned`.
-pub(crate) async fn executed_there(server: &mut Connection, address: &str) -> Result<(GtidSet, GtidSet), ControlError> {
+pub(crate) async fn remote_gtids(server: &mut Connection, address: &str) -> Result<(GtidSet, GtidSet), ControlError> {
     const WHAT: &str = "reading the primary's gtid_executed";
     let sql = "SELECT @@global.gtid_owned AS owned, @@global.gtid_executed AS executed";
-    let row = server.row(sql, STEP).await.doing(WHAT)?;
+    let row = server.row(sql, STATEMENT_TIMEOUT).await.doing(WHAT)?;
     let committing = facts::owned(&row.text_or_empty("owned"), address).doing(WHAT)?;
     Ok((facts::set(&row.text_or_empty("executed"), address).doing(WHAT)?, committing))
 }

@@ -1,10 +1,10 @@
 //! Loads the semi-sync plugins into a running server.
 
-use super::connect::{Line, STEP};
+use super::connect::{LazyConnection, STATEMENT_TIMEOUT};
 use super::control::Control;
-use super::outcome::{ControlError, Doing, Done};
+use super::dialect::SemiSync;
+use super::outcome::{ActionResult, ControlError, WithOperation};
 use super::semisync::by_name;
-use super::wording::SemiSync;
 use super::{close, grants};
 
 /// A plugin that is not loaded, and its library.
@@ -14,12 +14,12 @@ type Missing = (&'static str, &'static str);
 type Name = fn(SemiSync) -> &'static str;
 
 /// Lists the sides that have no plugin loaded. Uses the new names, which all supported versions have.
-async fn missing(line: &mut Line) -> Result<Vec<Missing>, ControlError> {
+async fn missing(conn: &mut LazyConnection) -> Result<Vec<Missing>, ControlError> {
     let sides: [(Name, &'static str); 2] =
         [(SemiSync::source, "semisync_source.so"), (SemiSync::replica, "semisync_replica.so")];
     let mut missing = Vec::new();
     for (name, library) in sides {
-        let found = by_name(line, "checking for the semi-sync plugins", |generation| {
+        let found = by_name(conn, "checking for the semi-sync plugins", |generation| {
             format!("SELECT @@global.{}_enabled", name(generation))
         });
         if found.await?.is_none() {
@@ -30,12 +30,13 @@ async fn missing(line: &mut Line) -> Result<Vec<Missing>, ControlError> {
 }
 
 /// See `MysqlAction::LoadSemiSync`, and [`crate::core::durability::plugins`] for the hazards.
-pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<Done, ControlError> {
-    let missing = missing(&mut control.line).await?;
+pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<ActionResult, ControlError> {
+    let missing = missing(&mut control.conn).await?;
     if missing.is_empty() {
-        return Ok(Done::Done);
+        return Ok(ActionResult::Done);
     }
-    let grants = grants::of_session(&mut control.line, STEP).await.doing("reading the agent's privileges")?;
+    let grants =
+        grants::of_session(&mut control.conn, STATEMENT_TIMEOUT).await.doing("reading the agent's privileges")?;
     if !grants.adds_to("mysql", "plugin") {
         return Err(ControlError::NotInForce(
             "cannot load the semi-sync plugins: the agent lacks INSERT on mysql.plugin; \
@@ -46,18 +47,18 @@ pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<Done, Cont
     }
     match lift {
         true => install_on_replica(control, &missing).await?,
-        false => install(&mut control.line, &missing).await?,
+        false => install(&mut control.conn, &missing).await?,
     }
-    Ok(Done::Done)
+    Ok(ActionResult::Done)
 }
 
-async fn install(line: &mut Line, missing: &[Missing]) -> Result<(), ControlError> {
+async fn install(conn: &mut LazyConnection, missing: &[Missing]) -> Result<(), ControlError> {
     for (plugin, library) in missing {
         let sql = format!("INSTALL PLUGIN {plugin} SONAME '{library}'");
-        line.run(&sql, STEP).await.doing("loading the semi-sync plugins (see packaging/mysql-ha.cnf)")?;
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("loading the semi-sync plugins (see packaging/mysql-ha.cnf)")?;
         // my.cnf may enable the plugin, but only the controller may decide that.
         let sql = format!("SET GLOBAL {plugin}_enabled=OFF");
-        line.run(&sql, STEP).await.doing("disabling semi-sync")?;
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("disabling semi-sync")?;
     }
     Ok(())
 }
@@ -65,7 +66,7 @@ async fn install(line: &mut Line, missing: &[Missing]) -> Result<(), ControlErro
 /// Installs the plugins with `super_read_only` off and `read_only` on. Pauses the applier, whose transactions could
 /// block restoring `super_read_only`.
 async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Result<(), ControlError> {
-    close::look(control).await?;
+    close::check_blockers(control).await?;
     let applies = control.channel().await?.is_some_and(|channel| channel.sql_running);
     let stopped = match applies {
         true => control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await,
@@ -76,8 +77,11 @@ async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Resul
         failed => failed,
     };
     // Restore it even after a failure.
-    let closed =
-        control.line.run("SET GLOBAL super_read_only=ON", STEP).await.doing("making the server read-only again");
+    let closed = control
+        .conn
+        .run("SET GLOBAL super_read_only=ON", STATEMENT_TIMEOUT)
+        .await
+        .doing("making the server read-only again");
     // If STOP timed out, the applier stops later and rule F12 restarts it.
     let started = if applies { control.start_applier().await.map(drop) } else { Ok(()) };
     installed.and(closed).and(started)
@@ -88,7 +92,7 @@ async fn lifted(control: &mut Control, missing: &[Missing]) -> Result<(), Contro
         event = "super_read_only_lifted",
         "briefly disabling super_read_only to load the semi-sync plugins; read_only stays ON"
     );
-    let lifted = control.line.run("SET GLOBAL super_read_only=OFF", STEP).await;
+    let lifted = control.conn.run("SET GLOBAL super_read_only=OFF", STATEMENT_TIMEOUT).await;
     lifted.doing("disabling super_read_only for INSTALL PLUGIN")?;
-    install(&mut control.line, missing).await
+    install(&mut control.conn, missing).await
 }

@@ -15,10 +15,10 @@
 use std::time::Duration;
 
 use super::activity::{self, Activity, Diagnosis};
-use super::blockers::{self, Session, excuse};
-use super::connect::{Line, Target, identifier, literal};
+use super::blockers::{self, Session, benign_explanation};
+use super::connect::{LazyConnection, Target, identifier, literal};
+use super::error::{MysqlError, code};
 use super::facts::{self, Reading};
-use super::fault::{Fault, code};
 use super::heartbeats;
 use super::job::Job;
 use crate::core::health::detector::Outcome;
@@ -30,7 +30,7 @@ use crate::model::server::Heartbeat;
 use crate::model::time::Moment;
 
 /// Timeout for probe writes. In practice they wait until they finish or are killed.
-const WITHOUT_END: Duration = Duration::from_secs(365 * 24 * 3600);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long a read may stay in flight before its connection is replaced.
 const READ_LIMIT: Duration = Duration::from_secs(60);
 /// How many probes may wait for the same login. A login that races with `offline_mode` can hang for good.
@@ -51,7 +51,7 @@ pub struct Beat {
 
 /// The result of one probe.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Try {
+pub struct ProbeResult {
     /// Input for the failure detector.
     pub outcome: Outcome,
     /// The server's state and when it was requested.
@@ -64,7 +64,7 @@ pub struct Try {
     pub heartbeat: Option<Heartbeat>,
 }
 
-impl From<Outcome> for Try {
+impl From<Outcome> for ProbeResult {
     fn from(outcome: Outcome) -> Self {
         Self { outcome, facts: None, unsupported: None, unacknowledged: None, heartbeat: None }
     }
@@ -78,12 +78,12 @@ pub struct Prober {
     schema: String,
     /// The mysqld process that the fields below refer to.
     incarnation: String,
-    liveness: Job<Line, Result<(), Fault>>,
-    reader: Job<FactReader, Result<(Reading, Moment), Fault>>,
-    monitor: Job<Line, Result<Activity, Fault>>,
-    heartbeat: Job<Line, Result<(), Fault>>,
+    liveness: Job<LazyConnection, Result<(), MysqlError>>,
+    reader: Job<FactReader, Result<(Reading, Moment), MysqlError>>,
+    monitor: Job<LazyConnection, Result<Activity, MysqlError>>,
+    heartbeat: Job<LazyConnection, Result<(), MysqlError>>,
     /// Writes unlogged, to tell a hung engine from a missing acknowledgement.
-    local: Job<Line, Result<(), Fault>>,
+    local: Job<LazyConnection, Result<(), MysqlError>>,
     /// The latest facts and when they were requested.
     facts: Option<(ServerFacts, Moment)>,
     /// Received during the current probe.
@@ -96,70 +96,70 @@ pub struct Prober {
 
 #[derive(Debug)]
 struct FactReader {
-    line: Line,
+    conn: LazyConnection,
     admin: Option<Target>,
     facts: facts::Reader,
 }
 
 impl FactReader {
-    async fn read(&mut self, incarnation: &str, limit: Duration) -> Result<(Reading, Moment), Fault> {
+    async fn read(&mut self, incarnation: &str, limit: Duration) -> Result<(Reading, Moment), MysqlError> {
         let asked = clock::now();
-        let was_open = self.line.id().is_some();
+        let was_open = self.conn.id().is_some();
         let mut reading = self.read_once(incarnation, limit).await;
         // A killed idle connection says nothing about the server's health.
-        if was_open && matches!(reading, Err(Fault::Lost { .. })) {
+        if was_open && matches!(reading, Err(MysqlError::Lost { .. })) {
             reading = self.read_once(incarnation, limit).await;
         }
-        if let (Err(Fault::TooManyConnections { .. }), Some(admin)) = (&reading, &self.admin) {
-            self.line = Line::new(admin.clone());
+        if let (Err(MysqlError::TooManyConnections { .. }), Some(admin)) = (&reading, &self.admin) {
+            self.conn = LazyConnection::new(admin.clone());
             reading = self.read_once(incarnation, limit).await;
         }
         Ok((reading?, asked))
     }
 
-    async fn read_once(&mut self, incarnation: &str, limit: Duration) -> Result<Reading, Fault> {
-        let connection = self.line.open(limit * LOGIN_PROBES).await?;
+    async fn read_once(&mut self, incarnation: &str, limit: Duration) -> Result<Reading, MysqlError> {
+        let connection = self.conn.open(limit * LOGIN_PROBES).await?;
         self.facts.read_with_lock_wait(connection, incarnation, READ_LIMIT.max(limit), limit / 4).await
     }
 
     /// Returns the number of acknowledgements that every commit waits for and the connected replicas, if known.
     async fn ack_state(&mut self, limit: Duration) -> Option<(u32, Vec<DumpThread>)> {
-        let connection = self.line.open(limit).await.ok()?;
+        let connection = self.conn.open(limit).await.ok()?;
         let threads = super::dump_threads::read(connection, limit).await.ok()?;
         Some((self.facts.semi_sync(connection, limit).await?.waits_for_any()?, threads))
     }
 }
 
-async fn write_logged(line: &mut Line, sql: &str, login: Duration) -> Result<(), Fault> {
-    let was_open = line.id().is_some();
-    match heartbeats::open(line, login, WITHOUT_END).await?.run(sql, WITHOUT_END).await {
+async fn write_logged(conn: &mut LazyConnection, sql: &str, login: Duration) -> Result<(), MysqlError> {
+    let was_open = conn.id().is_some();
+    match heartbeats::open(conn, login, WRITE_TIMEOUT).await?.run(sql, WRITE_TIMEOUT).await {
         // The connection was killed, which is not a server failure. Reconnect at once.
-        Err(Fault::Lost { .. }) if was_open => {
-            heartbeats::open(line, login, WITHOUT_END).await?.run(sql, WITHOUT_END).await
+        Err(MysqlError::Lost { .. }) if was_open => {
+            heartbeats::open(conn, login, WRITE_TIMEOUT).await?.run(sql, WRITE_TIMEOUT).await
         }
         other => other,
     }
 }
 
 /// Never reconnects between the two statements, because the new session would log the write.
-async fn write_unlogged(line: &mut Line, sql: &str, login: Duration) -> Result<(), Fault> {
-    let connection = line.open(login).await?;
+async fn write_unlogged(conn: &mut LazyConnection, sql: &str, login: Duration) -> Result<(), MysqlError> {
+    let connection = conn.open(login).await?;
     connection.run("SET SESSION sql_log_bin=0", login).await?;
-    connection.run(sql, WITHOUT_END).await
+    connection.run(sql, WRITE_TIMEOUT).await
 }
 
 impl Prober {
     /// Creates a prober without connecting. `admin` is the `admin_address`, used when connections are exhausted.
     #[must_use]
     pub fn new(target: Target, admin: Option<Target>, schema: String) -> Self {
-        let line = || Line::new(target.clone());
+        let line = || LazyConnection::new(target.clone());
         Self {
             incarnation: String::new(),
             liveness: Job::new(line()),
-            reader: Job::new(FactReader { line: line(), admin: admin.clone(), facts: facts::Reader::new(&schema) }),
+            reader: Job::new(FactReader { conn: line(), admin: admin.clone(), facts: facts::Reader::new(&schema) }),
             monitor: Job::new(line()),
-            heartbeat: Job::new(Line::patient(target.clone())),
-            local: Job::new(Line::patient(target.clone())),
+            heartbeat: Job::new(LazyConnection::patient(target.clone())),
+            local: Job::new(LazyConnection::patient(target.clone())),
             facts: None,
             diagnosis: None,
             progress: WriteProgress::default(),
@@ -178,7 +178,7 @@ impl Prober {
     }
 
     /// Probes once, waiting up to `limit` for each step. Writes the heartbeat if `beat` is given.
-    pub async fn probe(&mut self, beat: Option<&Beat>, incarnation: &str, limit: Duration) -> Try {
+    pub async fn probe(&mut self, beat: Option<&Beat>, incarnation: &str, limit: Duration) -> ProbeResult {
         if self.incarnation != incarnation {
             let fresh = Self::new(self.target.clone(), self.admin.clone(), self.schema.clone());
             *self = Self { incarnation: incarnation.to_owned(), sequence: self.sequence, ..fresh };
@@ -186,7 +186,9 @@ impl Prober {
         let started = clock::now();
         let (facts, fault) = match self.read(limit).await {
             Err(silence) => return Outcome::Failure { why: silence.to_string() }.into(),
-            Ok(Ok((Reading::Unsupported(why), _))) => return Try { unsupported: Some(why), ..Outcome::Success.into() },
+            Ok(Ok((Reading::Unsupported(why), _))) => {
+                return ProbeResult { unsupported: Some(why), ..Outcome::Success.into() };
+            }
             Ok(Ok((Reading::Facts(facts), asked))) => (Some((*facts, asked)), None),
             Ok(Err(fault)) => match refusal(&fault) {
                 Some(refused) => return refused.into(),
@@ -211,16 +213,16 @@ impl Prober {
         let outcome = self.apply_progress(outcome);
         // A lock wait is not a missing acknowledgement.
         let waits = matches!(&outcome, Outcome::Blocked { by } if by.starts_with(blockers::NO_ACKNOWLEDGEMENT));
-        Try { unacknowledged: waits.then_some(self.before.sent), outcome, facts, unsupported: None, heartbeat }
+        ProbeResult { unacknowledged: waits.then_some(self.before.sent), outcome, facts, unsupported: None, heartbeat }
     }
 
     /// Runs the three reads and returns the facts. The outer error means that none of them was answered.
-    async fn read(&mut self, limit: Duration) -> Result<Result<(Reading, Moment), Fault>, Fault> {
+    async fn read(&mut self, limit: Duration) -> Result<Result<(Reading, Moment), MysqlError>, MysqlError> {
         let incarnation = self.incarnation.clone();
         self.diagnosis = None;
         self.reader.start(move |mut reader| async move { reader.read(&incarnation, limit).await });
-        self.liveness.start(move |mut line| async move {
-            line.open(limit * LOGIN_PROBES).await?.run(PING, READ_LIMIT.max(limit)).await
+        self.liveness.start(move |mut conn| async move {
+            conn.open(limit * LOGIN_PROBES).await?.run(PING, READ_LIMIT.max(limit)).await
         });
         self.start_monitor(false, limit);
         let (ping, reading, activity) =
@@ -229,16 +231,17 @@ impl Prober {
         if let Some(Ok(activity)) = activity {
             self.record(activity);
         }
-        match reading.unwrap_or_else(|| Err(Fault::Timeout { at: self.target.place().to_string(), after: limit })) {
+        match reading.unwrap_or_else(|| Err(MysqlError::Timeout { at: self.target.place().to_string(), after: limit }))
+        {
             Err(fault) if !alive => Err(fault),
             reading => Ok(reading),
         }
     }
 
     fn start_monitor(&mut self, diagnose: bool, limit: Duration) {
-        self.monitor.start(move |mut line| async move {
-            line.open(limit * LOGIN_PROBES).await?;
-            activity::read(&mut line, diagnose, READ_LIMIT.max(limit)).await
+        self.monitor.start(move |mut conn| async move {
+            conn.open(limit * LOGIN_PROBES).await?;
+            activity::read(&mut conn, diagnose, READ_LIMIT.max(limit)).await
         });
     }
 
@@ -248,7 +251,7 @@ impl Prober {
     }
 
     /// Returns the outcome for a server whose only problem is that its facts are missing.
-    fn without_facts(&self, fault: &Fault, committed: bool) -> Outcome {
+    fn without_facts(&self, fault: &MysqlError, committed: bool) -> Outcome {
         let why = format!("cannot read the server's state: {fault}");
         match &self.facts {
             // Such a server cannot vote, so it must not count as healthy indefinitely.
@@ -297,13 +300,13 @@ impl Prober {
             beat.epoch,
             self.sequence
         );
-        self.heartbeat.start(move |mut line| async move { write_logged(&mut line, &sql, limit * LOGIN_PROBES).await });
+        self.heartbeat.start(move |mut conn| async move { write_logged(&mut conn, &sql, limit * LOGIN_PROBES).await });
     }
 
     /// Keeps the idle connection open, so that a promotion needs no new login. The password may have expired by then.
     async fn keep_heartbeat_connected(&self, limit: Duration) {
-        if let Some(mut line) = self.heartbeat.idle() {
-            let ping = async { heartbeats::open(&mut line, limit, limit).await?.run(PING, limit).await };
+        if let Some(mut conn) = self.heartbeat.idle() {
+            let ping = async { heartbeats::open(&mut conn, limit, limit).await?.run(PING, limit).await };
             let _ = tokio::time::timeout(limit, ping).await;
         }
     }
@@ -328,8 +331,8 @@ impl Prober {
             heartbeat.ack_senders.extend(ack_senders(&threads));
         }
         // Connect in advance: logins may hang once commits are waiting.
-        if let Some(mut line) = self.local.idle() {
-            let _ = line.open(limit).await;
+        if let Some(mut conn) = self.local.idle() {
+            let _ = conn.open(limit).await;
         }
         Some(heartbeat)
     }
@@ -340,14 +343,14 @@ impl Prober {
     }
 
     /// Returns the process list. If it is late, the list that arrived earlier in this probe is used.
-    async fn sessions(&mut self, limit: Duration) -> Result<Vec<Session>, Fault> {
+    async fn sessions(&mut self, limit: Duration) -> Result<Vec<Session>, MysqlError> {
         self.start_monitor(true, limit);
         if let Some(activity) = self.monitor.result(limit).await {
             self.record(activity?);
         }
         match &self.diagnosis {
             Some(diagnosis) => diagnosis.sessions.clone(),
-            None => Err(Fault::Timeout { at: self.target.place().to_string(), after: limit }),
+            None => Err(MysqlError::Timeout { at: self.target.place().to_string(), after: limit }),
         }
     }
 
@@ -356,8 +359,8 @@ impl Prober {
         let sessions = match self.sessions(limit).await {
             Ok(sessions) => sessions,
             // Without a process list, test the storage engine with a write that needs no replica.
-            Err(fault @ Fault::Blind { .. }) => {
-                return self.engine_lives(format!("{}; {fault}", blockers::NO_ACKNOWLEDGEMENT), limit).await;
+            Err(fault @ MysqlError::Blind { .. }) => {
+                return self.engine_responds(format!("{}; {fault}", blockers::NO_ACKNOWLEDGEMENT), limit).await;
             }
             Err(fault) => {
                 let why = format!("the heartbeat write is waiting, and the process list is unavailable: {fault}");
@@ -366,17 +369,17 @@ impl Prober {
         };
         match cause(&sessions, &self.replace_into("heartbeat")) {
             Cause::Lock(by) => Outcome::Blocked { by: with_holders(by, &sessions) },
-            Cause::Acknowledgement => self.engine_lives(blockers::without_acknowledgement(&sessions), limit).await,
+            Cause::Acknowledgement => self.engine_responds(blockers::without_acknowledgement(&sessions), limit).await,
             Cause::Server(state) => Outcome::Stalled { why: format!("the heartbeat write is waiting ({state})") },
         }
     }
 
     /// Tests the storage engine with an unlogged write, which bypasses semi-sync. If that stalls too, the replicas are
     /// not the cause.
-    async fn engine_lives(&mut self, no_acknowledgement: String, limit: Duration) -> Outcome {
+    async fn engine_responds(&mut self, no_acknowledgement: String, limit: Duration) -> Outcome {
         let replace = self.replace_into("local");
         let sql = format!("{replace} (id, written_at) VALUES (1, UTC_TIMESTAMP(6))");
-        self.local.start(move |mut line| async move { write_unlogged(&mut line, &sql, limit).await });
+        self.local.start(move |mut conn| async move { write_unlogged(&mut conn, &sql, limit).await });
         match self.local.result(limit).await {
             Some(Err(fault)) if is_storage_error(&fault) => Outcome::Failure { why: format!("writes fail: {fault}") },
             // Neither success nor any other error implicates the storage engine.
@@ -384,7 +387,7 @@ impl Prober {
             None => {
                 let sessions = match self.sessions(limit).await {
                     // A backup may hold a lock, which must not cause a failover.
-                    Err(fault @ Fault::Blind { .. }) => return Outcome::Blocked { by: fault.to_string() },
+                    Err(fault @ MysqlError::Blind { .. }) => return Outcome::Blocked { by: fault.to_string() },
                     sessions => sessions.unwrap_or_default(),
                 };
                 match cause(&sessions, &replace) {
@@ -410,7 +413,8 @@ enum Cause {
 fn cause(sessions: &[Session], beginning: &str) -> Cause {
     let waits = sessions.iter().any(Session::waits_for_ack);
     let ours = sessions.iter().find(|session| session.statement.starts_with(beginning));
-    let own_excuse = ours.filter(|session| !session.waits_for_ack()).and_then(|session| excuse(&session.state));
+    let own_excuse =
+        ours.filter(|session| !session.waits_for_ack()).and_then(|session| benign_explanation(&session.state));
     match (own_excuse, waits) {
         (Some(lock), _) => Cause::Lock(lock),
         (None, true) => Cause::Acknowledgement,
@@ -422,28 +426,33 @@ fn cause(sessions: &[Session], beginning: &str) -> Cause {
 
 /// Appends the lock holders to the description of a lock.
 fn with_holders(by: &str, sessions: &[Session]) -> String {
-    match blockers::holders_in_words(sessions).as_str() {
+    match blockers::describe_holders(sessions).as_str() {
         "" => by.to_owned(),
         holders => format!("{by}: {holders}"),
     }
 }
 
 /// Whether the error reports full or broken storage. Other errors, such as a shortage of memory, can be caused by load.
-fn is_storage_error(fault: &Fault) -> bool {
+fn is_storage_error(fault: &MysqlError) -> bool {
     // EE_WRITE, ER_DISK_FULL, ER_ERROR_ON_WRITE, ER_GET_ERRNO, ER_RECORD_FILE_FULL, ER_ERROR_DURING_COMMIT,
     // ER_BINLOG_LOGGING_IMPOSSIBLE, ER_DISK_FULL_NOWAIT.
     matches!(fault.code(), Some(3 | 1021 | 1026 | 1030 | 1114 | 1180 | 1598 | 3675))
 }
 
 /// Whether the server has answered. An error message is an answer too.
-fn is_answer<T>(result: Option<&Result<T, Fault>>) -> bool {
-    !matches!(result, None | Some(Err(Fault::Lost { .. } | Fault::Timeout { .. } | Fault::Refused { .. })))
+fn is_answer<T>(result: Option<&Result<T, MysqlError>>) -> bool {
+    !matches!(
+        result,
+        None | Some(Err(MysqlError::Lost { .. } | MysqlError::Timeout { .. } | MysqlError::Refused { .. }))
+    )
 }
 
 /// Returns the outcome for a server that denies the agent access. That never causes a failover.
-fn refusal(fault: &Fault) -> Option<Outcome> {
+fn refusal(fault: &MysqlError) -> Option<Outcome> {
     let why = match fault {
-        Fault::RefusedPassword { .. } | Fault::TooManyConnections { .. } | Fault::Tls { .. } => fault.to_string(),
+        MysqlError::RefusedPassword { .. } | MysqlError::TooManyConnections { .. } | MysqlError::Tls { .. } => {
+            fault.to_string()
+        }
         _ if fault.is_denied() => format!("{fault}; hint: grant the privileges in packaging/grants.sql"),
         _ => return None,
     };
@@ -451,18 +460,18 @@ fn refusal(fault: &Fault) -> Option<Outcome> {
 }
 
 /// Classifies a failed heartbeat write.
-fn after_write(fault: &Fault) -> Outcome {
+fn after_write(fault: &MysqlError) -> Outcome {
     let why = format!("cannot write the heartbeat: {fault}");
     match fault {
         // The server became read-only. The controller learns that from the facts.
-        Fault::ReadOnly { .. } => Outcome::Success,
+        MysqlError::ReadOnly { .. } => Outcome::Success,
         // The connection was killed, but the server responds. The next probe reconnects.
-        Fault::Lost { .. } => Outcome::Success,
+        MysqlError::Lost { .. } => Outcome::Success,
         // The query was killed, or the table was dropped, which the next facts will show.
-        Fault::Server { code: code::INTERRUPTED | code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. } => {
+        MysqlError::Server { code: code::INTERRUPTED | code::NO_SUCH_DATABASE | code::NO_SUCH_TABLE, .. } => {
             Outcome::Success
         }
-        Fault::Server { code: code::LOCK_WAIT_TIMEOUT | code::DEADLOCK, .. } => {
+        MysqlError::Server { code: code::LOCK_WAIT_TIMEOUT | code::DEADLOCK, .. } => {
             Outcome::Blocked { by: ROW_LOCK.to_owned() }
         }
         _ if is_storage_error(fault) => Outcome::Failure { why },
@@ -489,14 +498,14 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_before_ours_that_waits_for_its_acknowledgement_explains_ours() {
+    fn earlier_commit_waiting_for_an_ack_explains_the_wait() {
         let all =
             [session("COMMIT", "Waiting for semi-sync ACK from replica"), session(OURS, "waiting for handler commit")];
         assert!(matches!(cause(&all, OURS), Cause::Acknowledgement));
     }
 
     #[test]
-    fn our_own_lock_comes_before_the_acknowledgements_of_others() {
+    fn own_lock_wait_takes_precedence_over_ack_waits() {
         let all = [
             session("COMMIT", "Waiting for semi-sync ACK from replica"),
             session(OURS, "Waiting for global read lock"),
@@ -505,14 +514,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_that_others_wait_for_excuses_nothing() {
+    fn lock_waits_of_others_do_not_explain_the_wait() {
         let all = [session("INSERT", "Waiting for table metadata lock"), session(OURS, "waiting for handler commit")];
         assert_eq!(cause(&all, OURS), Cause::Server("waiting for handler commit".into()));
     }
 
     #[test]
-    fn a_full_disk_speaks_against_the_engine_and_a_missing_privilege_does_not() {
-        let server = |code| Fault::Server { at: "s".into(), code, message: "x".into() };
+    fn full_disk_is_an_engine_failure_but_a_missing_privilege_is_not() {
+        let server = |code| MysqlError::Server { at: "s".into(), code, message: "x".into() };
         assert!(is_storage_error(&server(1114)) && matches!(after_write(&server(1114)), Outcome::Failure { .. }));
         // Out of memory, too many concurrent transactions.
         for code in [1041, 1637] {

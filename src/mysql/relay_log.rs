@@ -1,9 +1,9 @@
 //! Recovers a channel whose relay logs are missing, truncated or corrupt.
 
-use super::connect::STEP;
+use super::connect::STATEMENT_TIMEOUT;
 use super::control::Control;
 use super::outcome::ControlError;
-use super::peer::{connect_to, executed_there};
+use super::peer::{connect_to, remote_gtids};
 use crate::model::facts::Channel;
 use crate::model::gtid::GtidSet;
 
@@ -25,9 +25,9 @@ pub(super) async fn reset_if_damaged(
     server_uuid: &str,
 ) -> Result<GtidSet, ControlError> {
     let Some(channel) = control.channel().await?.filter(is_damaged) else { return Ok(GtidSet::new()) };
-    let mut primary = connect_to(control, address, server_uuid, STEP).await?;
+    let mut primary = connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await?;
     let unapplied = control.stop_receiving().await?.unapplied();
-    let (executed, committing) = executed_there(&mut primary, address).await?;
+    let (executed, committing) = remote_gtids(&mut primary, address).await?;
     let missing = unapplied.subtract(&executed).subtract(&committing);
     if !missing.is_empty() {
         return Err(ControlError::Unapplied { what: "discard relay logs that the primary cannot replace", missing });

@@ -6,25 +6,25 @@
 //! replica-side setting takes effect only when the IO thread starts (`docs/hazards.md#4-ack-after-vote`).
 
 use super::blockers;
-use super::connect::{Line, Row, STEP};
-use super::fault::{Fault, code};
-use super::outcome::{ControlError, Doing, Done};
-use super::wording::SemiSync;
+use super::connect::{LazyConnection, Row, STATEMENT_TIMEOUT};
+use super::dialect::SemiSync;
+use super::error::{MysqlError, code};
+use super::outcome::{ActionResult, ControlError, WithOperation};
 
 /// The maximum semi-sync timeout, which is infinite in practice. The default falls back to asynchronous replication
 /// after 10 s (`docs/hazards.md#9-semi-sync-fallback`).
-pub(crate) const FOR_EVER: u32 = u32::MAX;
+pub(crate) const INFINITE_TIMEOUT: u32 = u32::MAX;
 
 /// Tries a statement with the new variable names, then the old ones, which is faster than looking up the plugin.
 /// Returns the generation that worked and its rows, or `None` if no plugin is loaded.
 pub(super) async fn by_name(
-    line: &mut Line,
+    conn: &mut LazyConnection,
     doing: &'static str,
     statement: impl Fn(SemiSync) -> String,
 ) -> Result<Option<(SemiSync, Vec<Row>)>, ControlError> {
     for generation in [SemiSync::New, SemiSync::Old] {
-        match line.rows(&statement(generation), STEP).await {
-            Err(Fault::Server { code: code::UNKNOWN_VARIABLE, .. }) => {}
+        match conn.rows(&statement(generation), STATEMENT_TIMEOUT).await {
+            Err(MysqlError::Server { code: code::UNKNOWN_VARIABLE, .. }) => {}
             answer => return answer.doing(doing).map(|rows| Some((generation, rows))),
         }
     }
@@ -32,8 +32,8 @@ pub(super) async fn by_name(
 }
 
 /// Returns the generation of the replica-side plugin, if one is loaded.
-pub(crate) async fn replica_side(line: &mut Line) -> Result<Option<SemiSync>, ControlError> {
-    let found = by_name(line, "checking for the semi-sync plugin", |generation| {
+pub(crate) async fn replica_side(conn: &mut LazyConnection) -> Result<Option<SemiSync>, ControlError> {
+    let found = by_name(conn, "checking for the semi-sync plugin", |generation| {
         format!("SELECT @@global.{}_enabled", generation.replica())
     });
     Ok(found.await?.map(|(generation, _)| generation))
@@ -59,13 +59,16 @@ macro_rules! restarts_closed {
 pub(crate) use restarts_closed;
 
 /// Makes every commit wait indefinitely for `count` acknowledgements (`AFTER_SYNC`). 0 disables semi-sync.
-pub(crate) async fn await_acknowledgements(line: &mut Line, count: u32) -> Result<Done, ControlError> {
+pub(crate) async fn await_acknowledgements(
+    conn: &mut LazyConnection,
+    count: u32,
+) -> Result<ActionResult, ControlError> {
     if count == 0 {
         // The cluster is already recorded as degraded, so waiting commits may return.
-        return switch_source_off(line, "disabling semi-sync").await.map(|()| Done::Done);
+        return switch_source_off(conn, "disabling semi-sync").await.map(|()| ActionResult::Done);
     }
-    match by_name(line, "enabling semi-sync", |generation| source_on(generation, count)).await? {
-        Some(_) => Ok(Done::Done),
+    match by_name(conn, "enabling semi-sync", |generation| source_on(generation, count)).await? {
+        Some(_) => Ok(ActionResult::Done),
         None => Err(ControlError::NotInForce(
             "failover.durability is lossless, but the semi-sync plugin is not loaded; \
              hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
@@ -77,33 +80,33 @@ pub(crate) async fn await_acknowledgements(line: &mut Line, count: u32) -> Resul
 fn source_on(generation: SemiSync, count: u32) -> String {
     let (prefix, replica) = (generation.source(), generation.replica_word());
     format!(
-        "SET GLOBAL {prefix}_timeout={FOR_EVER}, GLOBAL {prefix}_wait_no_{replica}=ON, \
+        "SET GLOBAL {prefix}_timeout={INFINITE_TIMEOUT}, GLOBAL {prefix}_wait_no_{replica}=ON, \
          GLOBAL {prefix}_wait_for_{replica}_count={count}, GLOBAL {prefix}_wait_point=AFTER_SYNC, GLOBAL {prefix}_enabled=ON"
     )
 }
 
 /// Does nothing if the plugin is not loaded.
-async fn switch_source_off(line: &mut Line, doing: &'static str) -> Result<(), ControlError> {
-    by_name(line, doing, |generation| format!("SET GLOBAL {}_enabled=OFF", generation.source())).await.map(drop)
+async fn switch_source_off(conn: &mut LazyConnection, doing: &'static str) -> Result<(), ControlError> {
+    by_name(conn, doing, |generation| format!("SET GLOBAL {}_enabled=OFF", generation.source())).await.map(drop)
 }
 
 /// Disables source-side semi-sync on a server that becomes a replica. Fails if a commit is waiting.
-pub(crate) async fn stop_waiting(line: &mut Line) -> Result<(), ControlError> {
-    if !nobody_waits(line).await? {
+pub(crate) async fn disable_source(conn: &mut LazyConnection) -> Result<(), ControlError> {
+    if !check_no_waiting_commits(conn).await? {
         return Ok(());
     }
-    switch_source_off(line, "disabling source-side semi-sync on a replica").await
+    switch_source_off(conn, "disabling source-side semi-sync on a replica").await
 }
 
 /// Returns whether source-side semi-sync is enabled. Fails if a commit is waiting for an acknowledgement.
-pub(crate) async fn nobody_waits(line: &mut Line) -> Result<bool, ControlError> {
-    let asked = by_name(line, "reading the semi-sync settings", |generation| {
+pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Result<bool, ControlError> {
+    let asked = by_name(conn, "reading the semi-sync settings", |generation| {
         format!("SELECT @@global.{}_enabled AS enabled", generation.source())
     });
     if !asked.await?.is_some_and(|(_, rows)| rows.first().is_some_and(|row| row.is_on("enabled"))) {
         return Ok(false);
     }
-    let sessions = blockers::sessions(line, STEP).await.doing("checking for waiting commits")?;
+    let sessions = blockers::sessions(conn, STATEMENT_TIMEOUT).await.doing("checking for waiting commits")?;
     if sessions.iter().any(blockers::Session::waits_for_ack) {
         return Err(ControlError::NotInForce(
             "commits are waiting for a semi-sync acknowledgement that cannot arrive; \
@@ -116,18 +119,18 @@ pub(crate) async fn nobody_waits(line: &mut Line) -> Result<bool, ControlError> 
 
 /// Sets replica-side semi-sync for the next start of the IO thread. Does nothing without the plugin, which is only
 /// loaded once the server replicates ([`super::plugins::load`]).
-pub(crate) async fn set_replica(line: &mut Line, on: bool) -> Result<(), ControlError> {
+pub(crate) async fn set_replica(conn: &mut LazyConnection, on: bool) -> Result<(), ControlError> {
     let value = if on { "ON" } else { "OFF" };
-    let set = by_name(line, "configuring replica-side semi-sync", |generation| {
+    let set = by_name(conn, "configuring replica-side semi-sync", |generation| {
         format!("SET GLOBAL {}_enabled={value}", generation.replica())
     });
     set.await.map(drop)
 }
 
 /// Overrides my.cnf, so that a restarted replica cannot acknowledge before it is in the sync set.
-pub(crate) async fn persist_replica_off(line: &mut Line) -> Result<(), ControlError> {
+pub(crate) async fn persist_replica_off(conn: &mut LazyConnection) -> Result<(), ControlError> {
     let doing = "persisting replica-side semi-sync as OFF";
-    by_name(line, doing, |generation| format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica())).await.map(drop)
+    by_name(conn, doing, |generation| format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica())).await.map(drop)
 }
 
 #[cfg(test)]
@@ -137,7 +140,7 @@ mod tests {
     /// Names from "Semisynchronous Replication Installation and Configuration" in the 8.0 manual. 9.x lacks the old
     /// plugins.
     #[test]
-    fn the_old_plugins_have_variables_of_their_own() {
+    fn old_plugins_use_the_old_variable_names() {
         assert_eq!(
             source_on(SemiSync::Old, 2),
             "SET GLOBAL rpl_semi_sync_master_timeout=4294967295, GLOBAL rpl_semi_sync_master_wait_no_slave=ON, \

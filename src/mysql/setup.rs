@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::channel;
 use super::channel_options::{ChannelOptions, offers_tls, parse_account};
 use super::connect::{Connection, Row, Target, within};
-use super::fault::Fault;
+use super::error::MysqlError;
 
 /// Global variables that change what applications or binary log clients see.
 const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN ('sql_mode', 'time_zone', 'collation_server', \
@@ -58,13 +58,13 @@ pub struct Setup {
 /// Connects to `target` and reads its setup, all within `limit`. `schema` is `heartbeat.schema`.
 ///
 /// # Errors
-/// Returns the [`Fault`] of the login or of the first query that fails.
-pub async fn read(target: &Target, schema: &str, limit: Duration) -> Result<Setup, Fault> {
+/// Returns the [`MysqlError`] of the login or of the first query that fails.
+pub async fn read(target: &Target, schema: &str, limit: Duration) -> Result<Setup, MysqlError> {
     let work = async { query(&mut Connection::open(target, limit).await?, schema, limit).await };
     within(limit, &target.place().to_string(), work).await
 }
 
-async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result<Setup, Fault> {
+async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result<Setup, MysqlError> {
     let status = server.rows("SHOW REPLICA STATUS", limit).await?;
     let channels = channel::classify(server, status, schema, limit).await?;
     let name = channels.managed.as_ref().map(channel::name);

@@ -12,13 +12,13 @@
 use tokio::time::{Instant, timeout_at};
 
 use super::blockers::{self, Session, end_sessions};
-use super::connect::Line;
-use super::fault::Fault;
+use super::connect::LazyConnection;
+use super::error::MysqlError;
 use super::xa;
 
 /// The clients that an unblocked fence disconnects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Goes {
+pub(super) enum DisconnectPolicy {
     /// All that `offline_mode` disconnects.
     All,
     /// All but `fencing.spare_users`.
@@ -27,7 +27,7 @@ pub(super) enum Goes {
     Nobody,
 }
 
-impl Goes {
+impl DisconnectPolicy {
     pub(super) fn by(kill_connections: bool, spare_users: &[String]) -> Self {
         match kill_connections {
             false => Self::Nobody,
@@ -37,18 +37,24 @@ impl Goes {
     }
 
     /// Kills the selected clients of a read-only server by `end`. Returns whether `offline_mode` can be skipped.
-    pub(super) async fn without_offline(self, hand: &mut Line, user: &str, spare: &[String], end: Instant) -> bool {
+    pub(super) async fn without_offline(
+        self,
+        hand: &mut LazyConnection,
+        user: &str,
+        spare: &[String],
+        end: Instant,
+    ) -> bool {
         let work = async {
             if self == Self::All || xa::is_used(hand).await? {
                 return Ok(false);
             }
             if self == Self::NotSpared {
                 let all = blockers::sessions(hand, end.saturating_duration_since(Instant::now())).await?;
-                let clients = all.iter().filter(|session| !session.is_systems() && !is_spared(session, user, spare));
+                let clients = all.iter().filter(|session| !session.is_system() && !is_spared(session, user, spare));
                 let ids: Vec<u64> = clients.map(|session| session.id).collect();
                 end_sessions(hand, ids).await?;
             }
-            Ok::<bool, Fault>(true)
+            Ok::<bool, MysqlError>(true)
         };
         matches!(timeout_at(end, work).await, Ok(Ok(true)))
     }

@@ -22,12 +22,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::blockers;
-use super::fault::Fault;
+use super::error::MysqlError;
 use super::fence::{Fence, Fenced, Report, ends};
-use crate::core::fencing::escalation::{Rung, ladder};
+use crate::core::fencing::escalation::{FenceStep, escalation};
 
 /// Timeout for listing the sessions.
-const LOOK: Duration = Duration::from_millis(500);
+const LIST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The result of preparing for a shutdown.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,12 +49,12 @@ impl Fence {
         let mysqld = self.mysqld.borrow().clone();
         let mysqld = mysqld.as_deref();
         let start = Instant::now();
-        let steps = ladder(budget, mysqld.is_some(), self.has_command());
-        let end = |rung| start + ends(&steps, rung);
+        let steps = escalation(budget, mysqld.is_some(), self.has_command());
+        let end = |fence_step| start + ends(&steps, fence_step);
         let mut report = Report::begun();
         // Do not disconnect the clients of a server that is already read-only.
-        if !self.look(ends(&steps, Rung::ReadOnly)).await.is_ok_and(|(closed, _)| closed) {
-            let ends = [end(Rung::ReadOnly), end(Rung::Offline), end(Rung::KillSessions)];
+        if !self.read_state(ends(&steps, FenceStep::ReadOnly)).await.is_ok_and(|(closed, _)| closed) {
+            let ends = [end(FenceStep::ReadOnly), end(FenceStep::Offline), end(FenceStep::KillSessions)];
             self.close(ends, mysqld, &|| true, &mut report).await;
         }
         let process = || mysqld.ok_or("the pid of mysqld is unknown; hint: check mysql.socket");
@@ -66,8 +66,8 @@ impl Fence {
             Ok(0) => return (Stop::Ready, report),
             Ok(waiting) => format!("{waiting} commit(s) never received a semi-sync acknowledgement"),
             Err(_) if gone() => return (Stop::Gone, report),
-            Err(Fault::Blind { .. }) if !may_wait => return (Stop::Ready, report),
-            Err(Fault::Timeout { .. } | Fault::Lost { .. }) if may_wait => {
+            Err(MysqlError::Blind { .. }) if !may_wait => return (Stop::Ready, report),
+            Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) if may_wait => {
                 "mysqld did not respond and may have had unacknowledged commits".to_owned()
             }
             Err(fault) => return (Stop::NotSafe(format!("cannot check for waiting commits: {fault}")), report),
@@ -85,10 +85,10 @@ impl Fence {
     }
 
     /// Counts the commits that wait for an acknowledgement. Retries once, in case the connection was killed.
-    async fn commits_wait(&mut self) -> Result<usize, Fault> {
-        let sessions = match blockers::sessions(&mut self.hand, LOOK).await {
+    async fn commits_wait(&mut self) -> Result<usize, MysqlError> {
+        let sessions = match blockers::sessions(&mut self.hand, LIST_TIMEOUT).await {
             Ok(sessions) => sessions,
-            Err(_) => blockers::sessions(&mut self.hand, LOOK).await?,
+            Err(_) => blockers::sessions(&mut self.hand, LIST_TIMEOUT).await?,
         };
         Ok(sessions.iter().filter(|session| session.waits_for_ack()).count())
     }

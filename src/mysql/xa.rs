@@ -16,8 +16,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::blockers::end_sessions;
-use super::connect::{Line, STEP};
-use super::fault::Fault;
+use super::connect::{LazyConnection, STATEMENT_TIMEOUT};
+use super::error::MysqlError;
 
 /// Poll interval. InnoDB refreshes `INNODB_TRX` only after 100 ms without a read.
 const POLL: Duration = Duration::from_millis(110);
@@ -25,56 +25,57 @@ const POLL: Duration = Duration::from_millis(110);
 const LEFT: &str = "trx_mysql_thread_id = 0 AND trx_state <> 'ROLLING BACK'";
 
 /// Returns whether `XA START` has run since mysqld started.
-async fn was_begun(line: &mut Line) -> Result<bool, Fault> {
-    let begun = line.row("SHOW GLOBAL STATUS LIKE 'Com_xa_start'", STEP).await?;
+async fn was_begun(conn: &mut LazyConnection) -> Result<bool, MysqlError> {
+    let begun = conn.row("SHOW GLOBAL STATUS LIKE 'Com_xa_start'", STATEMENT_TIMEOUT).await?;
     Ok(begun.number("Value").is_none_or(|count| count > 0))
 }
 
 /// Returns whether XA was used since startup, or an earlier transaction is still prepared.
-pub(crate) async fn is_used(line: &mut Line) -> Result<bool, Fault> {
-    Ok(was_begun(line).await? || count(line, LEFT).await? > 0)
+pub(crate) async fn is_used(conn: &mut LazyConnection) -> Result<bool, MysqlError> {
+    Ok(was_begun(conn).await? || count(conn, LEFT).await? > 0)
 }
 
 /// Counts prepared transactions that are old enough to look abandoned.
-pub(crate) async fn left_behind(line: &mut Line) -> Result<u64, Fault> {
+pub(crate) async fn left_behind(conn: &mut LazyConnection) -> Result<u64, MysqlError> {
     count(
-        line,
+        conn,
         &format!("{LEFT} AND trx_started < CONVERT_TZ(UTC_TIMESTAMP(), '+00:00', 'SYSTEM') - INTERVAL 2 SECOND"),
     )
     .await
 }
 
-async fn count(line: &mut Line, condition: &str) -> Result<u64, Fault> {
+async fn count(conn: &mut LazyConnection, condition: &str) -> Result<u64, MysqlError> {
     let sql = format!("SELECT COUNT(*) AS open FROM information_schema.INNODB_TRX WHERE {condition}");
-    Ok(line.row(&sql, STEP).await?.number("open").unwrap_or(0))
+    Ok(conn.row(&sql, STATEMENT_TIMEOUT).await?.number("open").unwrap_or(0))
 }
 
 /// Waits until no transaction can commit on a read-only server. Returns `false` unless confirmed within `limit`.
-pub(crate) async fn settle(line: &mut Line, limit: Duration) -> Result<bool, Fault> {
-    let settled = settles(line, limit).await;
-    line.run("COMMIT", STEP).await?;
+pub(crate) async fn settle(conn: &mut LazyConnection, limit: Duration) -> Result<bool, MysqlError> {
+    let settled = settles(conn, limit).await;
+    conn.run("COMMIT", STATEMENT_TIMEOUT).await?;
     settled
 }
 
 /// `INNODB_TRX` stays cached while any client reads it at least every 100 ms. A result therefore counts only if it
 /// includes our own transaction, which starts after read-only.
-async fn settles(line: &mut Line, limit: Duration) -> Result<bool, Fault> {
+async fn settles(conn: &mut LazyConnection, limit: Duration) -> Result<bool, MysqlError> {
     let begun = Instant::now();
-    line.run("START TRANSACTION WITH CONSISTENT SNAPSHOT", STEP).await?;
+    conn.run("START TRANSACTION WITH CONSISTENT SNAPSHOT", STATEMENT_TIMEOUT).await?;
     let sql = format!(
         "SELECT trx_mysql_thread_id AS id, trx_mysql_thread_id = CONNECTION_ID() AS own FROM information_schema.INNODB_TRX \
          WHERE trx_rows_modified > 0 OR trx_mysql_thread_id = CONNECTION_ID() OR ({LEFT})"
     );
     let mut ended = false;
     loop {
-        let (own, open): (Vec<_>, Vec<_>) = line.rows(&sql, STEP).await?.into_iter().partition(|row| row.is_on("own"));
+        let (own, open): (Vec<_>, Vec<_>) =
+            conn.rows(&sql, STATEMENT_TIMEOUT).await?.into_iter().partition(|row| row.is_on("own"));
         let settled = !own.is_empty() && open.is_empty();
         if settled || begun.elapsed() >= limit {
             return Ok(settled);
         }
         if !ended && begun.elapsed() >= limit / 2 {
             let ids = open.iter().filter_map(|row| row.number("id"));
-            end_sessions(line, ids.filter(|id| *id != 0).collect()).await?;
+            end_sessions(conn, ids.filter(|id| *id != 0).collect()).await?;
             ended = true;
         }
         sleep(POLL).await;

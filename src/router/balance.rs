@@ -8,15 +8,15 @@ use crate::datasource::{DsSelector, ReadingDsSelector, StateDataSource};
 
 /// The number of open connections from one port to each server.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Open(Arc<Mutex<BTreeMap<String, usize>>>);
+pub(super) struct OpenConnections(Arc<Mutex<BTreeMap<String, usize>>>);
 
 /// Counts one connection until dropped.
 pub(super) struct Counted {
-    open: Open,
+    open: OpenConnections,
     server: String,
 }
 
-impl Open {
+impl OpenConnections {
     pub(super) fn count(&self, server: &str) -> Counted {
         *self.all().entry(server.to_owned()).or_default() += 1;
         Counted { open: self.clone(), server: server.to_owned() }
@@ -45,19 +45,19 @@ impl Drop for Counted {
 }
 
 /// Selects the server with the fewest connections among those that `reading` accepts.
-pub(super) struct Fewest {
+pub(super) struct LeastConnections {
     reading: ReadingDsSelector,
-    open: Open,
+    open: OpenConnections,
     turn: AtomicUsize,
 }
 
-impl Fewest {
-    pub(super) fn new(reading: ReadingDsSelector, open: Open) -> Self {
+impl LeastConnections {
+    pub(super) fn new(reading: ReadingDsSelector, open: OpenConnections) -> Self {
         Self { reading, open, turn: AtomicUsize::new(0) }
     }
 }
 
-impl DsSelector for Fewest {
+impl DsSelector for LeastConnections {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
         let mut fit: Vec<_> = among.iter().copied().filter(|server| self.reading.keeps(*server, among)).collect();
         // Break ties round-robin. Connections count only once established, so a burst would all go to one server.
@@ -77,13 +77,15 @@ mod tests {
 
     use super::*;
     use crate::datasource::DsState;
-    use crate::datasource::seen::Server;
+    use crate::datasource::test_server::Server;
 
     #[test]
-    fn the_replica_with_the_fewest_connections_is_next() {
-        let open = Open::default();
-        let selector =
-            Fewest::new(ReadingDsSelector::default().within(Duration::from_secs(5)).or_primary(), open.clone());
+    fn selects_the_replica_with_the_fewest_connections() {
+        let open = OpenConnections::default();
+        let selector = LeastConnections::new(
+            ReadingDsSelector::default().within(Duration::from_secs(5)).or_primary(),
+            open.clone(),
+        );
         let next = |servers: &[Server]| {
             let among: Vec<&dyn StateDataSource> = servers.iter().map(|server| server as _).collect();
             selector.select(&among).map(|server| server.name().to_owned())

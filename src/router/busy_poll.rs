@@ -12,7 +12,7 @@ use super::socket::Socket;
 /// Maximum duration of one poll.
 const LONGEST: Duration = Duration::from_micros(100);
 /// Maximum backoff exponent. Polling for one request in 1024 costs almost nothing.
-const MOST_IN_VAIN: u32 = 10;
+const MAX_BACKOFF_EXPONENT: u32 = 10;
 
 /// Counts the requests of all connections.
 static ASKED: AtomicU64 = AtomicU64::new(0);
@@ -54,7 +54,7 @@ impl BusyPoll {
     }
 
     fn ended(&mut self, in_time: bool) {
-        self.in_vain = if in_time { 0 } else { MOST_IN_VAIN.min(self.in_vain + 1) };
+        self.in_vain = if in_time { 0 } else { MAX_BACKOFF_EXPONENT.min(self.in_vain + 1) };
         self.given_up = (1 << self.in_vain) - 1;
     }
 }
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_done_while_answers_are_quick_and_nobody_else_asks() {
+    fn polls_only_while_responses_are_fast_and_uncontended() {
         let mut poll = BusyPoll::default();
         assert_eq!(polls(&mut poll, 5..10, true), ".xxxx");
         assert_eq!(polls(&mut poll, 10..24, false), "x.x...x.......");

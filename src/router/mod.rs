@@ -17,7 +17,7 @@
 
 mod balance;
 mod busy_poll;
-mod kept;
+mod metrics;
 mod pages;
 mod port;
 mod proxied;
@@ -25,6 +25,6 @@ mod refusal;
 mod relay;
 mod run;
 mod socket;
-mod tally;
+mod topology_cache;
 
 pub use run::run;

@@ -116,19 +116,19 @@ impl PortStatus {
     fn new(port: &Port) -> Self {
         let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         let leads_to = port.group.servers().into_iter().map(|server| server.name().to_owned());
-        let tally = &port.tally;
+        let metrics = &port.metrics;
         Self {
             listen: port.at.to_string(),
             leads_to: leads_to.filter(|server| port.group.still_gives(server)).collect(),
-            open: tally.open.read(),
-            held: read(&tally.held),
-            led: read(&tally.led),
+            open: metrics.open.read(),
+            held: read(&metrics.held),
+            led: read(&metrics.led),
             refused: BTreeMap::from([
-                ("max_connections", read(&tally.refused_max_connections)),
-                ("no_server", read(&tally.refused_no_server)),
+                ("max_connections", read(&metrics.refused_max_connections)),
+                ("no_server", read(&metrics.refused_no_server)),
             ]),
-            bytes_to_servers: read(&tally.asked),
-            bytes_to_applications: read(&tally.answered),
+            bytes_to_servers: read(&metrics.asked),
+            bytes_to_applications: read(&metrics.answered),
         }
     }
 }

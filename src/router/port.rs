@@ -14,16 +14,16 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use super::metrics::PortMetrics;
 use super::proxied::header;
 use super::refusal::{NO_SERVER, TOO_MANY, packet};
 use super::relay::relay;
 use super::socket::Socket;
-use super::tally::Tally;
 use crate::config::sections::Listen;
 use crate::datasource::{GroupDataSource, NamedDataSource};
 
 /// Timeout for sending an error packet to a rejected client.
-const REFUSING: Duration = Duration::from_secs(1);
+const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a failed `accept`. The usual cause is a lack of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -103,14 +103,14 @@ pub(super) struct Port {
     pub(super) drain: Duration,
     /// Whether to send a PROXY protocol header to the server.
     pub(super) proxied: bool,
-    pub(super) tally: Tally,
+    pub(super) metrics: PortMetrics,
 }
 
 impl Port {
     pub(super) async fn serve(self: Arc<Self>, listener: Listener) {
         loop {
             match listener.accept().await {
-                Ok(client) => drop(tokio::spawn(Arc::clone(&self).lead(client))),
+                Ok(client) => drop(tokio::spawn(Arc::clone(&self).route(client))),
                 Err(error) => {
                     warn!(event = "accept_failed", %error, "cannot accept a connection");
                     sleep(PAUSE).await;
@@ -119,14 +119,14 @@ impl Port {
         }
     }
 
-    async fn lead(self: Arc<Self>, client: Socket) {
+    async fn route(self: Arc<Self>, client: Socket) {
         let Ok(_place) = self.places.try_acquire() else {
-            self.tally.refused_max_connections.fetch_add(1, Ordering::Relaxed);
+            self.metrics.refused_max_connections.fetch_add(1, Ordering::Relaxed);
             let text = format!("Too many connections through this router: route.max_connections is {}", self.most);
             return refuse(&client, TOO_MANY, &text).await;
         };
         let first = if self.proxied { header(client.ends()) } else { Vec::new() };
-        let held = self.tally.hold();
+        let held = self.metrics.hold();
         let found = tokio::select! {
             found = self.group.open(|address| greeted(address, first.clone(), self.name == READS)) => found,
             () = gone(&client) => return,
@@ -134,12 +134,12 @@ impl Port {
         drop(held);
         match found {
             Ok((server, origin)) => {
-                let _counted = self.tally.open.count(origin.server().name());
-                self.tally.led.fetch_add(1, Ordering::Relaxed);
-                relay(&client, &server, &origin, self.drain, &self.tally).await;
+                let _counted = self.metrics.open.count(origin.server().name());
+                self.metrics.led.fetch_add(1, Ordering::Relaxed);
+                relay(&client, &server, &origin, self.drain, &self.metrics).await;
             }
             Err(error) => {
-                self.tally.refused_no_server.fetch_add(1, Ordering::Relaxed);
+                self.metrics.refused_no_server.fetch_add(1, Ordering::Relaxed);
                 refuse(&client, NO_SERVER, &error.to_string()).await;
             }
         }
@@ -170,7 +170,7 @@ async fn gone(client: &Socket) {
 
 /// Sends an error packet, best effort.
 async fn refuse(client: &Socket, code: u16, text: &str) {
-    let _ = timeout(REFUSING, client.write_all(&packet(code, text))).await;
+    let _ = timeout(REFUSE_TIMEOUT, client.write_all(&packet(code, text))).await;
 }
 
 #[cfg(test)]
@@ -179,7 +179,7 @@ mod tests {
 
     /// Keepalive is off by default, and its default idle time is two hours. Unacknowledged data has a separate timeout.
     #[tokio::test]
-    async fn a_server_that_cannot_be_reached_any_more_is_given_up_after_a_minute() {
+    async fn unreachable_server_times_out_after_a_minute() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let server = with_keepalive(stream).unwrap();

@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn it_names_both_ends_in_one_family() {
+    fn header_uses_one_address_family() {
         assert_eq!(of("10.0.0.9:258", "127.0.0.1:3"), [0x21, 0x11, 0, 12, 10, 0, 0, 9, 127, 0, 0, 1, 1, 2, 0, 3]);
         let both = of("[::1]:258", "127.0.0.1:3");
         assert_eq!((&both[..4], both.len()), (&[0x21, 0x21, 0, 36][..], 40));

@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_an_error_packet_of_its_own_length() {
+    fn error_packet_has_the_right_length() {
         assert_eq!(packet(TOO_MANY, "no"), [5, 0, 0, 0, 0xff, 0x10, 0x04, b'n', b'o']);
         let long = packet(NO_SERVER, &"ü".repeat(1000));
         assert_eq!((usize::from(long[0]) + 256 * usize::from(long[1]), long.len()), (3 + LONGEST, 4 + 3 + LONGEST));

@@ -7,19 +7,19 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::busy_poll::BusyPoll;
+use super::metrics::PortMetrics;
 use super::socket::Socket;
-use super::tally::Tally;
 use crate::datasource::{Origin, StateDataSource};
 
 /// Forwards both ways until the server closes, the client aborts or the server is lost. A read connection to the
 /// primary also ends once a replica can serve it. Replication lag only affects new connections.
-pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, drain: Duration, tally: &Tally) {
+pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, drain: Duration, metrics: &PortMetrics) {
     // The drain below resumes this future. Dropping it would lose bytes that were read but not yet written.
-    let mut answers = pin!(server.forward(client, &tally.answered, || {}));
+    let mut answers = pin!(server.forward(client, &metrics.answered, || {}));
     let mut answer = BusyPoll::default();
     let questions = async {
         let asked = || answer.wait(client, server);
-        if client.forward(server, &tally.asked, asked).await.is_ok() {
+        if client.forward(server, &metrics.asked, asked).await.is_ok() {
             // The client half-closed. Keep forwarding the server's response.
             server.end();
             pending::<()>().await;

@@ -9,11 +9,11 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::balance::{Fewest, Open};
-use super::kept::Kept;
+use super::balance::{LeastConnections, OpenConnections};
+use super::metrics::PortMetrics;
 use super::pages::Pages;
 use super::port::{Listener, Port, READS};
-use super::tally::Tally;
+use super::topology_cache::TopologyCache;
 use crate::config::Router;
 use crate::datasource::{ActiveDsSelector, GroupDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
 use crate::host::clock;
@@ -28,19 +28,19 @@ const OTHER_FILES: usize = 100;
 pub async fn run(config: Router) -> (Exit, String) {
     let Router { route, cluster, .. } = &config;
     open_files_for(route.max_connections);
-    let mut kept = Kept::within(&route.state_dir);
-    let last = kept.as_mut().and_then(Kept::read);
+    let mut kept = TopologyCache::within(&route.state_dir);
+    let last = kept.as_mut().and_then(TopologyCache::read);
     let watcher = ZkWatcher::start(match last {
         Some((last, age)) => watched(&config).beginning_with(last, age),
         None => watched(&config),
     });
     let places = Arc::new(Semaphore::new(route.max_connections));
     let mut serving = JoinSet::new();
-    serving.spawn(outlast_hangups());
+    serving.spawn(ignore_hangups());
     let mut ports = Vec::new();
-    let open = Open::default();
+    let open = OpenConnections::default();
     for (name, at, group, open) in [
-        ("writes", &route.writes, primary(&watcher), Open::default()),
+        ("writes", &route.writes, primary(&watcher), OpenConnections::default()),
         (READS, &route.reads, replicas(&watcher, route.max_lag, &open), open),
     ] {
         let Some(at) = at else { continue };
@@ -48,12 +48,12 @@ pub async fn run(config: Router) -> (Exit, String) {
             Ok(listener) => listener,
             Err(error) => {
                 // The address may become available soon, so use an exit code that restarts the service.
-                let mend = if error.kind() == ErrorKind::NotFound {
+                let hint = if error.kind() == ErrorKind::NotFound {
                     "create the socket's directory"
                 } else {
                     "free the address"
                 };
-                return (Exit::No, format!("cannot listen on {at}: {error}; hint: {mend}, or change route.{name}"));
+                return (Exit::No, format!("cannot listen on {at}: {error}; hint: {hint}, or change route.{name}"));
             }
         };
         let port = Arc::new(Port {
@@ -64,7 +64,7 @@ pub async fn run(config: Router) -> (Exit, String) {
             most: route.max_connections,
             drain: route.drain,
             proxied: route.proxy_protocol,
-            tally: Tally::new(open),
+            metrics: PortMetrics::new(open),
         });
         serving.spawn(Arc::clone(&port).serve(listener));
         ports.push(port);
@@ -76,8 +76,8 @@ pub async fn run(config: Router) -> (Exit, String) {
     if let Some(address) = &route.http {
         serving.spawn(Pages { watcher, ports }.serve(address.to_string()));
     }
-    Notifier::default().turned(clock::now());
-    notify::told_to_stop().await;
+    Notifier::default().cycle_completed(clock::now());
+    notify::stop_signal().await;
     notify::stopping();
     info!(event = "stopped", "stopping the router and closing its connections");
     (Exit::Done, String::new())
@@ -85,7 +85,7 @@ pub async fn run(config: Router) -> (Exit, String) {
 
 /// Ignores SIGHUP. Otherwise `pkill -HUP mysql-ha-agent`, meant for the agent, would close all client connections. The
 /// handler is installed by this call, before the future is polled.
-fn outlast_hangups() -> impl Future<Output = ()> {
+fn ignore_hangups() -> impl Future<Output = ()> {
     let hangups = signal(SignalKind::hangup());
     async move {
         let Ok(mut hangups) = hangups else { return };
@@ -106,13 +106,13 @@ fn primary(watcher: &ZkWatcher) -> GroupDataSource {
 }
 
 /// `open` counts the current connections to each server.
-fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, open: &Open) -> GroupDataSource {
+fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, open: &OpenConnections) -> GroupDataSource {
     let reading = ReadingDsSelector::default().or_primary();
     let reading = match max_lag {
         Some(bound) => reading.within(bound),
         None => reading,
     };
-    GroupDataSource::new(watcher, Default::default(), Fewest::new(reading, open.clone()))
+    GroupDataSource::new(watcher, Default::default(), LeastConnections::new(reading, open.clone()))
 }
 
 /// Raises the open file limit. Each connection needs two descriptors.
@@ -150,7 +150,7 @@ mod tests {
     use crate::config::load_router;
 
     #[test]
-    fn zookeeper_is_followed_as_the_file_says() {
+    fn watch_options_match_the_configuration() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "cluster: orders\nzookeeper: {hosts: [zk1:2181], root: /other, op_timeout: 700ms}\n";
         std::fs::write(file.path(), text).unwrap();

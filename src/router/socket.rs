@@ -11,11 +11,11 @@ use rustix::net::{RecvFlags, Shutdown};
 use tokio::io::unix::AsyncFd;
 
 /// Buffer size in bytes.
-const ROOM: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
 
 thread_local! {
     /// Shared by all connections of a thread, so idle connections hold no buffer.
-    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; ROOM]);
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; BUFFER_BYTES]);
 }
 
 /// A connected stream, TCP or Unix.
@@ -81,7 +81,7 @@ impl Socket {
                 let read = ready.try_io(|fd| Ok(rustix::io::read(fd, &mut buffer[..])?));
                 // A short read drained the socket, so skip the empty read that would follow. This is safe: epoll
                 // reports each later arrival, and EOF readiness is never cleared.
-                if matches!(read, Ok(Ok(1..ROOM))) {
+                if matches!(read, Ok(Ok(1..BUFFER_BYTES))) {
                     ready.clear_ready();
                 }
                 read.map(|read| match read? {
@@ -142,8 +142,8 @@ mod tests {
 
     /// All data is queued before the first read, so there is only one readiness event.
     #[tokio::test]
-    async fn everything_is_forwarded_and_then_the_end() {
-        for length in [1, ROOM - 1, ROOM, ROOM + 1, 2 * ROOM] {
+    async fn forwards_all_data_and_then_eof() {
+        for length in [1, BUFFER_BYTES - 1, BUFFER_BYTES, BUFFER_BYTES + 1, 2 * BUFFER_BYTES] {
             let (mut application, client) = UnixStream::pair().unwrap();
             let (server, mut mysqld) = UnixStream::pair().unwrap();
             let (client, server, bytes) = (socket(client), socket(server), AtomicU64::new(0));
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn either_side_is_heard_and_so_is_its_end() {
+    async fn detects_data_and_eof_on_either_side() {
         let (mut application, client) = UnixStream::pair().unwrap();
         let (server, mysqld) = UnixStream::pair().unwrap();
         let (client, server) = (socket(client), socket(server));

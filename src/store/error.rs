@@ -19,10 +19,10 @@ pub enum StoreError {
         pid: Option<u32>,
     },
     /// A file operation failed.
-    #[error("cannot {verb} {}: {source}; hint: {key} must be a directory that the agent can write to", .path.display())]
+    #[error("cannot {operation} {}: {source}; hint: {key} must be a directory that the agent can write to", .path.display())]
     Io {
         /// The operation.
-        verb: &'static str,
+        operation: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The configuration key of the directory.
@@ -48,8 +48,8 @@ pub enum StoreError {
 
 impl StoreError {
     /// Describes a failed operation in `state_dir`.
-    pub(super) fn io(verb: &'static str, path: &Path, source: io::Error) -> Self {
-        Self::Io { verb, path: path.to_owned(), key: "state_dir", source }
+    pub(super) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
+        Self::Io { operation, path: path.to_owned(), key: "state_dir", source }
     }
 
     /// Returns whether this is a possibly transient disk failure. Other errors need an operator.

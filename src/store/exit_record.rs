@@ -10,7 +10,7 @@ use super::files;
 use super::formats::Killed;
 use crate::config::Config;
 use crate::core::recovery::rewind::{FileId, LastSeen};
-use crate::core::recovery::successor::{Down, Noted};
+use crate::core::recovery::successor::{Down, ExitCause};
 use crate::model::time::Moment;
 
 /// A handle to the exit record.
@@ -32,16 +32,16 @@ impl ExitRecord {
     ///
     /// # Errors
     /// An I/O error. mysqld then starts without delay, even with in-flight commits.
-    pub fn write(&self, now: Moment, noted: Noted) -> Result<(), StoreError> {
+    pub fn write(&self, now: Moment, noted: ExitCause) -> Result<(), StoreError> {
         let Some(seen) = self.last_seen.try_read()? else { return Ok(()) };
-        self.file.write(&Killed { life: seen.life, at: now.0, noted })
+        self.file.write(&Killed { incarnation: seen.incarnation, at: now.0, noted })
     }
 
     /// Records a kill by a fence. A hung disk cannot block the caller. Requires tokio.
     pub fn write_in_background(&self, now: Moment) {
         let record = self.clone();
         drop(tokio::task::spawn_blocking(move || {
-            if let Err(error) = record.write(now, Noted::Fenced) {
+            if let Err(error) = record.write(now, ExitCause::Fenced) {
                 tracing::warn!(
                     event = "not_noted", %error,
                     "cannot record that fencing killed mysqld; 'prestart' will not delay its restart"
@@ -52,9 +52,9 @@ impl ExitRecord {
 
     /// Returns the recorded exit of incarnation `life`, if any.
     #[must_use]
-    pub fn down(&self, life: FileId, now: Moment) -> Option<Down> {
+    pub fn down(&self, incarnation: FileId, now: Moment) -> Option<Down> {
         // A time in the future must be from another boot.
-        let killed = self.file.read().filter(|killed| killed.life == life && killed.at <= now.0)?;
+        let killed = self.file.read().filter(|killed| killed.incarnation == incarnation && killed.at <= now.0)?;
         Some(Down { ago: now.since(Moment(killed.at)), noted: killed.noted })
     }
 }

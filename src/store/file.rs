@@ -100,8 +100,8 @@ impl RawFile {
         }
     }
 
-    fn error(&self, verb: &'static str, source: io::Error) -> StoreError {
-        StoreError::Io { verb, path: self.path.clone(), key: self.key, source }
+    fn error(&self, operation: &'static str, source: io::Error) -> StoreError {
+        StoreError::Io { operation, path: self.path.clone(), key: self.key, source }
     }
 }
 

@@ -13,10 +13,10 @@ use super::formats::{FenceState, InBoot, Killed, Member, decode_epoch, decode_te
 use crate::config::Config;
 use crate::core::policy::OpenedEpoch;
 use crate::core::recovery::rewind::{LastSeen, StartedOn};
-use crate::model::filtered::LeftOut;
-use crate::model::high_water_mark::Holdings;
-use crate::model::rejoin::{Copy, Wish};
-use crate::model::unit::OwnEnd;
+use crate::model::filtered::FilteredData;
+use crate::model::high_water_mark::HighWaterMark;
+use crate::model::rejoin::{CloneRecord, RejoinRequest};
+use crate::model::unit::Termination;
 
 /// The file that [`super::StateDir`] locks. It contains the holder's pid.
 pub(super) const LOCK: &str = "lock";
@@ -51,8 +51,8 @@ pub fn epoch(config: &Config) -> StateFile<InBoot<OpenedEpoch>> {
 }
 
 /// The mysqld incarnation that a fence or clone terminated ([`crate::model::unit`]).
-pub fn ended(config: &Config) -> StateFile<OwnEnd> {
-    journaled(config, "ended", Unsynced, OwnEnd::text, OwnEnd::of)
+pub fn ended(config: &Config) -> StateFile<Termination> {
+    journaled(config, "ended", Unsynced, Termination::text, Termination::parse)
 }
 
 /// The epoch for which `post_promote` has run but `post_demote` has not.
@@ -66,13 +66,13 @@ pub fn unmanaged_replicas(config: &Config) -> StateFile<String> {
 }
 
 /// The GTID high-water mark ([`crate::model::high_water_mark`]).
-pub fn holdings(config: &Config) -> StateFile<Holdings> {
-    journaled(config, "holdings", Synced, Holdings::text, Holdings::of)
+pub fn high_water(config: &Config) -> StateFile<HighWaterMark> {
+    journaled(config, "holdings", Synced, HighWaterMark::text, HighWaterMark::parse)
 }
 
 /// Records that replication filters skipped received changes ([`crate::model::filtered`]).
-pub fn left_out(config: &Config) -> StateFile<LeftOut> {
-    journaled(config, "left_out", Synced, LeftOut::text, LeftOut::of)
+pub fn filtered(config: &Config) -> StateFile<FilteredData> {
+    journaled(config, "left_out", Synced, FilteredData::text, FilteredData::parse)
 }
 
 /// Tells the guard and a restarted agent that the server is managed, even if ZooKeeper is unavailable.
@@ -92,12 +92,12 @@ pub fn manual_fence(state_dir: &Path) -> StateFile<()> {
 }
 
 /// The pending request of the `rejoin` subcommand. The agent removes it when it is finished.
-pub fn rejoin_request(state_dir: &Path) -> StateFile<Wish> {
+pub fn rejoin_request(state_dir: &Path) -> StateFile<RejoinRequest> {
     StateFile::json(RawFile::in_state_dir(state_dir, "rejoin.json", Synced)).with_hint(CLONE_HINT)
 }
 
 /// A clone that has started but not finished.
-pub fn clone_state(state_dir: &Path) -> StateFile<Copy> {
+pub fn clone_state(state_dir: &Path) -> StateFile<CloneRecord> {
     StateFile::json(RawFile::in_state_dir(state_dir, "copy.json", Synced)).with_hint(CLONE_HINT)
 }
 
@@ -140,8 +140,8 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
         ended(config).into_raw(),
         term(config).into_raw(),
         unmanaged_replicas(config).into_raw(),
-        holdings(config).into_raw(),
-        left_out(config).into_raw(),
+        high_water(config).into_raw(),
+        filtered(config).into_raw(),
         member(state_dir).into_raw(),
         manual_fence(state_dir).into_raw(),
         // A leftover rejoin request or clone state would make a future agent discard the data.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::policy::OpenedEpoch;
 use crate::core::recovery::rewind::FileId;
-use crate::core::recovery::successor::Noted;
+use crate::core::recovery::successor::ExitCause;
 use crate::model::reason::Reason;
 use crate::model::time::Moment;
 
@@ -22,11 +22,12 @@ pub struct Member {
 /// When a mysqld incarnation went down.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Killed {
-    /// `LastSeen::life`.
-    pub(super) life: FileId,
+    /// `LastSeen::incarnation`.
+    #[serde(rename = "life")]
+    pub(super) incarnation: FileId,
     /// Nanoseconds on `CLOCK_BOOTTIME`.
     pub(super) at: u64,
-    pub(super) noted: Noted,
+    pub(super) noted: ExitCause,
 }
 
 /// How far the agent's fence has come.

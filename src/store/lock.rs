@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_at_a_time_and_the_other_is_named() {
+    fn lock_is_exclusive_and_names_its_holder() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("state");
         let first = StateDir::take(&path).unwrap();
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_cannot_be_made_says_what_to_do() {
+    fn uncreatable_directory_gives_a_hint() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("file");
         fs::write(&file, "").unwrap();

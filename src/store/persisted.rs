@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::error::StoreError;
 use super::file::{RawFile, StateFile};
-use crate::host::beside::BRIEFLY;
+use crate::host::background_io::IO_TIMEOUT;
 
 /// The delay before a failed write is retried.
 const RETRY: Duration = Duration::from_secs(1);
@@ -95,10 +95,10 @@ impl<T> Persisted<T> {
         });
     }
 
-    /// Waits up to [`BRIEFLY`] for `state_dir`. Returns whether a restarted agent would read the latest value.
+    /// Waits up to [`IO_TIMEOUT`] for `state_dir`. Returns whether a restarted agent would read the latest value.
     pub async fn settle(&self) -> bool {
         let latest = self.wanted.borrow().0;
-        let _ = timeout(BRIEFLY, self.written.clone().wait_for(|progress| progress.attempted >= latest)).await;
+        let _ = timeout(IO_TIMEOUT, self.written.clone().wait_for(|progress| progress.attempted >= latest)).await;
         self.written.borrow().recoverable >= latest
     }
 

@@ -83,12 +83,12 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
 
 /// An unusable file, with its configuration key, the problem and a hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{key}: {} {what}; hint: {mend}", file.display())]
+#[error("{key}: {} {what}; hint: {hint}", file.display())]
 pub struct BadFile {
     key: String,
     file: PathBuf,
     what: String,
-    mend: &'static str,
+    hint: &'static str,
 }
 
 /// TLS file paths and their cached contents. Clones are cheap and share the cache.
@@ -210,8 +210,8 @@ const PEM: &str = "check the path, or convert the file to PEM";
 const KEY: &str = "use the certificate's private key, in PEM format and without a passphrase";
 
 impl Named {
-    fn bad(&self, key: &str, file: &Path, what: String, mend: &'static str) -> BadFile {
-        BadFile { key: format!("{}.{key}", self.section), file: file.to_owned(), what, mend }
+    fn bad(&self, key: &str, file: &Path, what: String, hint: &'static str) -> BadFile {
+        BadFile { key: format!("{}.{key}", self.section), file: file.to_owned(), what, hint }
     }
 }
 
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn each_file_that_cannot_be_used_is_named_with_its_key_and_a_mend() {
+    fn unusable_file_is_reported_with_its_key_and_a_hint() {
         let folder = tempfile::tempdir().unwrap();
         let put = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
         let said = || files(folder.path()).read().unwrap_err().to_string();

@@ -5,9 +5,9 @@
 //! | Module | Purpose |
 //! | --- | --- |
 //! | [`files`] | Reads the `zookeeper.tls` and `mysql.tls` files for each connection. |
-//! | [`words`] | Turns a handshake error into a message with a hint. |
+//! | [`diagnosis`] | Turns a handshake error into a message with a hint. |
 //! | [`probe`] | Repeats a failed handshake to find the cause. |
 
+pub mod diagnosis;
 pub mod files;
 pub mod probe;
-pub mod words;

@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::diagnosis::{self, PLAIN_PORT};
 use super::files::{Files, trusting};
-use super::words::{self, PLAIN_PORT};
 
 /// Tries a handshake with `address` (`host:port`). Returns the TLS problem, if one is found within `limit`.
 pub async fn fault(address: &str, files: &Files, limit: Duration) -> Option<String> {
@@ -30,7 +30,7 @@ pub async fn fault(address: &str, files: &Files, limit: Duration) -> Option<Stri
         stream.read(&mut [0]).await.map(drop)
     };
     let error = timeout(limit, handshake).await.ok()?.err()?;
-    match words::of_io(&error, name, files) {
+    match diagnosis::of_io(&error, name, files) {
         Some(found) => Some(found),
         // A plaintext ZooKeeper port reads the first TLS bytes as a message length and disconnects.
         None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_of_an_address() {
+    fn extracts_the_host_from_an_address() {
         for (address, name) in [("db1:1", "db1"), ("10.0.0.1:1", "10.0.0.1"), ("[fe80::1]:1", "fe80::1")] {
             assert_eq!(host(address), name);
         }

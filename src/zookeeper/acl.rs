@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use zookeeper_client::{Acl, Acls, AuthId, Error, Permission};
 
-use super::session::{CallError, Live, Options, Readers};
+use super::session::{CallError, LiveSession, Options, Readers};
 use super::tree::{AGENTS, HISTORY, Tree};
 use crate::model::action::Path;
 
@@ -55,7 +55,7 @@ impl Policy {
     }
 
     /// Returns whether we authenticate while other agents may not do so yet.
-    pub(super) async fn in_transition(&self, live: &Live, tree: &Tree) -> Result<bool, String> {
+    pub(super) async fn in_transition(&self, live: &LiveSession, tree: &Tree) -> Result<bool, String> {
         if self.published.is_none() || self.restricted.load(Ordering::Relaxed) {
             return Ok(false);
         }
@@ -67,7 +67,7 @@ impl Policy {
 }
 
 /// Sends the request immediately. Returns `None` if the node is missing or hidden from us.
-pub(super) fn read_acl(live: &Live, node: &str) -> impl Future<Output = Result<Option<Vec<Acl>>, String>> {
+pub(super) fn read_acl(live: &LiveSession, node: &str) -> impl Future<Output = Result<Option<Vec<Acl>>, String>> {
     let request = live.client.get_acl(node);
     async move {
         match live.limited(request).await {

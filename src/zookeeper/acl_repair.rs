@@ -6,11 +6,11 @@ use zookeeper_client::{Acl, Error, Permission};
 
 use super::acl::read_acl;
 use super::removal::children;
-use super::session::{CallError, Live};
+use super::session::{CallError, LiveSession};
 use super::tree::AGENTS;
 use super::writer::Writer;
 use crate::model::action::Path;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 
 /// ACL reads in flight at once. Lease renewals queue behind them.
 const BATCH: usize = 50;
@@ -21,8 +21,8 @@ impl Writer {
     ///
     /// # Errors
     /// ZooKeeper cannot be read.
-    pub async fn acl_blockers(&self, own: &str, view: &Ensemble) -> Result<Vec<String>, String> {
-        let live = self.link.live()?;
+    pub async fn acl_blockers(&self, own: &str, view: &ClusterSnapshot) -> Result<Vec<String>, String> {
+        let live = self.session_handle.live()?;
         if !self.policy.in_transition(&live, &self.tree).await? {
             return Ok(Vec::new());
         }
@@ -41,7 +41,7 @@ impl Writer {
     }
 
     /// Returns the digest identity that created `agents/<name>`. ZooKeeper masks all but our own as `user:x`.
-    async fn identity(&self, live: &Live, name: &str) -> Result<Option<String>, String> {
+    async fn identity(&self, live: &LiveSession, name: &str) -> Result<Option<String>, String> {
         let acl = read_acl(live, &self.tree.node(&Path::Agent(name.to_owned()))).await?.unwrap_or_default();
         Ok(acl.iter().find(|entry| entry.scheme() == "digest").map(|entry| entry.id().to_owned()))
     }
@@ -51,7 +51,7 @@ impl Writer {
     /// # Errors
     /// ZooKeeper cannot be read.
     pub async fn wrong_acls(&self) -> Result<Vec<String>, String> {
-        let live = self.link.live()?;
+        let live = self.session_handle.live()?;
         let mut nodes = BTreeSet::from([self.tree.base().to_owned()]);
         for parent in self.tree.parents() {
             if parent.starts_with(self.tree.base()) {
@@ -79,7 +79,7 @@ impl Writer {
     /// # Errors
     /// ZooKeeper does not answer, or we lack ADMIN on a node. In the second case all other nodes are repaired.
     pub async fn repair_acls(&self) -> Result<usize, String> {
-        let live = self.link.live()?;
+        let live = self.session_handle.live()?;
         let nodes = self.wrong_acls().await?;
         let mut result = Ok(nodes.len());
         for node in &nodes {

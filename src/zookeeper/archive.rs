@@ -3,32 +3,32 @@
 use tracing::warn;
 use zookeeper_client::Error;
 
-use super::session::{CallError, Live};
+use super::session::{CallError, LiveSession};
 use super::tree::{HISTORY, INCIDENTS, Tree, decode};
 use super::writer::Writer;
 use crate::model::records::{HistoryRecord, Incident};
 
 /// How many role changes are kept.
-pub const KEPT_HISTORY: usize = 500;
+pub const MAX_HISTORY: usize = 500;
 
 /// How many incidents are kept.
-pub const KEPT_INCIDENTS: usize = 200;
+pub const MAX_INCIDENTS: usize = 200;
 
 /// Maximum deletions per list in one [`Writer::prune`], so that a flood of incidents causes no flood of deletions.
-const PRUNED_AT_ONCE: usize = 100;
+const PRUNE_BATCH: usize = 100;
 
 impl Writer {
-    /// Deletes a batch of the oldest records beyond [`KEPT_INCIDENTS`] and [`KEPT_HISTORY`], and returns their number.
+    /// Deletes a batch of the oldest records beyond [`MAX_INCIDENTS`] and [`MAX_HISTORY`], and returns their number.
     /// Several agents may prune concurrently.
     ///
     /// # Errors
     /// A ZooKeeper call failed. This is harmless, because the next call continues.
     pub async fn prune(&self) -> Result<usize, String> {
-        let live = self.link.live()?;
+        let live = self.session_handle.live()?;
         let mut removed = 0;
-        for (directory, kept) in [(INCIDENTS, KEPT_INCIDENTS), (HISTORY, KEPT_HISTORY)] {
+        for (directory, kept) in [(INCIDENTS, MAX_INCIDENTS), (HISTORY, MAX_HISTORY)] {
             let names = listed(&live, &self.tree, directory).await?;
-            let excess = names.len().saturating_sub(kept).min(PRUNED_AT_ONCE);
+            let excess = names.len().saturating_sub(kept).min(PRUNE_BATCH);
             let deletions: Vec<_> =
                 names[..excess].iter().map(|(_, node)| (node, live.client.delete(node, None))).collect();
             for (node, deletion) in deletions {
@@ -63,7 +63,7 @@ impl Writer {
     pub async fn misnamed(&self) -> Option<String> {
         let (root, ours) = self.tree.base().rsplit_once('/')?;
         let root = if root.is_empty() { "/" } else { root };
-        let live = self.link.live().ok()?;
+        let live = self.session_handle.live().ok()?;
         let (mut names, _) = live.limited(live.client.get_children(root)).await.ok()?;
         // `/zookeeper` is a system node.
         names.retain(|name| name != "zookeeper");
@@ -73,7 +73,7 @@ impl Writer {
     }
 
     async fn newest<T: serde::de::DeserializeOwned>(&self, directory: &str, count: usize) -> Result<Vec<T>, String> {
-        let live = self.link.live()?;
+        let live = self.session_handle.live()?;
         let names = listed(&live, &self.tree, directory).await?;
         let newest = &names[names.len().saturating_sub(count)..];
         let readings: Vec<_> = newest.iter().map(|(_, node)| (node, live.client.get_data(node))).collect();
@@ -94,7 +94,7 @@ impl Writer {
 }
 
 /// Returns the number and path of each node in `directory`, oldest first. Sorts numerically, as epochs are not padded.
-async fn listed(live: &Live, tree: &Tree, directory: &str) -> Result<Vec<(u64, String)>, String> {
+async fn listed(live: &LiveSession, tree: &Tree, directory: &str) -> Result<Vec<(u64, String)>, String> {
     let parent = tree.directory(directory);
     let names = match live.limited(live.client.get_children(&parent)).await {
         Ok((names, _)) => names,

@@ -6,7 +6,7 @@ use zookeeper_client::Stat;
 
 use super::tree::{Tree, decode};
 use crate::model::action::Path;
-use crate::model::snapshot::{Ensemble, Node, Seen};
+use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::Moment;
 use crate::model::timing::sent_by;
 
@@ -19,28 +19,28 @@ pub(super) enum Answer {
     Denied,
 }
 
-pub(super) fn apply(ensemble: &mut Ensemble, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
+pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
     match path {
-        Path::Topology => put(&mut ensemble.topology, answer, now, |bytes| tree.topology(bytes)),
-        Path::Master => put(&mut ensemble.master, answer, now, decode),
+        Path::Topology => put(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes)),
+        Path::Master => put(&mut snapshot.master, answer, now, decode),
         Path::Lease => {
-            let before = ensemble.lease.here().cloned();
-            put(&mut ensemble.lease, answer, now, decode);
-            if let Node::Here(lease) = &mut ensemble.lease
+            let before = snapshot.lease.present().cloned();
+            put(&mut snapshot.lease, answer, now, decode);
+            if let Node::Present(lease) = &mut snapshot.lease
                 && lease.first_seen == now
             {
-                lease.first_seen = sent_by(before.as_ref(), &lease.record, !ensemble.complete, now);
+                lease.first_seen = sent_by(before.as_ref(), &lease.record, !snapshot.complete, now);
             }
         }
-        Path::Switchover => put(&mut ensemble.switchover, answer, now, decode),
-        Path::Pause => put(&mut ensemble.pause, answer, now, decode),
+        Path::Switchover => put(&mut snapshot.switchover, answer, now, decode),
+        Path::Pause => put(&mut snapshot.pause, answer, now, decode),
         Path::Agent(name) => {
-            let before = ensemble.agents.remove(name);
-            ensemble.agents.extend(listed(before, path, answer, now).map(|seen| (name.clone(), seen)));
+            let before = snapshot.agents.remove(name);
+            snapshot.agents.extend(listed(before, path, answer, now).map(|seen| (name.clone(), seen)));
         }
         Path::Lock(sequence) => {
-            let before = ensemble.locks.remove(sequence);
-            ensemble.locks.extend(listed(before, path, answer, now).map(|seen| (*sequence, seen)));
+            let before = snapshot.locks.remove(sequence);
+            snapshot.locks.extend(listed(before, path, answer, now).map(|seen| (*sequence, seen)));
         }
         // No decision depends on these.
         Path::NewLock | Path::NewIncident | Path::History(_) => {}
@@ -57,17 +57,22 @@ fn put<T>(node: &mut Node<T>, answer: &Answer, now: Moment, decode: impl FnOnce(
         (before, Answer::Here(bytes, stat)) => match decode(bytes) {
             Ok(record) => {
                 let before = match before {
-                    Node::Here(seen) => Some(seen),
+                    Node::Present(seen) => Some(seen),
                     _ => None,
                 };
-                Node::Here(seen(before, record, stat, now))
+                Node::Present(seen(before, record, stat, now))
             }
             Err(why) => Node::Unreadable { why, version: stat.version },
         },
     };
 }
 
-fn listed<T: DeserializeOwned>(before: Option<Seen<T>>, path: &Path, answer: &Answer, now: Moment) -> Option<Seen<T>> {
+fn listed<T: DeserializeOwned>(
+    before: Option<Versioned<T>>,
+    path: &Path,
+    answer: &Answer,
+    now: Moment,
+) -> Option<Versioned<T>> {
     match answer {
         Answer::Here(bytes, stat) => match decode(bytes) {
             Ok(record) => Some(seen(before, record, stat, now)),
@@ -86,11 +91,11 @@ fn listed<T: DeserializeOwned>(before: Option<Seen<T>>, path: &Path, answer: &An
 
 /// Keeps `first_seen` while the node and its version are unchanged. The wait for a lease starts at that time, and a
 /// reconnect must not restart it.
-fn seen<T>(before: Option<Seen<T>>, record: T, stat: &Stat, now: Moment) -> Seen<T> {
+fn seen<T>(before: Option<Versioned<T>>, record: T, stat: &Stat, now: Moment) -> Versioned<T> {
     let first_seen = before
         .filter(|before| (before.created, before.version) == (stat.czxid, stat.version))
         .map_or(now, |before| before.first_seen);
-    Seen { record, version: stat.version, owner: stat.ephemeral_owner, created: stat.czxid, first_seen }
+    Versioned { record, version: stat.version, owner: stat.ephemeral_owner, created: stat.czxid, first_seen }
 }
 
 #[cfg(test)]
@@ -118,17 +123,17 @@ mod tests {
         )
     }
 
-    fn first_seen(ensemble: &Ensemble) -> Moment {
-        ensemble.lease.here().unwrap().first_seen
+    fn first_seen(snapshot: &ClusterSnapshot) -> Moment {
+        snapshot.lease.present().unwrap().first_seen
     }
 
     #[test]
-    fn the_first_sight_of_a_version_is_kept_over_further_readings() {
+    fn first_seen_survives_rereads() {
         let tree = Tree::new("/mysql-ha", "orders");
-        let mut ensemble = Ensemble::default();
+        let mut snapshot = ClusterSnapshot::default();
         let mut read = |answer, now| {
-            apply(&mut ensemble, &tree, &Path::Lease, &answer, Moment(now));
-            first_seen(&ensemble)
+            apply(&mut snapshot, &tree, &Path::Lease, &answer, Moment(now));
+            first_seen(&snapshot)
         };
         assert_eq!(read(here(LEASE, 7, 3), 100), Moment(100));
         assert_eq!(read(here(LEASE, 7, 3), 200), Moment(100), "same version: same moment");
@@ -138,15 +143,15 @@ mod tests {
 
     /// A two-second ZooKeeper election delays a renewal that the followers had already logged.
     #[test]
-    fn a_renewal_that_is_seen_after_a_break_counts_from_when_it_was_sent() {
+    fn renewal_seen_after_a_reconnect_counts_from_its_send_time() {
         let tree = Tree::new("/mysql-ha", "orders");
         let sent = |at_us: u64| LEASE.replace("}", &format!(r#", "sent": {{"instance": "a", "at_us": {at_us}}}}}"#));
         let ms = |at: u64| Moment(at * 1_000_000);
-        let mut ensemble = Ensemble::default();
+        let mut snapshot = ClusterSnapshot::default();
         let mut read = |complete, text: &str, version, now| {
-            ensemble.complete = complete;
-            apply(&mut ensemble, &tree, &Path::Lease, &here(text, 7, version), now);
-            first_seen(&ensemble)
+            snapshot.complete = complete;
+            apply(&mut snapshot, &tree, &Path::Lease, &here(text, 7, version), now);
+            first_seen(&snapshot)
         };
         assert_eq!(read(true, &sent(70_000), 3, ms(1000)), ms(1000));
         let after = read(false, &sent(570_000), 4, ms(3001));
@@ -156,26 +161,26 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_not_taken_for_absent() {
+    fn unreadable_node_is_not_absent() {
         let tree = Tree::new("/mysql-ha", "orders");
-        let mut ensemble = Ensemble::default();
-        apply(&mut ensemble, &tree, &Path::Topology, &here("db2", 1, 6), Moment(1));
-        assert!(matches!(&ensemble.topology, Node::Unreadable { why, version: 6 } if why.starts_with("not JSON")));
-        apply(&mut ensemble, &tree, &Path::Topology, &Answer::Denied, Moment(1));
-        assert!(matches!(&ensemble.topology, Node::Unreadable { .. }));
-        apply(&mut ensemble, &tree, &Path::Topology, &Answer::Absent, Moment(1));
-        assert_eq!(ensemble.topology, Node::Absent);
+        let mut snapshot = ClusterSnapshot::default();
+        apply(&mut snapshot, &tree, &Path::Topology, &here("db2", 1, 6), Moment(1));
+        assert!(matches!(&snapshot.topology, Node::Unreadable { why, version: 6 } if why.starts_with("not JSON")));
+        apply(&mut snapshot, &tree, &Path::Topology, &Answer::Denied, Moment(1));
+        assert!(matches!(&snapshot.topology, Node::Unreadable { .. }));
+        apply(&mut snapshot, &tree, &Path::Topology, &Answer::Absent, Moment(1));
+        assert_eq!(snapshot.topology, Node::Absent);
     }
 
     #[test]
-    fn locks_and_agents_come_and_go_by_themselves() {
+    fn tracks_created_and_deleted_locks_and_agents() {
         let tree = Tree::new("/mysql-ha", "orders");
-        let mut ensemble = Ensemble::default();
+        let mut snapshot = ClusterSnapshot::default();
         let vote = r#"{"name": "db1", "received": "", "priority": 100, "topology_version": 2, "incarnation": "b", "frozen": true}"#;
-        apply(&mut ensemble, &tree, &Path::Lock(3), &here(vote, 1, 0), Moment(1));
-        apply(&mut ensemble, &tree, &Path::Lock(4), &here("?", 1, 0), Moment(1));
-        assert_eq!(ensemble.locks.keys().copied().collect::<Vec<_>>(), [3]);
-        apply(&mut ensemble, &tree, &Path::Lock(3), &Answer::Absent, Moment(2));
-        assert!(ensemble.locks.is_empty());
+        apply(&mut snapshot, &tree, &Path::Lock(3), &here(vote, 1, 0), Moment(1));
+        apply(&mut snapshot, &tree, &Path::Lock(4), &here("?", 1, 0), Moment(1));
+        assert_eq!(snapshot.locks.keys().copied().collect::<Vec<_>>(), [3]);
+        apply(&mut snapshot, &tree, &Path::Lock(3), &Answer::Absent, Moment(2));
+        assert!(snapshot.locks.is_empty());
     }
 }

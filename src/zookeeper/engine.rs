@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_accepts_comes_and_who_is_avoided_comes_last() {
+    async fn accepting_servers_are_listed_with_avoided_ones_last() {
         let listen = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (one, other, gone) = (listen().await, listen().await, listen().await);
         let name = |it: &tokio::net::TcpListener| it.local_addr().unwrap().to_string();
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_nearest_member_keeps_the_others_from_the_list_only_while_it_is_good() {
+    async fn nearest_member_ends_the_search_only_if_not_avoided() {
         let mut avoided = Avoided::default();
         avoided.doubted("near");
         // A shorter penalty must not replace a longer one.

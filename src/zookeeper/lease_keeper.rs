@@ -7,8 +7,8 @@ use tokio::sync::{Mutex, watch};
 use tracing::{debug, info, warn};
 
 use super::Clock;
-use super::name::Name;
-use super::session::Live;
+use super::registration::Registration;
+use super::session::LiveSession;
 use super::tree::decode;
 use super::writer::{Outcome, Writer};
 use crate::core::lease::{
@@ -17,35 +17,36 @@ use crate::core::lease::{
 use crate::model::action::{Path, Write};
 use crate::model::gtid::GtidSet;
 use crate::model::records::AgentRecord;
-use crate::model::view::Held;
+use crate::model::view::LocalLease;
 
 /// Holds our lease. One per agent. Its calls may be cancelled at any point.
 #[derive(Debug)]
 pub struct LeaseKeeper {
     writer: Writer,
-    own: Arc<Name>,
+    own: Arc<Registration>,
     clock: Clock,
     /// Locked for a whole operation.
     keeper: Mutex<Keeper>,
-    held: watch::Sender<Option<Held>>,
+    held: watch::Sender<Option<LocalLease>>,
     until: Arc<AtomicU64>,
 }
 
 impl LeaseKeeper {
     /// Creates the keeper for process `instance` of agent `name`. Renewals also publish the agent record through `own`.
     #[must_use]
-    pub fn new(writer: Writer, own: Arc<Name>, name: String, instance: String, clock: Clock) -> Self {
+    pub fn new(writer: Writer, own: Arc<Registration>, name: String, instance: String, clock: Clock) -> Self {
         let keeper = Mutex::new(Keeper::new(name, instance, writer.tree.base().to_owned()));
         LeaseKeeper { writer, own, clock, keeper, held: watch::Sender::new(None), until: Arc::default() }
     }
 
     /// Subscribes to the local lease ([`Keeper::held`]).
     #[must_use]
-    pub fn held(&self) -> watch::Receiver<Option<Held>> {
+    pub fn held(&self) -> watch::Receiver<Option<LocalLease>> {
         self.held.subscribe()
     }
 
-    /// Returns the expiry ([`Held::until`]) in nanoseconds, or 0 without a lease. Fencing must read it without locking.
+    /// Returns the expiry ([`LocalLease::until`]) in nanoseconds, or 0 without a lease. Fencing must read it without
+    /// locking.
     #[must_use]
     pub fn until(&self) -> Arc<AtomicU64> {
         self.until.clone()
@@ -60,7 +61,7 @@ impl LeaseKeeper {
         if !keeper.may_hold() {
             return Renewal::NotHeld;
         }
-        let live = match self.writer.link.live() {
+        let live = match self.writer.session_handle.live() {
             Ok(live) => live,
             Err(why) => return Renewal::NotDone { why },
         };
@@ -81,7 +82,7 @@ impl LeaseKeeper {
             return self.writer.commit(write).await;
         }
         let mut keeper = self.keeper.lock().await;
-        let live = match self.writer.link.live() {
+        let live = match self.writer.session_handle.live() {
             Ok(live) => live,
             Err(why) => return Outcome::NotDone { why },
         };
@@ -91,7 +92,7 @@ impl LeaseKeeper {
         outcome
     }
 
-    async fn drive<O: Operation>(&self, keeper: &mut Keeper, live: &Live, mut step: Step<O>) -> O::Output {
+    async fn drive<O: Operation>(&self, keeper: &mut Keeper, live: &LiveSession, mut step: Step<O>) -> O::Output {
         loop {
             self.publish(keeper.held());
             while let Some(event) = keeper.poll_event() {
@@ -111,12 +112,12 @@ impl LeaseKeeper {
         }
     }
 
-    async fn read(&self, live: &Live) -> ReadResult {
+    async fn read(&self, live: &LiveSession) -> ReadResult {
         let found = live.read_back(&self.writer.tree.node(&Path::Lease)).await.map_err(|error| error.to_string())?;
         Ok(found.map(|(bytes, stat)| LeaseNode { record: decode(&bytes), version: stat.version }))
     }
 
-    fn publish(&self, held: Option<Held>) {
+    fn publish(&self, held: Option<LocalLease>) {
         // Fencing reads this value. Store it first, so that it never lags behind the core's.
         self.until.store(held.as_ref().map_or(0, |held| held.until.0), Ordering::Release);
         self.held.send_if_modified(|before| {
@@ -127,7 +128,7 @@ impl LeaseKeeper {
     }
 }
 
-fn connection(live: &Live) -> Connection {
+fn connection(live: &LiveSession) -> Connection {
     Connection { session: live.id, granted: live.granted }
 }
 

@@ -1,8 +1,9 @@
 //! The ZooKeeper adapter, and the only user of the client crate.
 //!
 //! It covers the [`session`], node paths and encoding ([`tree`]), the watched snapshot ([`viewer`]), transactions
-//! ([`writer`]), the lease ([`lease_keeper`]), agent registration ([`name`]) and history and incidents ([`archive`]).
-//! Decisions belong in the core. This module also builds without the `agent` feature, so the clock is passed in.
+//! ([`writer`]), the lease ([`lease_keeper`]), agent registration ([`registration`]) and history and incidents
+//! ([`archive`]). Decisions belong in the core. This module also builds without the `agent` feature, so the clock is
+//! passed in.
 //!
 //! Three rules apply throughout:
 //!
@@ -16,8 +17,8 @@ pub mod archive;
 mod contents;
 mod engine;
 pub mod lease_keeper;
-pub mod name;
 mod reads;
+pub mod registration;
 mod removal;
 pub mod session;
 pub mod tree;

@@ -2,7 +2,7 @@
 
 use zookeeper_client::Error;
 
-use super::session::{CallError, Live};
+use super::session::{CallError, LiveSession};
 use super::writer::Writer;
 
 impl Writer {
@@ -11,7 +11,7 @@ impl Writer {
     /// # Errors
     /// A ZooKeeper call failed. The tree may be partly deleted.
     pub async fn remove_tree(&self) -> Result<(), String> {
-        let live = self.link.live()?;
+        let live = self.session_handle.live()?;
         let mut nodes = vec![self.tree.base().to_owned()];
         let mut at = 0;
         while at < nodes.len() {
@@ -29,7 +29,7 @@ impl Writer {
     }
 }
 
-pub(super) async fn children(live: &Live, parent: &str) -> Result<Vec<String>, String> {
+pub(super) async fn children(live: &LiveSession, parent: &str) -> Result<Vec<String>, String> {
     match live.limited(live.client.get_children(parent)).await {
         Ok((names, _)) => Ok(names),
         Err(CallError::Zookeeper(Error::NoNode)) => Ok(Vec::new()),

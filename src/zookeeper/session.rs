@@ -1,7 +1,7 @@
 //! Maintains the ZooKeeper session, and opens a new one when it expires.
 //!
 //! Each connection uses a new client (`super::engine`) that resumes the session. Callers must therefore not keep a
-//! client. They get the current [`Live`] before each operation.
+//! client. They get the current [`LiveSession`] before each operation.
 
 use std::fmt;
 use std::future::Future;
@@ -29,14 +29,14 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const PATIENT_PAUSE: Duration = Duration::from_millis(500);
 const IMPATIENT_FOR: Duration = Duration::from_secs(10);
 /// Timeout for closing a subcommand's session.
-const CLOSING: Duration = Duration::from_millis(200);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How to reach the ensemble.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// `zookeeper.hosts`, each `host:port`. Names are resolved at every attempt, and skipped if that fails.
     pub hosts: Vec<String>,
-    /// The requested `zookeeper.session_timeout`. [`Live::granted`] has the negotiated value.
+    /// The requested `zookeeper.session_timeout`. [`LiveSession::granted`] has the negotiated value.
     pub session_timeout: Duration,
     /// `zookeeper.op_timeout`: the timeout for one call, and for a silent connection.
     pub op_timeout: Duration,
@@ -77,7 +77,7 @@ impl fmt::Debug for Auth {
 
 /// A connected session.
 #[derive(Debug, Clone)]
-pub struct Live {
+pub struct LiveSession {
     pub(super) client: Client,
     /// When this connection was established.
     pub since: Moment,
@@ -108,7 +108,7 @@ impl Events {
 #[derive(Debug, Clone)]
 pub enum State {
     /// Connected.
-    Up(Live),
+    Up(LiveSession),
     /// Disconnected.
     Down {
         /// When the outage began.
@@ -120,21 +120,21 @@ pub enum State {
 
 /// A handle to the session; cheap to clone. The session ends with its last handle (see [`Options::leave_behind`]).
 #[derive(Debug, Clone)]
-pub struct Link {
+pub struct SessionHandle {
     state: watch::Receiver<State>,
-    /// The connection, identified by [`Live::since`], whose server returned inconsistent data.
+    /// The connection, identified by [`LiveSession::since`], whose server returned inconsistent data.
     doubt: Arc<watch::Sender<Option<Moment>>>,
     options: Arc<Options>,
 }
 
-impl Link {
+impl SessionHandle {
     /// Starts connecting in the background on the current tokio runtime.
     #[must_use]
-    pub fn open(options: Options, clock: Clock) -> Link {
+    pub fn open(options: Options, clock: Clock) -> SessionHandle {
         let (sender, state) = watch::channel(State::Down { since: clock(), why: "not connected yet".to_owned() });
         let options = Arc::new(options);
         let (doubt, doubts) = watch::channel(None);
-        let keeper = Keeper {
+        let keeper = SessionTask {
             options: options.clone(),
             clock,
             state: sender,
@@ -143,7 +143,7 @@ impl Link {
             alone_since: None,
         };
         tokio::spawn(keeper.run());
-        Link { state, doubt: doubt.into(), options }
+        SessionHandle { state, doubt: doubt.into(), options }
     }
 
     /// Moves the session to another server, because the current one repeatedly disagrees with the leader. A restarted
@@ -170,7 +170,7 @@ impl Link {
     ///
     /// # Errors
     /// ZooKeeper is disconnected.
-    pub fn live(&self) -> Result<Live, String> {
+    pub fn live(&self) -> Result<LiveSession, String> {
         match &*self.state.borrow() {
             State::Up(live) => Ok(live.clone()),
             State::Down { why, .. } => Err(format!("ZooKeeper ({}): {why}", self.options.hosts.join(","))),
@@ -190,7 +190,7 @@ impl Link {
     ///
     /// # Errors
     /// ZooKeeper is still disconnected after `limit`.
-    pub async fn connected(&self, limit: Duration) -> Result<Live, String> {
+    pub async fn connected(&self, limit: Duration) -> Result<LiveSession, String> {
         let mut state = self.state.clone();
         let up = state.wait_for(|state| matches!(state, State::Up(_)));
         // Only the final state matters.
@@ -216,12 +216,12 @@ impl State {
     }
 }
 
-impl Live {
+impl LiveSession {
     /// Runs a call with a timeout. The crate queues calls indefinitely while disconnected.
     pub(super) async fn limited<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, CallError> {
         match timeout(self.limit, call).await {
             Ok(answer) => answer.map_err(CallError::Zookeeper),
-            Err(_) => Err(CallError::Silent(self.limit)),
+            Err(_) => Err(CallError::TimedOut(self.limit)),
         }
     }
 
@@ -258,11 +258,11 @@ pub(super) enum CallError {
     #[error("{0}")]
     Zookeeper(Error),
     #[error("no response within {} ms (zookeeper.op_timeout)", .0.as_millis())]
-    Silent(Duration),
+    TimedOut(Duration),
 }
 
-/// The task behind a [`Link`].
-struct Keeper {
+/// The task behind a [`SessionHandle`].
+struct SessionTask {
     options: Arc<Options>,
     clock: Clock,
     state: watch::Sender<State>,
@@ -288,7 +288,7 @@ enum NotReached {
 }
 
 /// Why a connection ended.
-enum Ended {
+enum ConnectionEnd {
     /// The session may still be valid.
     Disconnected,
     /// The session is valid, but the server returned inconsistent data.
@@ -297,7 +297,7 @@ enum Ended {
     Over(String),
 }
 
-impl Keeper {
+impl SessionTask {
     async fn run(mut self) {
         let mut session: Option<SessionInfo> = None;
         loop {
@@ -311,9 +311,9 @@ impl Keeper {
                     self.alone_since = None;
                     session = Some(engine.client.session().clone());
                     match self.follow(engine).await {
-                        Some(Ended::Disconnected) => {}
-                        Some(Ended::Doubted) => self.avoided.doubted(&member),
-                        Some(Ended::Over(why)) => {
+                        Some(ConnectionEnd::Disconnected) => {}
+                        Some(ConnectionEnd::Doubted) => self.avoided.doubted(&member),
+                        Some(ConnectionEnd::Over(why)) => {
                             session = None;
                             self.down(why);
                         }
@@ -436,7 +436,7 @@ impl Keeper {
     }
 
     /// Publishes a connection's state until it ends. Returns `None` once all handles are dropped.
-    async fn follow(&self, engine: Engine) -> Option<Ended> {
+    async fn follow(&self, engine: Engine) -> Option<ConnectionEnd> {
         let mut watched = Arc::new(());
         // Subscribe before publishing the client, so that no change is missed.
         let mut states = engine.client.state_watcher();
@@ -446,20 +446,20 @@ impl Keeper {
         let ended = loop {
             match state {
                 SessionState::SyncConnected => {}
-                SessionState::AuthFailed => break Ended::Over(AUTH_FAILED.to_owned()),
-                SessionState::Expired | SessionState::Closed => break Ended::Over(format!("session {state}")),
+                SessionState::AuthFailed => break ConnectionEnd::Over(AUTH_FAILED.to_owned()),
+                SessionState::Expired | SessionState::Closed => break ConnectionEnd::Over(format!("session {state}")),
                 // We never request read-only mode, and no decision can rely on it.
-                SessionState::Disconnected | SessionState::ConnectedReadOnly => break Ended::Disconnected,
+                SessionState::Disconnected | SessionState::ConnectedReadOnly => break ConnectionEnd::Disconnected,
             }
             state = tokio::select! {
                 state = states.changed() => match state {
                     // The crate reconnected before we noticed, and lost the recursive watches.
-                    SessionState::SyncConnected => break Ended::Disconnected,
+                    SessionState::SyncConnected => break ConnectionEnd::Disconnected,
                     state => state,
                 },
                 // Ignore late reports about an earlier connection.
                 Ok(()) = async { doubts.wait_for(|doubted| *doubted == Some(since)).await.map(drop) } => {
-                    break Ended::Doubted;
+                    break ConnectionEnd::Doubted;
                 }
                 () = self.state.closed() => {
                     self.close(engine).await;
@@ -468,8 +468,12 @@ impl Keeper {
             };
         };
         self.down(
-            if matches!(ended, Ended::Doubted) { "the server returned inconsistent data" } else { "disconnected" }
-                .to_owned(),
+            if matches!(ended, ConnectionEnd::Doubted) {
+                "the server returned inconsistent data"
+            } else {
+                "disconnected"
+            }
+            .to_owned(),
         );
         // The new state makes watchers drop their references. After that no new watch can start.
         while let Err(held) = Arc::try_unwrap(watched) {
@@ -488,13 +492,13 @@ impl Keeper {
             async { while !matches!(states.changed().await, SessionState::Closed | SessionState::Expired) {} };
         engine.release();
         if !self.options.leave_behind {
-            let _ = timeout(CLOSING, closing).await;
+            let _ = timeout(CLOSE_TIMEOUT, closing).await;
         }
     }
 
     /// Publishes the connection and returns its start time.
     fn up(&self, client: &Client, watched: &Arc<()>) -> Moment {
-        let live = Live {
+        let live = LiveSession {
             client: client.clone(),
             since: (self.clock)(),
             granted: client.session_timeout(),

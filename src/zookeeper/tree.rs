@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_topology_of_the_contract_is_read_and_written_back_unchanged() {
+    fn documented_topology_round_trips() {
         let topology = tree().topology(TOPOLOGY.as_bytes()).unwrap();
         assert_eq!(topology.epoch, 7);
         assert!(topology.durability.floor.is_empty());
@@ -244,13 +244,13 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_a_newer_agent_are_passed_over() {
+    fn unknown_fields_are_ignored() {
         let text = TOPOLOGY.replacen('{', r#"{"colour": "green", "#, 1);
         assert!(tree().topology(text.as_bytes()).is_ok());
     }
 
     #[test]
-    fn what_cannot_be_read_says_why() {
+    fn unreadable_record_gives_a_reason() {
         let why = |text: &str| tree().topology(text.as_bytes()).unwrap_err();
         assert_eq!(
             why(r#"{"format": 2, "servers": []}"#),
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_lead_there_and_back() {
+    fn paths_round_trip() {
         let tree = tree();
         for path in [
             Path::Topology,

@@ -14,15 +14,15 @@ use tracing::warn;
 use super::Clock;
 use super::contents;
 use super::reads::{Answered, Reads};
-use super::session::{Link, Live, State};
+use super::session::{LiveSession, SessionHandle, State};
 use super::tree::Tree;
 use crate::model::action::Path;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 
 /// A cheaply cloned handle to the snapshot. Updates stop when the last handle is dropped.
 #[derive(Debug, Clone)]
 pub struct Viewer {
-    view: watch::Receiver<Arc<Ensemble>>,
+    view: watch::Receiver<Arc<ClusterSnapshot>>,
     commands: mpsc::UnboundedSender<Command>,
 }
 
@@ -35,7 +35,7 @@ enum Extent {
     Topology,
 }
 
-/// A refresh failed because the connection is down. A reconnect reloads everything ([`Ensemble::complete`]).
+/// A refresh failed because the connection is down. A reconnect reloads everything ([`ClusterSnapshot::complete`]).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("cannot read from ZooKeeper; the cluster state is stale until the connection is restored")]
 pub struct NotRead;
@@ -50,30 +50,31 @@ struct Command {
 impl Viewer {
     /// Starts watching `tree` on the current tokio runtime.
     #[must_use]
-    pub fn start(link: &Link, tree: Tree, clock: Clock) -> Viewer {
-        Self::follow(link, tree, clock, Extent::Whole)
+    pub fn start(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
+        Self::follow(session_handle, tree, clock, Extent::Whole)
     }
 
     /// Watches only `topology`, so that thousands of clients cause no reads between its changes. `agents` and `locks`
     /// stay empty, and the other nodes may be stale.
     #[must_use]
-    pub fn of_topology(link: &Link, tree: Tree, clock: Clock) -> Viewer {
-        Self::follow(link, tree, clock, Extent::Topology)
+    pub fn of_topology(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
+        Self::follow(session_handle, tree, clock, Extent::Topology)
     }
 
-    fn follow(link: &Link, tree: Tree, clock: Clock, extent: Extent) -> Viewer {
+    fn follow(session_handle: &SessionHandle, tree: Tree, clock: Clock, extent: Extent) -> Viewer {
         let (publish, view) = watch::channel(Arc::default());
         let (commands, orders) = mpsc::unbounded_channel();
-        let limit = link.options().op_timeout;
-        let link = link.changes();
-        let task = Task { link, tree, extent, clock, limit, ensemble: Ensemble::default(), publish, orders };
+        let limit = session_handle.options().op_timeout;
+        let session_handle = session_handle.changes();
+        let task =
+            Task { session_handle, tree, extent, clock, limit, snapshot: ClusterSnapshot::default(), publish, orders };
         tokio::spawn(task.run());
         Viewer { view, commands }
     }
 
     /// Subscribes to the snapshot.
     #[must_use]
-    pub fn view(&self) -> watch::Receiver<Arc<Ensemble>> {
+    pub fn view(&self) -> watch::Receiver<Arc<ClusterSnapshot>> {
         self.view.clone()
     }
 
@@ -103,20 +104,20 @@ impl Viewer {
 
 /// The task behind a [`Viewer`].
 struct Task {
-    link: watch::Receiver<State>,
+    session_handle: watch::Receiver<State>,
     tree: Tree,
     extent: Extent,
     clock: Clock,
     limit: Duration,
-    ensemble: Ensemble,
-    publish: watch::Sender<Arc<Ensemble>>,
+    snapshot: ClusterSnapshot,
+    publish: watch::Sender<Arc<ClusterSnapshot>>,
     orders: mpsc::UnboundedReceiver<Command>,
 }
 
 /// Why watching stopped.
-enum Ended {
+enum WatchEnd {
     /// The connection was lost or replaced.
-    LinkChanged,
+    SessionChanged,
     /// A call failed on a live connection.
     Failed(String),
     /// All handles were dropped.
@@ -126,19 +127,19 @@ enum Ended {
 impl Task {
     async fn run(mut self) {
         loop {
-            let state = self.link.borrow_and_update().clone();
-            self.ensemble.session = state.session();
+            let state = self.session_handle.borrow_and_update().clone();
+            self.snapshot.session = state.session();
             self.incomplete();
             let mut ended = match state {
                 State::Up(live) => self.follow(&live).await,
                 State::Down { .. } => self.wait(None).await,
             };
-            if let Ended::Failed(why) = ended {
+            if let WatchEnd::Failed(why) = ended {
                 warn!(event = "reads_anew", why, "cannot read from ZooKeeper; reloading the cluster state");
                 self.incomplete();
                 ended = self.wait(Some(self.limit / 4)).await;
             }
-            if matches!(ended, Ended::Over) {
+            if matches!(ended, WatchEnd::Over) {
                 return;
             }
         }
@@ -146,16 +147,16 @@ impl Task {
 
     /// Marks the snapshot as stale. Keeps the last known records and their `first_seen` times.
     fn incomplete(&mut self) {
-        self.ensemble.complete = false;
+        self.snapshot.complete = false;
         self.publish();
     }
 
     fn publish(&self) {
-        self.publish.send_replace(Arc::new(self.ensemble.clone()));
+        self.publish.send_replace(Arc::new(self.snapshot.clone()));
     }
 
     /// Waits up to `limit` for the connection state to change. Refresh requests fail meanwhile.
-    async fn wait(&mut self, limit: Option<Duration>) -> Ended {
+    async fn wait(&mut self, limit: Option<Duration>) -> WatchEnd {
         let pause = async {
             match limit {
                 Some(limit) => sleep(limit).await,
@@ -165,15 +166,15 @@ impl Task {
         tokio::pin!(pause);
         loop {
             tokio::select! {
-                changed = self.link.changed() => return if changed.is_ok() { Ended::LinkChanged } else { Ended::Over },
-                () = &mut pause => return Ended::LinkChanged,
-                order = self.orders.recv() => if order.is_none() { return Ended::Over },
+                changed = self.session_handle.changed() => return if changed.is_ok() { WatchEnd::SessionChanged } else { WatchEnd::Over },
+                () = &mut pause => return WatchEnd::SessionChanged,
+                order = self.orders.recv() => if order.is_none() { return WatchEnd::Over },
             }
         }
     }
 
     /// Reads everything and then tracks changes, for the lifetime of one connection.
-    async fn follow(&mut self, live: &Live) -> Ended {
+    async fn follow(&mut self, live: &LiveSession) -> WatchEnd {
         let tree = self.tree.clone();
         // Send the watch request before the first read, so that no change is missed.
         let node = match self.extent {
@@ -185,27 +186,27 @@ impl Task {
         self.read_all(&mut reads, None);
         let mut events = match timeout(self.limit, watching).await {
             Ok(Ok(events)) => events,
-            Ok(Err(error)) => return Ended::Failed(format!("watching {node}: {error}")),
-            Err(_) => return Ended::Failed(format!("watching {node}: timed out")),
+            Ok(Err(error)) => return WatchEnd::Failed(format!("watching {node}: {error}")),
+            Err(_) => return WatchEnd::Failed(format!("watching {node}: timed out")),
         };
         loop {
             // Handle events first. A write's events arrive before its response, so its deletions are queued ahead of
             // the refresh that follows it.
             tokio::select! {
                 biased;
-                changed = self.link.changed() => return if changed.is_ok() { Ended::LinkChanged } else { Ended::Over },
+                changed = self.session_handle.changed() => return if changed.is_ok() { WatchEnd::SessionChanged } else { WatchEnd::Over },
                 event = events.changed() => if !reads.event(&event) {
                     // The session has ended, and the watcher must not be polled again.
                     return self.wait(None).await;
                 },
                 answered = reads.next() => match answered {
                     Ok(answered) => self.answered(&mut reads, answered),
-                    Err(why) => return Ended::Failed(why),
+                    Err(why) => return WatchEnd::Failed(why),
                 },
                 order = self.orders.recv() => match order {
                     Some(Command { paths: Some(paths), reply }) => reads.some(paths, reply),
                     Some(Command { paths: None, reply }) => self.read_all(&mut reads, Some(reply)),
-                    None => return Ended::Over,
+                    None => return WatchEnd::Over,
                 },
             }
         }
@@ -222,24 +223,24 @@ impl Task {
         match answered {
             Answered::Nodes(nodes) => {
                 for (path, answer) in nodes {
-                    contents::apply(&mut self.ensemble, &self.tree, &path, &answer, (self.clock)());
+                    contents::apply(&mut self.snapshot, &self.tree, &path, &answer, (self.clock)());
                 }
                 // Do not publish a partly loaded snapshot.
-                if self.ensemble.complete {
+                if self.snapshot.complete {
                     self.publish();
                 }
             }
             Answered::Agents(names) => {
-                self.ensemble.agents.retain(|name, _| names.contains(name));
+                self.snapshot.agents.retain(|name, _| names.contains(name));
                 names.into_iter().for_each(|name| reads.node(Path::Agent(name)));
             }
             Answered::Locks(sequences, reply) => {
-                self.ensemble.locks.retain(|sequence, _| sequences.contains(sequence));
+                self.snapshot.locks.retain(|sequence, _| sequences.contains(sequence));
                 sequences.into_iter().for_each(|sequence| reads.node(Path::Lock(sequence)));
                 reads.end(true, reply);
             }
             Answered::End { whole, reply } => {
-                self.ensemble.complete |= whole;
+                self.snapshot.complete |= whole;
                 self.publish();
                 if let Some(reply) = reply {
                     // The caller may have been cancelled.

@@ -4,7 +4,7 @@ use tracing::{debug, warn};
 use zookeeper_client::{CreateMode, Error, MultiWriteError, MultiWriteResult, MultiWriter};
 
 use super::acl::Policy;
-use super::session::{CallError, Link, Live};
+use super::session::{CallError, LiveSession, SessionHandle};
 use super::tree::{Tree, encode};
 pub use crate::core::lease::{Outcome, Refusal};
 use crate::model::action::{Op, Path, Write};
@@ -12,7 +12,7 @@ use crate::model::action::{Op, Path, Write};
 /// Writes to one cluster's tree; cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Writer {
-    pub(super) link: Link,
+    pub(super) session_handle: SessionHandle,
     pub(super) tree: Tree,
     pub(super) policy: std::sync::Arc<Policy>,
 }
@@ -20,14 +20,14 @@ pub struct Writer {
 impl Writer {
     /// A writer over `link`.
     #[must_use]
-    pub fn new(link: &Link, tree: Tree) -> Self {
-        Writer { link: link.clone(), policy: Policy::new(link.options()).into(), tree }
+    pub fn new(session_handle: &SessionHandle, tree: Tree) -> Self {
+        Writer { session_handle: session_handle.clone(), policy: Policy::new(session_handle.options()).into(), tree }
     }
 
     /// Returns why ZooKeeper is disconnected, or `None` if it is connected.
     #[must_use]
     pub fn why_down(&self) -> Option<String> {
-        self.link.why_down()
+        self.session_handle.why_down()
     }
 
     /// Creates `<root>/<cluster>` and its directories if they are missing. An agent in `observe` mode also needs them
@@ -36,7 +36,7 @@ impl Writer {
     /// # Errors
     /// A node could not be created.
     pub async fn prepare(&self) -> Result<(), String> {
-        let live = self.link.live()?;
+        let live = self.session_handle.live()?;
         let nodes = self.tree.parents();
         let in_transition = self.policy.in_transition(&live, &self.tree).await?;
         // Pipelining is safe, because a session's calls execute in order.
@@ -65,14 +65,14 @@ impl Writer {
         Ok(())
     }
 
-    /// See [`Link::doubt`].
+    /// See [`SessionHandle::doubt`].
     pub fn doubt(&self, why: &str) {
-        self.link.doubt(why);
+        self.session_handle.doubt(why);
     }
 
     /// Executes `write` atomically.
     pub async fn commit(&self, write: &Write) -> Outcome {
-        let outcome = match self.link.live() {
+        let outcome = match self.session_handle.live() {
             Ok(live) => self.transact(&live, &write.ops).await,
             // Do not queue the write. The decision may be stale after a reconnect.
             Err(why) => Outcome::NotDone { why },
@@ -82,7 +82,7 @@ impl Writer {
     }
 
     /// Executes `ops` in the session of `live`.
-    pub(super) async fn transact(&self, live: &Live, ops: &[Op]) -> Outcome {
+    pub(super) async fn transact(&self, live: &LiveSession, ops: &[Op]) -> Outcome {
         let mut in_transition = false;
         if ops.iter().any(|op| matches!(op, Op::Create(..))) {
             match self.policy.in_transition(live, &self.tree).await {

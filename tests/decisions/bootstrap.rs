@@ -2,7 +2,7 @@
 
 use mysql_ha_agent::core::bootstrap::{Candidate, first};
 use mysql_ha_agent::model::facts::IoThread;
-use mysql_ha_agent::model::records::{DurabilityMode, Mode, Terms, Topology};
+use mysql_ha_agent::model::records::{DurabilityMode, DurabilitySettings, Mode, Topology};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use support::world::{World, gtids, vacant};
@@ -10,7 +10,7 @@ use support::world::{World, gtids, vacant};
 /// db2's view: all servers are read-only and `topology` is missing.
 fn lost() -> World {
     vacant().with(|w| {
-        w.view.ensemble.topology = Node::Absent;
+        w.view.snapshot.topology = Node::Absent;
         w.lease().name = "db2".into();
         w.agent("db1").writable = false;
         w.agent("db3").source.as_mut().unwrap().io_running = false;
@@ -25,45 +25,46 @@ fn bootstrapped(world: &mut World) -> Result<Topology, String> {
         address: own.address,
         mode: Mode::Automatic,
         priority: 100,
-        terms: Terms { durability: DurabilityMode::Lossless, sync_replicas: 1 },
+        durability_settings: DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 },
     };
     let facts = world.facts().clone();
-    first(&candidate, &world.view.ensemble, &facts, Wall::default())
+    first(&candidate, &world.view.snapshot, &facts, Wall::default())
 }
 
 /// The agent and the guard would immediately fence a server that was made writable manually.
 #[test]
-fn whoever_finds_all_servers_read_only_is_sent_to_bootstrap() {
+fn all_read_only_servers_get_a_bootstrap_hint() {
     let decision = lost().step();
-    assert_eq!(decision.row, "A4");
+    assert_eq!(decision.rule, "A4");
     let detail = decision.outcome.detail;
     assert!(detail.contains("'mysql-ha-agent bootstrap'") && !detail.contains("read_only=OFF"), "{detail}");
 }
 
 #[test]
-fn the_last_writer_alone_counts_in_the_life_in_which_it_holds_its_data() {
+fn last_writer_suffices_only_in_the_incarnation_that_has_its_data() {
     let topology = bootstrapped(&mut lost()).unwrap();
     assert_eq!((topology.last_writer.as_deref(), topology.epoch), (Some("db2"), 8));
-    assert!(topology.durability.kept_all("db2", "boot"));
-    let life = |life: &str| {
-        let life = life.to_owned();
-        lost().with(move |w| w.agent("db2").incarnation = Some(life))
+    assert!(topology.durability.retains_all("db2", "boot"));
+    let incarnation = |incarnation: &str| {
+        let incarnation = incarnation.to_owned();
+        lost().with(move |w| w.agent("db2").incarnation = Some(incarnation))
     };
-    let cloned = bootstrapped(&mut life("boot+2")).unwrap().durability;
-    assert!(cloned.kept_all("db2", "boot+2") && cloned.kept_all("db2", "next boot+2"), "{cloned:?}");
-    assert!(!cloned.kept_all("db2", "boot+3") && !cloned.kept_all("db2", "boot"), "{cloned:?}");
-    let unsynced = bootstrapped(&mut life("boot+2").with(|w| w.facts().synced_commits = false)).unwrap().durability;
-    assert!(unsynced.kept_all("db2", "boot+2") && !unsynced.kept_all("db2", "next boot+2"), "{unsynced:?}");
+    let cloned = bootstrapped(&mut incarnation("boot+2")).unwrap().durability;
+    assert!(cloned.retains_all("db2", "boot+2") && cloned.retains_all("db2", "next boot+2"), "{cloned:?}");
+    assert!(!cloned.retains_all("db2", "boot+3") && !cloned.retains_all("db2", "boot"), "{cloned:?}");
+    let unsynced =
+        bootstrapped(&mut incarnation("boot+2").with(|w| w.facts().synced_commits = false)).unwrap().durability;
+    assert!(unsynced.retains_all("db2", "boot+2") && !unsynced.retains_all("db2", "next boot+2"), "{unsynced:?}");
 }
 
 /// This holds whether or not the lease was released, even if no running agent has the transactions.
 #[test]
-fn what_the_last_primary_had_acknowledged_is_not_left_behind() {
+fn bootstrap_never_drops_acknowledged_writes() {
     for released in [true, false] {
         let mut behind = lost().with(|w| {
             w.lease().released = released;
             w.lease().watermark = gtids(12);
-            w.view.ensemble.agents.retain(|name, _| name == "db2");
+            w.view.snapshot.agents.retain(|name, _| name == "db2");
         });
         let refused = bootstrapped(&mut behind).unwrap_err();
         assert!(refused.contains("lacks 3 transaction"), "{refused}");
@@ -72,7 +73,7 @@ fn what_the_last_primary_had_acknowledged_is_not_left_behind() {
 }
 
 #[test]
-fn nobody_elses_role_is_taken() {
+fn bootstrap_never_replaces_another_primary() {
     let refused = |change: fn(&mut World), why: &str| {
         let refused = bootstrapped(&mut lost().with(change)).unwrap_err();
         assert!(refused.contains(why), "{refused}");
@@ -80,7 +81,7 @@ fn nobody_elses_role_is_taken() {
     refused(|w| w.agent("db3").writable = true, "db3 is writable");
     refused(|w| w.agent("db3").executed = gtids(12), "db3 has 3 transaction");
     refused(|w| w.channel().io = IoThread::Yes, "still running");
-    refused(|w| drop(w.view.ensemble.agents.remove("db2")), "agent is not running");
+    refused(|w| drop(w.view.snapshot.agents.remove("db2")), "agent is not running");
     refused(
         |w| (w.lease().name, w.lease().opened, w.lease().released) = ("db3".into(), true, false),
         "db3 has not released",

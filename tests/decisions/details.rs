@@ -40,7 +40,7 @@ fn a_claim_checks_each_counted_lock_and_replaces_exactly_what_was_seen() {
 }
 
 #[test]
-fn interleaving_03_a_vote_lands_only_beside_the_topology_and_the_lease_it_was_decided_upon() {
+fn interleaving_03_vote_checks_its_topology_and_lease_versions() {
     let decision = vacant().step();
     let vote = write(&decision);
     assert_eq!(vote.purpose, Purpose::Vote);
@@ -50,14 +50,14 @@ fn interleaving_03_a_vote_lands_only_beside_the_topology_and_the_lease_it_was_de
 }
 
 #[test]
-fn a_claim_over_a_lease_that_was_not_released_is_not_opened() {
+fn claim_over_an_unreleased_lease_does_not_enable_writes() {
     let mut world = voted();
     world.lease().released = false;
     let decision = world.step();
     let opened =
         write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(l), _) if l.opened));
     assert!(!opened, "interleaving 2");
-    assert_eq!(world.race().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
+    assert_eq!(world.election().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
 }
 
 #[test]
@@ -67,11 +67,11 @@ fn a_later_claim_never_waits_shorter_than_an_earlier_one() {
     world.step();
     world.lease().released = true;
     world.step();
-    assert_eq!(world.race().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
+    assert_eq!(world.election().claim.unwrap().wait_until, NOW + Duration::from_secs(9));
 }
 
 #[test]
-fn opening_ends_before_the_lease_and_asks_for_acknowledgements() {
+fn enabling_writes_expires_before_the_lease_and_requires_acks() {
     let mut world = promoted();
     world.held().opened = true;
     let until = world.held().until;
@@ -81,14 +81,14 @@ fn opening_ends_before_the_lease_and_asks_for_acknowledgements() {
 }
 
 #[test]
-fn interleaving_02_a_holder_that_never_opened_does_not_release_the_lease() {
+fn interleaving_02_holder_that_never_enabled_writes_does_not_release_the_lease() {
     for opened in [true, false] {
         let mut world = promoted();
         world.held().opened = opened;
         world.view.server.process = mysql_ha_agent::model::server::Process::Exited { at: NOW };
         world.view.server.health = mysql_ha_agent::model::server::Health::Failed { since: NOW, why: "exited".into() };
         let decision = world.step();
-        assert_eq!(decision.row, "P2");
+        assert_eq!(decision.rule, "P2");
         let released = write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, ..)));
         assert_eq!(released, opened, "interleaving 2");
     }
@@ -97,52 +97,52 @@ fn interleaving_02_a_holder_that_never_opened_does_not_release_the_lease() {
 /// The last writer has every write that it acknowledged, so it can resume without a quorum. Earlier writers cannot.
 #[test]
 fn interleaving_13_the_last_writer_needs_no_quorum() {
-    for (last_writer, row) in [("db2", "R14"), ("db1", "R10")] {
+    for (last_writer, rule) in [("db2", "R14"), ("db1", "R10")] {
         let mut world = vacant().lock(1, "db2", 9).with(|w| {
             w.lease().name = last_writer.into();
             w.topology().last_writer = Some(last_writer.into());
-            w.view.ensemble.agents.remove("db3");
+            w.view.snapshot.agents.remove("db3");
         });
-        assert_eq!(world.step().row, row, "{last_writer}");
+        assert_eq!(world.step().rule, rule, "{last_writer}");
     }
 }
 
 /// A server may enable writes and die before `topology` names it. Its predecessor may lack those writes.
 #[test]
-fn interleaving_13_who_recorded_opened_is_the_last_writer() {
+fn interleaving_13_last_writer_is_the_holder_that_recorded_opened() {
     let mut world = vacant().lock(1, "db2", 9).with(|w| {
         w.topology().last_writer = Some("db2".into());
-        w.view.ensemble.agents.remove("db3");
+        w.view.snapshot.agents.remove("db3");
     });
     assert!(world.lease().opened && world.lease().name == "db1");
-    assert_eq!(world.step().row, "R10");
+    assert_eq!(world.step().rule, "R10");
 }
 
 /// Removing a member or restoring semi-sync needs a later heartbeat that was acknowledged under the new settings. The
 /// GTIDs executed before that heartbeat become the floor.
 #[test]
-fn interleaving_05_what_is_acknowledged_since_counts_before_a_member_leaves_or_waiting_is_restored() {
-    for (sent_after, row) in [(0, "P11"), (1, "D4")] {
+fn interleaving_05_floor_includes_later_acks_before_a_removal_or_restore() {
+    for (sent_after, rule) in [(0, "P11"), (1, "D4")] {
         let mut removing = retiring().with(|w| {
             w.step();
             w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(sent_after)));
         });
         let decision = removing.step();
-        assert_eq!(decision.row, row);
-        if row == "D4" {
+        assert_eq!(decision.rule, rule);
+        if rule == "D4" {
             let next = next_topology(&decision);
             assert_eq!((next.durability.sync, next.durability.floor), (vec!["db2".to_owned()], gtids(9)));
         }
     }
-    for (sent_after, row) in [(0, "P11"), (1, "D2")] {
+    for (sent_after, rule) in [(0, "P11"), (1, "D2")] {
         let mut restoring = primary().with(|w| {
             w.topology().durability.degraded = true;
             settled(w, 1);
             w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(sent_after)));
         });
         let decision = restoring.step();
-        assert_eq!(decision.row, row);
-        if row == "D2" {
+        assert_eq!(decision.rule, rule);
+        if rule == "D2" {
             let next = next_topology(&decision);
             assert_eq!((next.durability.degraded, next.durability.floor), (false, gtids(9)));
         }
@@ -169,10 +169,10 @@ fn next_topology(decision: &Decision) -> Topology {
 
 /// A semi-sync wait that can time out guarantees nothing, so a heartbeat committed under it proves nothing.
 #[test]
-fn interleaving_09_a_setting_that_gives_up_is_mended_and_proves_nothing() {
+fn interleaving_09_semi_sync_timeout_is_repaired_and_proves_nothing() {
     let weak = |w: &mut World| w.facts().semi_sync.source.as_mut().unwrap().strict = false;
     let decision = primary().with(weak).step();
-    assert_eq!((decision.row, names(&decision).join(" ")), ("D1", "AwaitAcknowledgements".to_owned()));
+    assert_eq!((decision.rule, names(&decision).join(" ")), ("D1", "AwaitAcknowledgements".to_owned()));
     let mut removing = retiring().with(|w| {
         w.step();
         w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(1)));
@@ -181,58 +181,58 @@ fn interleaving_09_a_setting_that_gives_up_is_mended_and_proves_nothing() {
         w.view.server.failure =
             Some(Failure { kind: MysqlKind::AwaitAcknowledgements, why: "no".into(), at: NOW, touched: true });
     });
-    assert_eq!(removing.step().row, "P11");
+    assert_eq!(removing.step().rule, "P11");
 }
 
 /// A heartbeat can commit while an operator briefly disables semi-sync between two probes.
 #[test]
-fn interleaving_09_a_heartbeat_that_nobody_has_acknowledged_proves_nothing() {
+fn interleaving_09_unacknowledged_heartbeat_proves_nothing() {
     let leaving = retiring().with(|w| drop(w.step()));
     let degraded = primary().with(|w| {
         w.topology().durability.degraded = true;
         settled(w, 1);
     });
     for (world, proven) in [(leaving, "D4"), (degraded, "D2")] {
-        for (acknowledged_by, row) in [(None, "P11"), (Some(1), proven)] {
+        for (acknowledged_by, rule) in [(None, "P11"), (Some(1), proven)] {
             let beat = Heartbeat { acknowledged_by, ..beat_at(NOW + Duration::from_millis(1)) };
             let mut world = world.clone().with(|w| w.view.server.heartbeat = Some(beat));
-            assert_eq!(world.step().row, row, "{acknowledged_by:?}");
+            assert_eq!(world.step().rule, rule, "{acknowledged_by:?}");
         }
     }
 }
 
 /// A sync set member publishes that it may acknowledge, and enables semi-sync only once its snapshot shows that.
 #[test]
-fn interleaving_18_a_member_says_so_before_it_acknowledges() {
+fn interleaving_18_member_publishes_before_it_acknowledges() {
     for (said, actions) in [(false, ""), (true, "Acknowledge")] {
         let mut world = replica().with(|w| {
             w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: false });
             w.agent("db2").acknowledges = Some(said);
         });
         let decision = world.step();
-        assert_eq!((decision.row, names(&decision).join(" ")), ("F9", actions.to_owned()));
+        assert_eq!((decision.rule, names(&decision).join(" ")), ("F9", actions.to_owned()));
         assert!(decision.may_acknowledge, "published with the next renewal");
     }
 }
 
 #[test]
-fn interleaving_19_a_request_of_an_epoch_that_has_ended_or_past_its_time_is_void() {
+fn interleaving_19_request_from_an_old_epoch_or_past_its_timeout_is_void() {
     let mut ended = request(Progress::Requested);
     ended.epoch = 6;
     let late = Duration::from_millis(ended.timeout_ms);
     for (request, age) in [(ended, Duration::ZERO), (request(Progress::Requested), late)] {
         let mut world = asked().with(|w| {
-            w.view.ensemble.switchover = Node::Here(seen(request, 0, age));
-            w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW;
+            w.view.snapshot.switchover = Node::Present(seen(request, 0, age));
+            w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
         });
         let decision = world.step();
-        assert_eq!((decision.row, decision.outcome.reason), ("W1", Reason::SwitchoverRefused));
+        assert_eq!((decision.rule, decision.outcome.reason), ("W1", Reason::SwitchoverRefused));
     }
 }
 
 /// An agent that restarts between its claim and its history record loses its in-memory state. Found by simulation.
 #[test]
-fn what_was_lost_is_told_by_whoever_writes_the_history() {
+fn history_records_lost_transactions() {
     let mut world = voted().with(|w| {
         w.topology().durability.mode = DurabilityMode::Async;
         w.lease().watermark = gtids(12);
@@ -255,7 +255,7 @@ fn what_was_lost_is_told_by_whoever_writes_the_history() {
 
 /// A switchover target's probe may be one heartbeat old at the claim. It has a newer one when it enables writes.
 #[test]
-fn for_how_long_nobody_wrote_counts_from_the_last_heartbeat_before_the_opening() {
+fn downtime_counts_from_the_last_heartbeat() {
     let mut world = promoted();
     world.step();
     world.now = NOW + Duration::from_millis(500);
@@ -264,7 +264,7 @@ fn for_how_long_nobody_wrote_counts_from_the_last_heartbeat_before_the_opening()
     world.step();
     world.held().opened = true;
     world.facts().super_read_only = false;
-    assert_eq!(world.step().row, "P8");
+    assert_eq!(world.step().rule, "P8");
     world.topology().primary = Some("db1".into());
     let stopped = write(&world.step()).ops.iter().find_map(|op| match op {
         Op::Create(Path::History(_), Record::History(history)) => history.writes_stopped_ms,
@@ -275,7 +275,7 @@ fn for_how_long_nobody_wrote_counts_from_the_last_heartbeat_before_the_opening()
 
 /// `lost` carries over if the winner never became primary. Otherwise it is already in the history.
 #[test]
-fn what_was_lost_stays_until_a_primary_was_named() {
+fn lost_transactions_are_kept_until_a_primary_is_published() {
     let lost = gtids(12).subtract(&gtids(9));
     let mut world = voted().with(|w| w.topology().durability.mode = DurabilityMode::Async);
     world.topology().lost = lost.clone();
@@ -286,12 +286,12 @@ fn what_was_lost_stays_until_a_primary_was_named() {
     });
     world.topology().lost = lost;
     let decision = world.step();
-    assert_eq!((decision.row, next_topology(&decision).lost), ("R2", Default::default()));
+    assert_eq!((decision.rule, next_topology(&decision).lost), ("R2", Default::default()));
 }
 
 /// An inconsistent ZooKeeper server may lack `master`, so the leader must confirm its absence, even without mysqld.
 #[test]
-fn who_names_nobody_has_the_leader_say_that_nobody_is_master() {
+fn leader_clears_the_primary_in_the_topology() {
     for with_server in [true, false] {
         let mut world = vacant().with(|w| {
             w.topology().primary = Some("db1".into());
@@ -300,7 +300,7 @@ fn who_names_nobody_has_the_leader_say_that_nobody_is_master() {
         if !with_server {
             world.view.server.facts = None;
         }
-        let version = world.view.ensemble.lease.here().expect("a lease").version;
+        let version = world.view.snapshot.lease.present().expect("a lease").version;
         let decision = world.step();
         let ops = &write(&decision).ops;
         assert!(matches!(ops[0], Op::Create(Path::Master, _)), "{with_server}: {ops:?}");
@@ -310,10 +310,10 @@ fn who_names_nobody_has_the_leader_say_that_nobody_is_master() {
 
 /// The switchover timeout only limits waiting. Writes block for a few seconds at most, whatever the timeout.
 #[test]
-fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
+fn switchover_blocks_writes_for_seconds_at_most() {
     let mut world = asked().with(|w| {
         w.local().switchover.switch = Some(switch(None));
-        w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW;
+        w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
         w.held().until = NOW + Duration::from_secs(60);
         led_away(w);
     });
@@ -348,7 +348,7 @@ fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
     assert!(decision.outcome.detail.contains("rolled back: tried 4 times: a lock"), "{}", decision.outcome.detail);
     // If the result is lost, the next step repeats it.
     let again = world.step();
-    assert_eq!((again.row, &again.outcome.detail), ("W1", &decision.outcome.detail));
+    assert_eq!((again.rule, &again.outcome.detail), ("W1", &decision.outcome.detail));
     // After the release, the other members also wait only a few seconds.
     let mut closed = asked().with(|w| {
         w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
@@ -364,7 +364,7 @@ fn a_planned_switch_holds_writes_up_for_seconds_at_the_most() {
 
 /// The server became read-only, but unfinished XA transactions abort the switchover.
 #[test]
-fn a_server_that_was_closed_in_vain_is_opened_again() {
+fn failed_switchover_enables_writes_again() {
     let mut world = asked().with(|w| {
         w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
         w.facts().super_read_only = true;
@@ -372,20 +372,20 @@ fn a_server_that_was_closed_in_vain_is_opened_again() {
         w.view.server.failure =
             Some(Failure { kind: MysqlKind::Close, why: "two-phase commits".into(), at: NOW, touched: true });
     });
-    assert_eq!(world.step().row, "W2");
+    assert_eq!(world.step().rule, "W2");
     let undone = world.step();
-    assert_eq!((undone.row, undone.outcome.reason), ("W1", Reason::SwitchoverUndone));
+    assert_eq!((undone.rule, undone.outcome.reason), ("W1", Reason::SwitchoverUndone));
     assert!(undone.outcome.detail.contains("two-phase commits"), "{}", undone.outcome.detail);
-    world.view.ensemble.switchover = Node::Here(seen(request(Progress::Undone), 0, Duration::ZERO));
+    world.view.snapshot.switchover = Node::Present(seen(request(Progress::Undone), 0, Duration::ZERO));
     let opened = world.step();
-    assert_eq!((opened.row, names(&opened).join(" ")), ("P6", "Open".to_owned()));
+    assert_eq!((opened.rule, names(&opened).join(" ")), ("P6", "Open".to_owned()));
 }
 
 #[test]
-fn a_switch_that_is_answered_is_forgotten() {
+fn answered_switchover_is_forgotten() {
     let mut world = primary();
     world.local().switchover.switch = Some(switch(None));
-    world.view.ensemble.switchover = Node::Here(seen(request(Progress::Refused), 0, Duration::ZERO));
+    world.view.snapshot.switchover = Node::Present(seen(request(Progress::Refused), 0, Duration::ZERO));
     world.step();
     assert_eq!(world.local().switchover.switch, None, "W0");
     let mut world = asked();
@@ -394,21 +394,21 @@ fn a_switch_that_is_answered_is_forgotten() {
 }
 
 #[test]
-fn the_heartbeat_is_written_under_a_lease_and_not_while_closing() {
+fn heartbeat_needs_a_lease_and_stops_while_disabling_writes() {
     assert!(primary().step().heartbeat_write);
     assert!(!vacant().step().heartbeat_write);
     let mut closing = asked().with(|w| {
         w.local().switchover.switch = Some(switch(None));
-        w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW;
+        w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
         led_away(w);
     });
     assert!(!closing.step().heartbeat_write);
 }
 
 #[test]
-fn a_deleted_topology_is_adopted_anew_over_our_own_master() {
+fn deleted_topology_is_readopted_over_our_own_master() {
     let mut world = primary();
-    world.view.ensemble.topology = Node::Absent;
+    world.view.snapshot.topology = Node::Absent;
     let decision = world.step();
     let adopt = write(&decision);
     assert_eq!(adopt.purpose, Purpose::Adopt);

@@ -30,8 +30,8 @@ fn fencing_needs_a_quorum_of_live_agents_and_an_automatic_candidate() {
     assert!(fences(failed_for(5)));
     assert!(!fences(failed_for(5).with(|w| w.agent("db3").healthy = false)));
     let stale = NOW - Duration::from_secs(5);
-    assert!(!fences(failed_for(5).with(|w| w.view.ensemble.agents.get_mut("db3").unwrap().first_seen = stale)));
-    let manual = |w: &mut World| w.view.ensemble.agents.values_mut().for_each(|seen| seen.record.mode = Mode::Manual);
+    assert!(!fences(failed_for(5).with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().first_seen = stale)));
+    let manual = |w: &mut World| w.view.snapshot.agents.values_mut().for_each(|seen| seen.record.mode = Mode::Manual);
     assert!(!fences(failed_for(5).with(manual)));
 }
 
@@ -39,7 +39,7 @@ fn fencing_needs_a_quorum_of_live_agents_and_an_automatic_candidate() {
 fn a_forced_promotion_fences_without_a_quorum() {
     let mut world = failed_for(5).with(|w| w.agent("db3").healthy = false);
     let forced = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
-    world.view.ensemble.switchover = Node::Here(seen(forced, 0, Duration::ZERO));
+    world.view.snapshot.switchover = Node::Present(seen(forced, 0, Duration::ZERO));
     assert!(fences(world));
 }
 

@@ -19,8 +19,8 @@ use super::scenarios::Add;
 
 pub(crate) fn scenarios(case: Add<'_>) {
     sync_set(case);
-    terms(case);
-    rooms(case);
+    durability_settings(case);
+    zones(case);
     lives(case);
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn settled(w: &mut World, count: u32) {
 }
 
 /// The primary's configured durability differs from the recorded one.
-fn terms(case: Add<'_>) {
+fn durability_settings(case: Add<'_>) {
     let wants = |k: u32| primary().with(|w| w.view.own.sync_replicas = k);
     let beat = |w: &mut World, after: u64, by: u32| {
         let beat = beat_at(NOW + Duration::from_millis(after));
@@ -117,7 +117,7 @@ fn terms(case: Add<'_>) {
     case("D7", "primary", "Members", "async, and an observer's file asks for lossless", {
         wants_async().with(|w| {
             w.proposes("db3", DurabilityMode::Lossless);
-            w.view.ensemble.agents.get_mut("db3").unwrap().record.mode = Mode::Observe;
+            w.view.snapshot.agents.get_mut("db3").unwrap().record.mode = Mode::Observe;
         })
     });
     let degraded = || wants_async().with(|w| w.topology().durability.degraded = true);
@@ -213,7 +213,7 @@ fn sync_set(case: Add<'_>) {
     let recorded = |w: &mut World| {
         w.step();
         w.topology().durability.degraded = true;
-        if let Node::Here(topology) = &mut w.view.ensemble.topology {
+        if let Node::Present(topology) = &mut w.view.snapshot.topology {
             topology.version += 1;
         }
     };
@@ -319,7 +319,7 @@ fn sync_set(case: Add<'_>) {
     case("P11", "primary", "", "confirmed, no heartbeat sent since has been acknowledged", confirmed(0));
     case("D4", "primary", "Members", "confirmed, and a heartbeat sent since has been acknowledged", confirmed(1));
     case("P11", "primary", "", "the same, and its agent is gone again", {
-        confirmed(1).with(|w| w.view.ensemble.agents.retain(|name, _| name != "db3"))
+        confirmed(1).with(|w| w.view.snapshot.agents.retain(|name, _| name != "db3"))
     });
 
     let silent = |w: &mut World| {
@@ -500,45 +500,45 @@ fn lives(case: Add<'_>) {
 }
 
 /// Puts db1 and db2 in zone a, and db3 in zone b.
-fn in_rooms(world: World) -> World {
+fn in_zones(world: World) -> World {
     world.with(|w| {
         w.view.own.zone = Some("a".into());
-        for (name, room) in [("db1", "a"), ("db2", "a"), ("db3", "b")] {
-            w.view.ensemble.agents.get_mut(name).unwrap().record.zone = Some(room.into());
+        for (name, zone) in [("db1", "a"), ("db2", "a"), ("db3", "b")] {
+            w.view.snapshot.agents.get_mut(name).unwrap().record.zone = Some(zone.into());
         }
     })
 }
 
 /// The sync set excludes the primary's zone (`docs/protocol.md#zones`).
-fn rooms(case: Add<'_>) {
+fn zones(case: Add<'_>) {
     let long = |w: &mut World| w.primary_state().sync.elsewhere = Some(NOW - T - Duration::from_millis(1));
     let db3_fails = |w: &mut World| {
         w.agent("db3").source.as_mut().unwrap().io_running = false;
     };
-    case("P11", "primary", "", "enough acknowledge in another room, for less than T", in_rooms(primary()));
+    case("P11", "primary", "", "enough acknowledge in another room, for less than T", in_zones(primary()));
     case(
         "D3",
         "primary",
         "Members",
         "the same for longer: the member in our room is to leave",
-        in_rooms(primary()).with(long),
+        in_zones(primary()).with(long),
     );
     case("P11", "primary", "", "the same, and the room of nobody else is known", {
-        in_rooms(primary()).with(long).with(|w| {
-            w.view.ensemble.agents.get_mut("db3").unwrap().record.zone = None;
+        in_zones(primary()).with(long).with(|w| {
+            w.view.snapshot.agents.get_mut("db3").unwrap().record.zone = None;
         })
     });
     case("P11", "primary", "", "the same, and the member elsewhere does not acknowledge", {
-        in_rooms(primary()).with(long).with(db3_fails)
+        in_zones(primary()).with(long).with(db3_fails)
     });
     case("P11", "primary", "", "two are to acknowledge, one is elsewhere", {
-        in_rooms(primary()).with(long).with(|w| {
+        in_zones(primary()).with(long).with(|w| {
             w.topology().durability.sync_replicas = 2;
             w.view.own.sync_replicas = 2;
             w.facts().semi_sync.source.as_mut().unwrap().count = 2;
         })
     });
-    let retiring = || in_rooms(primary()).with(|w| w.topology().durability.retiring = vec!["db2".into()]);
+    let retiring = || in_zones(primary()).with(|w| w.topology().durability.retiring = vec!["db2".into()]);
     case("P11", "primary", "", "retiring, and it follows as before: it stays so", retiring());
     case(
         "D3",
@@ -547,25 +547,25 @@ fn rooms(case: Add<'_>) {
         "retiring, and too few elsewhere acknowledge: taken back",
         retiring().with(db3_fails),
     );
-    let left_out = || {
-        in_rooms(primary()).with(|w| {
+    let filtered = || {
+        in_zones(primary()).with(|w| {
             w.topology().durability.sync = vec!["db3".into()];
             w.topology().durability.incarnations.remove("db2");
         })
     };
-    case("P11", "primary", "", "left out: it follows and does not join", left_out());
+    case("P11", "primary", "", "left out: it follows and does not join", filtered());
     case(
         "P11",
         "primary",
         "Members",
         "left out, and too few elsewhere acknowledge: it joins",
-        left_out().with(db3_fails),
+        filtered().with(db3_fails),
     );
     case("P11", "primary", "Members", "left out, and the file asks for more than are elsewhere: it joins", {
-        left_out().with(|w| w.view.own.sync_replicas = 2)
+        filtered().with(|w| w.view.own.sync_replicas = 2)
     });
     case("P11", "primary", "Members", "left out, and an acknowledgement is missing for a period: it joins", {
-        left_out().with(|w| {
+        filtered().with(|w| {
             w.step();
             w.now = NOW + Duration::from_secs(2);
             w.view.server.unacknowledged = Some(NOW);
@@ -583,24 +583,24 @@ fn recorded(decision: &Decision) -> Durability {
 }
 
 #[test]
-fn who_has_transactions_of_its_own_does_not_join_before_its_agent_has_compared() {
+fn replica_with_errant_gtids_joins_only_after_the_comparison() {
     let world = || {
         primary().with(|w| {
             w.topology().durability.sync = vec!["db2".into()];
             w.topology().durability.incarnations.remove("db3");
         })
     };
-    let by_hand =
+    let manual =
         |w: &mut World| w.agent("db3").executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db3")).parse().unwrap();
     assert_eq!(recorded(&world().step()).sync, ["db2", "db3"]);
-    assert_eq!(names(&world().with(by_hand).step()), [""; 0]);
+    assert_eq!(names(&world().with(manual).step()), [""; 0]);
     let retiring = || primary().with(|w| w.topology().durability.retiring = vec!["db3".into()]);
     assert_eq!(recorded(&retiring().step()).retiring, [""; 0], "it follows again");
-    assert_eq!(names(&retiring().with(by_hand).step()), [""; 0]);
+    assert_eq!(names(&retiring().with(manual).step()), [""; 0]);
 }
 
 #[test]
-fn who_is_recorded_as_a_member_has_an_agent_at_that_moment() {
+fn joining_the_sync_set_checks_the_agent_node() {
     let mut world = primary().with(|w| drop(w.topology().members.remove("db3")));
     let decision = world.step();
     let checked = write(&decision).ops.iter().any(|op| matches!(op, Op::Check(Path::Agent(name), _) if name == "db3"));
@@ -608,7 +608,7 @@ fn who_is_recorded_as_a_member_has_an_agent_at_that_moment() {
 }
 
 #[test]
-fn interleaving_05_k_is_raised_with_a_floor_and_lowered_without() {
+fn interleaving_05_ack_count_is_raised_with_a_floor_and_lowered_without() {
     let mut world = primary().with(|w| {
         w.view.own.sync_replicas = 2;
         settled(w, 2);
@@ -623,7 +623,7 @@ fn interleaving_05_k_is_raised_with_a_floor_and_lowered_without() {
 }
 
 #[test]
-fn interleaving_05_async_is_recorded_with_an_empty_s_and_lossless_with_everybody_in_it() {
+fn interleaving_05_async_empties_the_sync_set_and_lossless_fills_it() {
     let mut world = primary().with(|w| {
         w.view.own.durability = DurabilityMode::Async;
         w.topology().durability.degraded = true;
@@ -647,7 +647,7 @@ fn interleaving_05_async_is_recorded_with_an_empty_s_and_lossless_with_everybody
 
 /// Without earlier failures, semi-sync is enabled as soon as enough replicas acknowledge.
 #[test]
-fn who_adopts_or_is_promoted_waits_for_no_successes() {
+fn adoption_and_promotion_need_no_prior_successes() {
     let primary_policy = primary().view.own.degrade;
     assert!(!Counters::default().may_restore(primary_policy));
     let opened = promoted().with(|w| {
@@ -655,21 +655,21 @@ fn who_adopts_or_is_promoted_waits_for_no_successes() {
         w.facts().super_read_only = false;
     });
     for mut world in [unadopted("db1"), opened] {
-        let row = world.step().row;
+        let rule = world.step().rule;
         // ZooKeeper now shows this server as the primary.
         world.view = primary().view;
         world.step();
-        let State::Primary(primary) = world.state() else { panic!("{row} did not lead to the primary role") };
-        assert!(primary.sync.degrade.may_restore(primary_policy), "{row}");
+        let State::Primary(primary) = world.state() else { panic!("{rule} did not lead to the primary role") };
+        assert!(primary.sync.degrade.may_restore(primary_policy), "{rule}");
     }
 }
 
 #[test]
-fn who_leaves_s_for_its_room_is_asked_first_and_who_joins_is_recorded_first() {
-    let mut leaves = in_rooms(primary()).with(|w| w.primary_state().sync.elsewhere = Some(NOW - T * 2));
+fn zone_change_asks_before_removing_and_records_before_adding() {
+    let mut leaves = in_zones(primary()).with(|w| w.primary_state().sync.elsewhere = Some(NOW - T * 2));
     let next = recorded(&leaves.step());
     assert_eq!((next.sync, next.retiring), (vec!["db2".to_owned(), "db3".to_owned()], vec!["db2".to_owned()]));
-    let mut joins = in_rooms(primary()).with(|w| {
+    let mut joins = in_zones(primary()).with(|w| {
         w.topology().durability.sync = vec!["db3".into()];
         w.agent("db3").acknowledging = false;
     });
@@ -677,7 +677,7 @@ fn who_leaves_s_for_its_room_is_asked_first_and_who_joins_is_recorded_first() {
 }
 
 #[test]
-fn what_is_asked_for_and_not_in_force_is_said() {
+fn reports_configured_durability_that_is_not_in_force() {
     let detail = |change: fn(&mut World)| primary().with(change).step().outcome.detail;
     let more = detail(|w| w.view.own.sync_replicas = 3);
     assert!(more.contains("failover.sync_replicas is 3") && more.contains("1 is in effect"), "{more}");
@@ -689,7 +689,7 @@ fn what_is_asked_for_and_not_in_force_is_said() {
 }
 
 #[test]
-fn interleaving_07_a_new_life_is_recorded_beside_the_record_that_shows_it() {
+fn interleaving_07_new_incarnation_is_recorded_with_a_version_check() {
     let decision = anew().with(|w| acknowledged(w, 1, 9)).step();
     assert_eq!(recorded(&decision).incarnations["db3"], "db3 anew");
     let checked = write(&decision).ops.iter().any(|op| matches!(op, Op::Check(Path::Agent(name), _) if name == "db3"));
@@ -697,7 +697,7 @@ fn interleaving_07_a_new_life_is_recorded_beside_the_record_that_shows_it() {
 }
 
 #[test]
-fn interleaving_07_who_waits_for_votes_says_whose_do_not_count_and_what_helps() {
+fn interleaving_07_missing_quorum_lists_rejected_votes_and_a_hint() {
     let detail = voted().with(|w| w.vote(2).incarnation = "another life".into()).step().outcome.detail;
     for part in ["1 of 2", "not counted: db3", "last primary (db1) back", "--allow-data-loss"] {
         assert!(detail.contains(part), "{detail}");
@@ -705,7 +705,7 @@ fn interleaving_07_who_waits_for_votes_says_whose_do_not_count_and_what_helps() 
 }
 
 #[test]
-fn interleaving_07_a_member_that_leaves_s_takes_its_life_along_and_a_winner_needs_none() {
+fn interleaving_07_removal_drops_the_incarnation_and_a_winner_needs_none() {
     let mut leaves = primary().with(|w| {
         w.topology().durability.retiring = vec!["db3".into()];
         w.agent("db3").source.as_mut().unwrap().sql_running = false;

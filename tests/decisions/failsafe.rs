@@ -37,8 +37,8 @@ fn with_p(mut world: World) -> World {
 pub(crate) fn outage() -> World {
     with_p(primary()).with(|w| {
         w.held().until = NOW - T * 3;
-        w.view.ensemble.session = Session::Lost { since: NOW - T * 4 };
-        w.view.ensemble.complete = false;
+        w.view.snapshot.session = Session::Lost { since: NOW - T * 4 };
+        w.view.snapshot.complete = false;
         w.view.server.heartbeat = Some(beat_at(NOW - ms(1000)));
     })
 }
@@ -46,9 +46,9 @@ pub(crate) fn outage() -> World {
 /// After the outage, db1 has a new session. `master` expired with the old one.
 fn back() -> World {
     outage().with(|w| {
-        w.view.ensemble.session = Session::Connected { since: NOW, granted: T, id: 1 };
-        w.view.ensemble.complete = true;
-        w.view.ensemble.master = Node::Absent;
+        w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 1 };
+        w.view.snapshot.complete = true;
+        w.view.snapshot.master = Node::Absent;
     })
 }
 
@@ -62,7 +62,7 @@ fn unrenewed(age: Duration) -> World {
 }
 
 fn first_seen(world: &mut World, at: Moment) {
-    if let Node::Here(lease) = &mut world.view.ensemble.lease {
+    if let Node::Present(lease) = &mut world.view.snapshot.lease {
         lease.first_seen = at;
     }
 }
@@ -89,12 +89,12 @@ fn grew(at: Moment) -> Growth {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    on_acknowledgements(case);
+    entered_at(case);
     zookeeper_is_back(case);
     the_others(case);
 }
 
-fn on_acknowledgements(case: Add<'_>) {
+fn entered_at(case: Add<'_>) {
     case("S5", "failsafe", "", "no ZooKeeper, a lease long over, an acknowledged heartbeat", outage());
     // The limit is 4 s minus the drift and the fencing budget.
     let at = |age: u64| outage().with(move |w| beat(w).sent = NOW - ms(age));
@@ -112,7 +112,7 @@ fn on_acknowledgements(case: Add<'_>) {
     case("S4", "lease_lost", "Fence", "acknowledged by fewer than are recorded", fewer);
     case("S4", "lease_lost", "Fence", "a heartbeat of an earlier epoch", outage().with(|w| beat(w).epoch = 6));
     case("S4", "lease_lost", "Fence", "another epoch has begun", outage().with(|w| w.topology().epoch = 8));
-    let anothers = outage().with(|w| w.view.ensemble.master = Node::Here(seen(master("db2", 7), 2, T)));
+    let anothers = outage().with(|w| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, T)));
     case("S4", "lease_lost", "Fence", "another holds master", anothers);
     let inherited = outage().with(|w| w.held().inherited = true);
     assert!(!inherited.clone().step().want_opened, "the lease of the last process opens no later claim at once");
@@ -120,14 +120,14 @@ fn on_acknowledgements(case: Add<'_>) {
     let new_session = back().with(|w| {
         w.topology().epoch = 8;
         w.view.own.managed = false;
-        w.view.ensemble.agents.remove("db1");
+        w.view.snapshot.agents.remove("db1");
     });
     case("S4", "lease_lost", "Fence", "the next epoch, read in a session in which our name is not taken", new_session);
     let lost_again = || {
         outage().with(|w| {
             w.view.own.managed = false;
             w.view.held = None;
-            w.view.ensemble.complete = false;
+            w.view.snapshot.complete = false;
         })
     };
     case(
@@ -144,7 +144,7 @@ fn on_acknowledgements(case: Add<'_>) {
 
 fn zookeeper_is_back(case: Add<'_>) {
     case("P12", "failsafe", "TakeBack", "back, without master", back());
-    let old = back().with(|w| w.view.ensemble.master = Node::Here(seen(master("db1", 7), 99, T)));
+    let old = back().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T)));
     case("P12", "failsafe", "TakeBack", "back, with the node of our last session", old.clone());
     let unnamed = back().with(|w| w.topology().primary = None);
     case("P12", "failsafe", "TakeBack", "back, and the others have named nobody", unnamed);
@@ -163,14 +163,14 @@ fn zookeeper_is_back(case: Add<'_>) {
     );
     // The session survived, so `master` still exists. Nothing is published until the lease is renewed.
     let resumed = outage().with(|w| {
-        w.view.ensemble.session = Session::Connected { since: NOW, granted: T, id: 1 };
-        w.view.ensemble.complete = true;
+        w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 1 };
+        w.view.snapshot.complete = true;
         w.agent("db3").healthy = false;
     });
     case("P11", "primary", "", "its session lives: a member that fails is not recorded yet", resumed.clone());
     let renewed = resumed.with(|w| {
         w.held().until = NOW + ms(9000);
-        w.local().failsafe.on_acknowledgements = Some(NOW - T);
+        w.local().failsafe.entered_at = Some(NOW - T);
     });
     case("P11", "primary", "Incident Members", "renewed: the outage is written down", renewed);
     let offline = with_p(primary()).with(|w| {
@@ -184,7 +184,7 @@ fn the_others(case: Add<'_>) {
     let back_since = |since: u64, growth: Growth| {
         cut_off().with(move |w| {
             w.topology().primary = Some("db1".into());
-            w.view.ensemble.session = Session::Connected { since: NOW - ms(since), granted: T, id: 2 };
+            w.view.snapshot.session = Session::Connected { since: NOW - ms(since), granted: T, id: 2 };
             first_seen(w, NOW - T * 6);
             w.local().receiver.growth = growth;
         })
@@ -240,14 +240,14 @@ fn the_others(case: Add<'_>) {
     });
     case("F10", "frozen_early", "", "frozen it stays", frozen.clone());
     let renewed = frozen.clone().with(|w| {
-        if let Node::Here(lease) = &mut w.view.ensemble.lease {
+        if let Node::Present(lease) = &mut w.view.snapshot.lease {
             (lease.version, lease.first_seen) = (VERSION + 1, w.now);
         }
     });
     case("F5", "repointing", "Follow", "the lease is renewed after all: it follows again", renewed);
     let seen_later = |sent: u64| {
         frozen.clone().with(move |w| {
-            if let Node::Here(lease) = &mut w.view.ensemble.lease {
+            if let Node::Present(lease) = &mut w.view.snapshot.lease {
                 (lease.version, lease.first_seen) = (VERSION + 1, w.now - ms(sent));
             }
         })
@@ -255,8 +255,8 @@ fn the_others(case: Add<'_>) {
     case("F10", "frozen_early", "", "a renewal of before, seen after a break, changes nothing", seen_later(5700));
     case("F5", "repointing", "Follow", "one that is younger does", seen_later(5699));
     let blind = |w: &mut World| {
-        w.view.ensemble.session = Session::Lost { since: w.now };
-        w.view.ensemble.complete = false;
+        w.view.snapshot.session = Session::Lost { since: w.now };
+        w.view.snapshot.complete = false;
     };
     case("F11", "following", "Reach", "the same as it loses ZooKeeper too", unrenewed(ms(5700)).with(blind));
     case("F11", "following", "Reach", "one look that finds nobody is not enough", looked(Some(5000), true).with(blind));
@@ -272,7 +272,7 @@ fn the_others(case: Add<'_>) {
     case("F11", "frozen_early", "StopIo", "two, and nothing for two heartbeats", twice(2000));
     // Reconnected. The last renewal predates the disconnect.
     let broken_off = |w: &mut World| {
-        if let Session::Connected { since, .. } = &mut w.view.ensemble.session {
+        if let Session::Connected { since, .. } = &mut w.view.snapshot.session {
             *since = NOW;
         }
     };
@@ -316,7 +316,7 @@ fn the_others(case: Add<'_>) {
     // The old lease has expired, but the failsafe window has not.
     let waiting = promoted().with(|w| {
         w.not_released();
-        let claim = w.race().claim.as_mut().unwrap();
+        let claim = w.election().claim.as_mut().unwrap();
         (claim.wait_until, claim.lease_over) = (NOW + ms(3000), NOW - ms(1));
     });
     case(
@@ -350,7 +350,7 @@ fn topology_of(ops: &[Op]) -> &Topology {
 }
 
 #[test]
-fn master_is_taken_back_on_the_version_of_topology_which_is_rewritten() {
+fn reclaiming_master_checks_and_rewrites_the_topology() {
     let decision = back().with(|w| w.topology().primary = None).step();
     let ops = &write(&decision).ops;
     let topology = topology_of(ops);
@@ -368,11 +368,11 @@ fn waits(change: impl FnOnce(&mut World)) -> Duration {
     });
     change(&mut world);
     assert_eq!(names(&world.step()), ["Claim"]);
-    world.race().claim.unwrap().wait_until.until(NOW)
+    world.election().claim.unwrap().wait_until.until(NOW)
 }
 
 #[test]
-fn a_winner_waits_p_after_the_last_of_its_quorum_has_stopped() {
+fn winner_waits_the_failsafe_window_after_its_quorum_stopped() {
     assert_eq!(waits(|_| {}), P, "nothing is known of the time before the votes");
     let since = |w: &mut World, db2, db3| (w.vote(1).frozen_ms, w.vote(2).frozen_ms) = (db2, db3);
     assert_eq!(waits(|w| since(w, 6000, 3000)), ms(1000), "the last to stop counts");
@@ -389,19 +389,19 @@ fn a_winner_waits_p_after_the_last_of_its_quorum_has_stopped() {
 }
 
 #[test]
-fn forced_without_a_quorum_it_waits_p_from_when_the_others_know() {
+fn forced_promotion_without_quorum_waits_the_window_after_notice() {
     let forced = waits(|w| {
-        w.view.ensemble.locks.remove(&2);
-        w.view.ensemble.agents.remove("db3");
+        w.view.snapshot.locks.remove(&2);
+        w.view.snapshot.agents.remove("db3");
         w.vote(1).frozen_ms = 6000;
         let told = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
-        w.view.ensemble.switchover = Node::Here(seen(told, 0, Duration::ZERO));
+        w.view.snapshot.switchover = Node::Present(seen(told, 0, Duration::ZERO));
     });
     assert_eq!(forced, P + ms(2 * 1200), "and as long as the others may take to see it");
 }
 
 #[test]
-fn a_lease_that_holds_is_waited_for_all_the_same() {
+fn valid_lease_is_still_awaited() {
     let rest = waits(|w| {
         (w.vote(1).frozen_ms, w.vote(2).frozen_ms) = (6000, 6000);
         first_seen(w, NOW - ms(9000));
@@ -410,7 +410,7 @@ fn a_lease_that_holds_is_waited_for_all_the_same() {
 }
 
 #[test]
-fn a_claim_keeps_the_larger_p_until_its_holder_has_opened() {
+fn claim_keeps_the_larger_window_until_writes_are_enabled() {
     let mut world = with_p(voted()).with(|w| {
         w.lease().released = false;
         w.view.own.failsafe = false;
@@ -438,7 +438,7 @@ fn frozen_since(readings: &[Reading]) -> Option<Moment> {
 }
 
 #[test]
-fn the_frozen_time_counts_from_a_stop_after_everything_that_may_have_started_the_io_thread() {
+fn stop_time_counts_only_after_every_possible_io_thread_start() {
     use IoThread::{No, Yes};
     let stop = |at| Some((MysqlKind::StopIo, at));
     let at = |at| Some(NOW + ms(at));
@@ -450,7 +450,7 @@ fn the_frozen_time_counts_from_a_stop_after_everything_that_may_have_started_the
 }
 
 #[test]
-fn what_may_start_the_io_thread_ends_the_frozen_time_before_it_is_done() {
+fn stop_time_resets_before_an_action_that_may_start_the_io_thread() {
     let mut world = replica().with(|w| {
         w.channel().io = IoThread::No;
         w.local().receiver.frozen = Frozen { since: Some((NOW - T, "db2/1".into())), thawed: None };
@@ -461,7 +461,7 @@ fn what_may_start_the_io_thread_ends_the_frozen_time_before_it_is_done() {
 }
 
 #[test]
-fn another_life_of_the_server_begins_with_a_stop_of_its_own() {
+fn new_incarnation_needs_its_own_io_thread_stop() {
     let mut world = cut_off().with(|w| {
         w.channel().io = IoThread::No;
         w.local().receiver.frozen = Frozen { since: Some((NOW - T, "db2/1".into())), thawed: None };
@@ -475,7 +475,7 @@ fn another_life_of_the_server_begins_with_a_stop_of_its_own() {
 }
 
 #[test]
-fn the_old_primary_is_closed_while_it_is_still_acknowledged() {
+fn old_primary_is_fenced_while_replicas_still_acknowledge() {
     let decision = cut_off().step();
     let gentle = decision.outcome.actions.iter().any(|action| {
         matches!(
@@ -497,7 +497,7 @@ fn probing_the_primary_is_reported_only_when_its_renewal_is_overdue() {
     };
     let mut reported = mysql_ha_agent::core::decision::Reported::default();
     // A renewal is overdue after renew_interval + op_timeout = 2.2 s.
-    for (age, row, is_reported) in [
+    for (age, rule, is_reported) in [
         (0, "F7", true),
         (700, "F10", false),
         (0, "F7", false),
@@ -506,8 +506,8 @@ fn probing_the_primary_is_reported_only_when_its_renewal_is_overdue() {
         (0, "F7", true),
     ] {
         let decision = at_age(age).step();
-        assert_eq!((decision.row, reported.update(&decision)), (row, is_reported), "{age} ms");
-        assert_eq!(names(&decision) == ["Reach"], row == "F10", "{decision:?}");
+        assert_eq!((decision.rule, reported.update(&decision)), (rule, is_reported), "{age} ms");
+        assert_eq!(names(&decision) == ["Reach"], rule == "F10", "{decision:?}");
         assert_eq!(decision.outcome.detail.contains("lease"), age > 2200, "{decision:?}");
     }
 }

@@ -8,7 +8,7 @@ use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Progress, SwitchoverRequest};
 use mysql_ha_agent::model::server::{Enabling, Health, Process};
 use mysql_ha_agent::model::snapshot::Node;
-use mysql_ha_agent::model::unit::{Hand, OwnEnd};
+use mysql_ha_agent::model::unit::{Termination, Terminator};
 use support::world::{
     NOW, T, World, asked, gtids, led_away, master, primary, replica, request, seen, switch, vacant, voted, write,
 };
@@ -32,7 +32,7 @@ fn voter_of_before_the_fence() -> World {
 
 pub(crate) fn scenarios(case: Add<'_>) {
     readings(case);
-    not_by_hand(case);
+    not_manually(case);
     back_as_a_replica(case);
     left_over(case);
     too_far_behind(case);
@@ -78,7 +78,7 @@ fn readings(case: Add<'_>) {
 }
 
 /// A primary with a valid lease undoes leftover fences, but respects an operator's read-only setting.
-fn not_by_hand(case: Add<'_>) {
+fn not_manually(case: Add<'_>) {
     case("P6", "opening", "Open", "a fence that was not needed any more has left it offline", {
         primary().with(|w| w.facts().offline_mode = true)
     });
@@ -140,13 +140,13 @@ fn not_settled(case: Add<'_>) {
         })
     };
     case("P1", "agent_restarted", "TakeOver", "the password in its file is wrong: no reason for a change of roles", {
-        refused().with(|w| w.view.ensemble.master = Node::Here(seen(master("db1", 7), 99, T)))
+        refused().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T)))
     });
     case("P11", "unhealthy", "", "the same, with the lease taken over", refused());
     let begun = |owner: &str| {
         primary().with(|w| {
             w.topology().epoch = 8;
-            w.view.ensemble.master = Node::Here(seen(master(owner, 8), if owner == "db1" { 1 } else { 2 }, T));
+            w.view.snapshot.master = Node::Present(seen(master(owner, 8), if owner == "db1" { 1 } else { 2 }, T));
         })
     };
     case("S4", "adopted", "", "has begun the epoch itself; ZooKeeper's answer is on its way", begun("db1"));
@@ -179,14 +179,14 @@ fn back_as_a_replica(case: Add<'_>) {
 
 /// A switchover was requested while the primary became read-only for another reason.
 fn left_over(case: Add<'_>) {
-    let by_hand = |w: &mut World| {
+    let manual = |w: &mut World| {
         w.local().switchover.switch = Some(switch(None));
         w.topology().primary = None;
         w.topology().reason = Reason::ReadOnlyByHand;
         w.topology().members.get_mut("db1").unwrap().state = MemberState::Read;
     };
     case("P6", "opening", "Open", "a switch is asked for, and a fence has closed the server meanwhile", {
-        asked().with(by_hand).with(|w| {
+        asked().with(manual).with(|w| {
             w.facts().super_read_only = true;
             w.view.server.fenced = Some(Reason::LeaseLost);
         })
@@ -194,9 +194,9 @@ fn left_over(case: Add<'_>) {
     case("W1", "switchover_refused", "Progress", "named again long after it was asked for", {
         asked().with(|w| {
             let age = Duration::from_millis(request(Progress::Requested).timeout_ms);
-            w.view.ensemble.switchover = Node::Here(seen(request(Progress::Requested), 0, age));
+            w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, age));
             w.local().switchover.switch = None;
-            w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW + MOMENT;
+            w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW + MOMENT;
         })
     });
 }
@@ -230,19 +230,19 @@ fn too_far_behind(case: Add<'_>) {
 }
 
 /// Asserts that rule `row` matches, and returns whether it releases the lease.
-fn releases(world: &World, row: &str) -> bool {
+fn releases(world: &World, rule: &str) -> bool {
     let decision = world.clone().step();
-    assert_eq!(decision.row, row);
+    assert_eq!(decision.rule, rule);
     write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, ..)))
 }
 
 /// A hung disk keeps a killed mysqld from exiting. The lease is still released, unless mysqld would restart writable.
 #[test]
-fn a_killed_server_passes_its_role_on_before_it_is_gone() {
+fn killed_server_releases_its_role_before_it_exits() {
     let mut killed = primary().with(|w| {
         let failed = Health::Failed { since: NOW - Duration::from_secs(1), why: "a write hangs in the server".into() };
         w.view.server.health = failed;
-        w.view.server.own_end = Some(OwnEnd { hand: Hand::Fence, life: "db1/1".into() });
+        w.view.server.termination = Some(Termination { hand: Terminator::Fence, incarnation: "db1/1".into() });
         w.view.server.fence_returned(Reason::MysqlSilent, NOW);
     });
     assert!(releases(&killed, "P3"));
@@ -252,10 +252,10 @@ fn a_killed_server_passes_its_role_on_before_it_is_gone() {
 
 /// An in-flight statement may enable writes after the fence, so the others must wait for the lease to expire.
 #[test]
-fn interleaving_02_no_lease_is_released_while_an_opening_is_on_its_way() {
+fn interleaving_02_lease_is_not_released_while_writes_are_being_enabled() {
     type Change = fn(&mut World);
     let causes: [(&str, Change); 3] = [
-        ("O3", |w| w.view.server.fenced_by_hand = true),
+        ("O3", |w| w.view.server.manually_fenced = true),
         ("P3", |w| {
             w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
         }),
@@ -263,19 +263,19 @@ fn interleaving_02_no_lease_is_released_while_an_opening_is_on_its_way() {
             w.topology().primary = None;
             w.topology().reason = Reason::ReadOnlyByHand;
             let another = SwitchoverRequest { after_loss: true, ..request(Progress::Requested) };
-            w.view.ensemble.switchover = Node::Here(seen(another, 0, Duration::ZERO));
+            w.view.snapshot.switchover = Node::Present(seen(another, 0, Duration::ZERO));
         }),
     ];
-    for (row, cause) in causes {
+    for (rule, cause) in causes {
         let mut world = primary().with(cause).with(|w| {
             w.facts().super_read_only = true;
             w.view.server.fenced = Some(Reason::Fenced);
         });
-        assert!(releases(&world, row), "{row}");
+        assert!(releases(&world, rule), "{rule}");
         let open = MysqlAction::Open { not_after: NOW + Duration::from_secs(8), acknowledgements: 1 };
         world.view.server.action_begins(&open);
-        assert!(!releases(&world, row), "{row}: it may open the server yet");
+        assert!(!releases(&world, rule), "{rule}: it may open the server yet");
         world.view.server.action_succeeds(&open, None, NOW, NOW);
-        assert!(releases(&world, row), "{row}: it has come back, and the server is closed");
+        assert!(releases(&world, rule), "{rule}: it has come back, and the server is closed");
     }
 }

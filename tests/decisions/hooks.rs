@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::context::Case;
-use mysql_ha_agent::core::hooks::events::{Call, Event, Story};
-use mysql_ha_agent::core::hooks::pre_promote::ASK_AGAIN;
+use mysql_ha_agent::core::context::Context;
+use mysql_ha_agent::core::hooks::events::{Call, Event, HookTracker};
+use mysql_ha_agent::core::hooks::pre_promote::HOOK_RETRY_INTERVAL;
 use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{MemberState, PermissionRecord, Progress};
-use mysql_ha_agent::model::server::{Answer, Asked, Process};
+use mysql_ha_agent::model::records::{MemberState, PrePromoteRecord, Progress};
+use mysql_ha_agent::model::server::{Answer, HookRun, Process};
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
 use support::world::{
@@ -22,7 +22,7 @@ fn with_hook(world: &mut World) {
 
 /// Records that the hook ran for `occasion`, and its result if it has finished.
 fn said(occasion: &str, answer: Option<Answer>) -> impl FnOnce(&mut World) {
-    let asked = Asked { occasion: occasion.into(), at: NOW, answer: answer.map(|answer| (answer, NOW)) };
+    let asked = HookRun { occasion: occasion.into(), at: NOW, answer: answer.map(|answer| (answer, NOW)) };
     |world| {
         with_hook(world);
         world.view.server.asked = Some(asked);
@@ -35,8 +35,8 @@ fn no() -> Option<Answer> {
 
 /// Sets the hook result that the switchover target has published.
 fn target_says(operation: &str, refused: Option<&str>) -> impl FnOnce(&mut World) {
-    let record = PermissionRecord { operation: operation.into(), refused: refused.map(str::to_owned) };
-    |world| world.view.ensemble.agents.get_mut("db2").unwrap().record.pre_promote = Some(record)
+    let record = PrePromoteRecord { operation: operation.into(), refused: refused.map(str::to_owned) };
+    |world| world.view.snapshot.agents.get_mut("db2").unwrap().record.pre_promote = Some(record)
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
@@ -64,7 +64,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "a planned switch to this server: asks while the primary takes writes",
         {
             replica().with(with_hook).with(|w| {
-                w.view.ensemble.switchover = Node::Here(seen(request(Progress::Requested), 0, Duration::ZERO));
+                w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::ZERO));
             })
         },
     );
@@ -73,7 +73,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         asked().with(target_says("op", Some("exit status: 1")))
     });
     let released = |w: &mut World| {
-        w.view.ensemble.switchover = Node::Here(seen(request(Progress::Released), 0, Duration::ZERO));
+        w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, Duration::ZERO));
     };
     case("R4", "racing", "AskHook", "handed over by a primary that knows of no hooks: asked now", {
         handed_over("db2").with(with_hook).with(released)
@@ -91,23 +91,23 @@ pub(crate) fn scenarios(case: Add<'_>) {
 }
 
 #[test]
-fn a_refusal_is_asked_for_again_after_a_while() {
+fn vetoed_hook_is_retried_after_a_delay() {
     let mut world = voted().with(said("epoch 8", no())).with(|w| w.vote(2).priority = 0);
     assert_eq!(names(&world.step()), Vec::<String>::new());
-    world.now = NOW + ASK_AGAIN;
+    world.now = NOW + HOOK_RETRY_INTERVAL;
     assert_eq!(names(&world.step()), ["AskHook"]);
 }
 
 #[test]
-fn who_comes_back_while_all_refuse_has_its_turn_at_once() {
+fn returning_candidate_runs_immediately_while_others_veto() {
     let queue = |mut world: World, first: i64, order: &[&str]| {
-        world.view.ensemble.locks.clear();
+        world.view.snapshot.locks.clear();
         (first..).zip(order).fold(world, |world, (sequence, name)| world.lock(sequence, name, 9))
     };
     let mut world = voted().with(said("epoch 8", no()));
     assert_eq!(names(&world.step()), ["Withdraw"]);
     world = queue(world, 2, &["db3", "db2"]);
-    assert_eq!(world.step().row, "R9", "db3 leads");
+    assert_eq!(world.step().rule, "R9", "db3 leads");
     world = queue(world, 3, &["db2", "db3"]);
     assert_eq!(names(&world.step()), Vec::<String>::new(), "db3 refuses as well: db2 waits until it is asked again");
     world = queue(world, 3, &["db2", "db3", "db1"]);
@@ -117,40 +117,41 @@ fn who_comes_back_while_all_refuse_has_its_turn_at_once() {
 }
 
 #[test]
-fn what_the_hook_says_of_a_planned_switch_is_published() {
+fn switchover_hook_result_is_published() {
     let mut world = replica().with(said("op", no()));
-    assert_eq!(world.step().permission, Some(PermissionRecord::default()), "nobody asks for a switch");
-    world.view.ensemble.switchover = Node::Here(seen(request(Progress::Requested), 0, Duration::ZERO));
-    let refused = PermissionRecord { operation: "op".into(), refused: Some("exit status: 1".into()) };
-    assert_eq!(world.step().permission, Some(refused));
+    assert_eq!(world.step().pre_promote_result, Some(PrePromoteRecord::default()), "nobody asks for a switch");
+    world.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::ZERO));
+    let refused = PrePromoteRecord { operation: "op".into(), refused: Some("exit status: 1".into()) };
+    assert_eq!(world.step().pre_promote_result, Some(refused));
     world.view.own.pre_promote = false;
-    assert_eq!(world.step().permission, None);
+    assert_eq!(world.step().pre_promote_result, None);
 }
 
 /// Returns the hook call for one step, and asserts that it is not repeated.
-fn told(story: &mut Story, world: &mut World) -> Option<Call> {
+fn told(story: &mut HookTracker, world: &mut World) -> Option<Call> {
     let decision = world.step();
-    let case = Case { view: &world.view, now: world.now };
-    let call = story.note(&case, &decision);
-    assert_eq!(story.note(&case, &decision), None, "told twice");
+    let ctx = Context { view: &world.view, now: world.now };
+    let call = story.observe(&ctx, &decision);
+    assert_eq!(story.observe(&ctx, &decision), None, "told twice");
     call
 }
 
 /// Event, epoch, reason, old and new primary.
 fn brief(call: Option<Call>) -> Option<(Event, u64, Reason, String, String)> {
-    let name =
-        |party: Option<mysql_ha_agent::core::hooks::events::Party>| party.map(|party| party.name).unwrap_or_default();
+    let name = |party: Option<mysql_ha_agent::core::hooks::events::HookMember>| {
+        party.map(|party| party.name).unwrap_or_default()
+    };
     call.map(|call| (call.event, call.epoch, call.reason, name(call.old), name(call.new)))
 }
 
 #[test]
-fn a_primary_is_told_of_its_term_and_of_its_end() {
-    let mut story = Story::default();
+fn primary_runs_post_promote_and_post_demote() {
+    let mut story = HookTracker::default();
     let mut world = primary();
     let began = brief(told(&mut story, &mut world));
     assert_eq!(began, Some((Event::PostPromote, 7, Reason::Primary, String::new(), "db1".into())));
     // An agent restart does not rerun the hook.
-    assert_eq!(told(&mut Story::new(story.term()), &mut world), None);
+    assert_eq!(told(&mut HookTracker::new(story.term()), &mut world), None);
     // A fence undid the hook's work. The hook reruns once the server is writable again in the same epoch.
     world.view.server.fenced_at = Some(NOW);
     assert_eq!(told(&mut story, &mut world).map(|call| call.event), Some(Event::PostPromote));
@@ -159,7 +160,7 @@ fn a_primary_is_told_of_its_term_and_of_its_end() {
     assert_eq!(told(&mut story, &mut world), None);
     // The lease is released to db2, which is not writable yet.
     world.view.held = None;
-    world.view.ensemble.master = Node::Absent;
+    world.view.snapshot.master = Node::Absent;
     world.topology().primary = None;
     world.topology().reason = Reason::Switchover;
     world.topology().handover = handed_over("db2").topology().handover.clone();
@@ -169,9 +170,9 @@ fn a_primary_is_told_of_its_term_and_of_its_end() {
 }
 
 #[test]
-fn a_primary_whose_mysqld_is_gone_is_told_of_its_end() {
+fn post_demote_runs_when_mysqld_exits() {
     let mut world = primary();
-    let mut story = Story::new(Some(7));
+    let mut story = HookTracker::new(Some(7));
     world.view.server.process = Process::Exited { at: NOW };
     assert_eq!(told(&mut story, &mut world), None, "its lease still holds");
     world.view.held = None;
@@ -186,18 +187,18 @@ fn a_primary_whose_mysqld_is_gone_is_told_of_its_end() {
     let ended = brief(told(&mut story, &mut world));
     assert_eq!(ended, Some((Event::PostDemote, 7, Reason::MysqlDown, "db1".into(), String::new())));
     // Without ZooKeeper, the agent only knows that it lost the lease.
-    alone.view.ensemble.session = Session::Lost { since: NOW };
-    let ended = told(&mut Story::new(Some(7)), &mut alone).map(|call| (call.event, call.reason));
+    alone.view.snapshot.session = Session::Lost { since: NOW };
+    let ended = told(&mut HookTracker::new(Some(7)), &mut alone).map(|call| (call.event, call.reason));
     assert_eq!(ended, Some((Event::PostDemote, Reason::LeaseLost)));
     // An unprobed server may still be writable.
     world.view.server.process = Process::Unknown;
     world.view.server.facts = None;
-    assert_eq!(told(&mut Story::new(Some(7)), &mut world), None);
+    assert_eq!(told(&mut HookTracker::new(Some(7)), &mut world), None);
 }
 
 #[test]
-fn the_new_primary_learns_who_was_before() {
-    let mut story = Story::default();
+fn post_promote_gets_the_old_primary() {
+    let mut story = HookTracker::default();
     let mut world = primary();
     world.topology().primary = Some("db3".into());
     world.topology().epoch = 6;
@@ -225,30 +226,30 @@ fn the_new_primary_learns_who_was_before() {
 
 /// One agent runs the hook once, and waits longer while a candidate is catching up.
 #[test]
-fn a_failover_that_comes_to_nothing_is_told_by_one_agent() {
+fn failover_failed_runs_on_one_agent() {
     let lost = |me: &str| {
         vacant().with(|w| {
             w.view.own.name = me.into();
-            let id = w.view.ensemble.agents[me].owner;
-            w.view.ensemble.session = Session::Connected { since: Moment(0), granted: T, id };
-            w.view.ensemble.agents.remove("db1");
+            let id = w.view.snapshot.agents[me].owner;
+            w.view.snapshot.session = Session::Connected { since: Moment(0), granted: T, id };
+            w.view.snapshot.agents.remove("db1");
             w.topology().members.get_mut("db1").unwrap().state = MemberState::Na;
         })
     };
-    let after = |world: &mut World, story: &mut Story, length: Duration| {
+    let after = |world: &mut World, story: &mut HookTracker, length: Duration| {
         world.now = Moment(NOW.0) + length;
         told(story, world).map(|call| (call.event, call.new))
     };
-    let (mut story, mut world) = (Story::default(), lost("db2"));
+    let (mut story, mut world) = (HookTracker::default(), lost("db2"));
     assert_eq!(after(&mut world, &mut story, Duration::ZERO), None);
     assert_eq!(after(&mut world, &mut story, T - Duration::from_millis(1)), None);
     assert_eq!(after(&mut world, &mut story, T), Some((Event::FailoverFailed, None)));
     assert_eq!(after(&mut world, &mut story, T * 20), None);
-    let (mut story, mut world) = (Story::default(), lost("db3"));
+    let (mut story, mut world) = (HookTracker::default(), lost("db3"));
     assert_eq!(after(&mut world, &mut story, Duration::ZERO), None);
     assert_eq!(after(&mut world, &mut story, T * 20), None, "db2 is there, too");
-    let (mut story, mut world) = (Story::default(), lost("db2"));
-    world.view.ensemble.agents.get_mut("db3").unwrap().record.reason = Reason::CatchingUp;
+    let (mut story, mut world) = (HookTracker::default(), lost("db2"));
+    world.view.snapshot.agents.get_mut("db3").unwrap().record.reason = Reason::CatchingUp;
     assert_eq!(after(&mut world, &mut story, Duration::ZERO), None);
     assert_eq!(after(&mut world, &mut story, T), None, "db3 gets on");
     assert!(after(&mut world, &mut story, T * 20).is_some());

@@ -53,14 +53,14 @@ fn fetch_stops_when_it_is_unneeded_or_unsafe() {
         assert_eq!(names(&world.step()), ["StopIo"], "{why}");
     };
     stops("complete", |w| w.channel().retrieved = gtids(11));
-    stops("our vote is gone", |w| drop(w.view.ensemble.locks.remove(&1)));
-    stops("the source's vote is gone", |w| drop(w.view.ensemble.locks.remove(&2)));
+    stops("our vote is gone", |w| drop(w.view.snapshot.locks.remove(&1)));
+    stops("the source's vote is gone", |w| drop(w.view.snapshot.locks.remove(&2)));
     stops("another voter leads", |w| *w = w.clone().lock(0, "db1", 9));
     stops("wrong source", |w| w.channel().source = address("db1"));
     stops("semi-sync is on", |w| w.facts().semi_sync.replica.as_mut().unwrap().enabled = true);
     stops("the agent restarted", |w| w.leave_role());
     stops("the source was promoted", |w| {
-        w.view.ensemble.master = Node::Here(seen(master("db3", 7), 3, Duration::ZERO));
+        w.view.snapshot.master = Node::Present(seen(master("db3", 7), 3, Duration::ZERO));
         w.lease().released = false;
     });
 }
@@ -71,7 +71,7 @@ fn catch_up_timeout_starts_after_the_fetch() {
     advance(&mut world, 100);
     world.channel().retrieved = gtids(11);
     world.channel().io = IoThread::No;
-    assert_eq!(world.step().row, "R12");
+    assert_eq!(world.step().rule, "R12");
     advance(&mut world, 61);
     assert_eq!(names(&world.step()), ["Withdraw"]);
 }
@@ -82,7 +82,7 @@ fn leader_with_the_only_copy_keeps_applying() {
     world.view.own.catch_up_timeout = Duration::from_secs(1);
     world.step();
     advance(&mut world, 2);
-    assert_eq!(world.step().row, "R12");
+    assert_eq!(world.step().rule, "R12");
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn progress_within_a_transaction_is_not_a_stall() {
             work(&mut world);
             world.step();
         }
-        !world.step().unfit.is_empty()
+        !world.step().ineligible.is_empty()
     };
     let receiving = replica().with(|w| w.lease().watermark = gtids(10));
     assert!(stalled(receiving.clone(), |_| {}));

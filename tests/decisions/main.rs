@@ -6,9 +6,10 @@ mod bootstrap;
 mod details;
 mod detector;
 mod durability;
+mod eligibility;
+mod eviction;
 mod failsafe;
 mod fences;
-mod fitness;
 mod hooks;
 mod large_transactions;
 mod operator;
@@ -19,7 +20,6 @@ mod rejoin;
 mod repair;
 mod restart;
 mod scenarios;
-mod shut_out;
 mod unmanaged;
 
 use std::collections::BTreeSet;
@@ -33,12 +33,12 @@ fn every_scenario_decides_as_written() {
     for scenario in scenarios::all() {
         let mut world = scenario.world.clone();
         let decision = world.step();
-        let found = (decision.row, decision.outcome.reason.code(), world::names(&decision).join(" "));
-        if found != (scenario.row, scenario.reason, scenario.actions.to_owned()) {
+        let found = (decision.rule, decision.outcome.reason.code(), world::names(&decision).join(" "));
+        if found != (scenario.rule, scenario.reason, scenario.actions.to_owned()) {
             wrong.push(format!(
                 "{}\n  expected {} {} [{}]\n  decided  {} {} [{}]: {}",
                 scenario.name,
-                scenario.row,
+                scenario.rule,
                 scenario.reason,
                 scenario.actions,
                 found.0,
@@ -52,10 +52,10 @@ fn every_scenario_decides_as_written() {
 }
 
 #[test]
-fn ids_are_unique_and_every_row_has_a_scenario() {
+fn ids_are_unique_and_every_rule_has_a_scenario() {
     let ids: BTreeSet<&str> = Rule::ALL.iter().map(|rule| rule.id()).collect();
     assert_eq!(ids.len(), Rule::ALL.len(), "an id is used twice");
 
-    let decided: BTreeSet<&str> = scenarios::all().iter().map(|scenario| scenario.row).collect();
+    let decided: BTreeSet<&str> = scenarios::all().iter().map(|scenario| scenario.rule).collect();
     assert_eq!(ids.difference(&decided).collect::<Vec<_>>(), Vec::<&&str>::new(), "rows without a scenario");
 }

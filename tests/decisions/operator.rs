@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::context::Case;
+use mysql_ha_agent::core::context::Context;
 use mysql_ha_agent::core::policy::{OPEN_WITHIN, OpenedEpoch};
-use mysql_ha_agent::core::readiness::{Ages, cooling_by};
+use mysql_ha_agent::core::readiness::{Ages, cooldown_active};
 use mysql_ha_agent::core::report::status::status;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::reason::Reason;
@@ -28,7 +28,7 @@ fn lost() -> World {
 }
 
 fn age_lease(world: &mut World, age: Duration) {
-    if let Node::Here(lease) = &mut world.view.ensemble.lease {
+    if let Node::Present(lease) = &mut world.view.snapshot.lease {
         lease.first_seen = NOW - age;
     }
 }
@@ -39,7 +39,7 @@ fn pause(for_ms: Option<u64>) -> Pause {
 
 /// `control/pause` exists and is recorded in the lease.
 fn in_pause(world: &mut World) {
-    world.view.ensemble.pause = Node::Here(seen(pause(None), 0, Duration::from_secs(5)));
+    world.view.snapshot.pause = Node::Present(seen(pause(None), 0, Duration::from_secs(5)));
     world.lease().paused = Some("pause".into());
     world.lease().ttl_ms = Lease::FOREVER_MS;
 }
@@ -48,7 +48,7 @@ fn in_pause(world: &mut World) {
 fn told(world: &mut World, to: &str, force: bool) {
     let mut record = request(Progress::Requested);
     (record.to, record.after_loss, record.force) = (to.into(), true, force);
-    world.view.ensemble.switchover = Node::Here(seen(record, 0, Duration::from_secs(1)));
+    world.view.snapshot.switchover = Node::Present(seen(record, 0, Duration::from_secs(1)));
 }
 
 fn failover_seen(world: &mut World, age: Duration) {
@@ -63,7 +63,7 @@ fn mysqld_exited(world: &mut World) {
 /// db1 is manually fenced and proven read-only.
 fn fenced() -> World {
     primary().with(|w| {
-        w.view.server.fenced_by_hand = true;
+        w.view.server.manually_fenced = true;
         w.view.server.fenced = Some(Reason::FencedByHand);
         w.facts().super_read_only = true;
     })
@@ -74,7 +74,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
     cooldown(case);
     pauses(case);
     fences(case);
-    closed_by_hand(case);
+    manually_closed(case);
     forced(case);
 }
 
@@ -115,7 +115,7 @@ fn manual(case: Add<'_>) {
     case("O6", "not_automatic", "", "told too long ago", {
         lost().with(manual).with(|w| {
             told(w, "db2", false);
-            if let Node::Here(request) = &mut w.view.ensemble.switchover {
+            if let Node::Present(request) = &mut w.view.snapshot.switchover {
                 request.first_seen = NOW - Duration::from_secs(30);
             }
         })
@@ -144,9 +144,9 @@ fn manual(case: Add<'_>) {
         unadopted("db2").with(|w| {
             w.view.own.mode = Mode::Observe;
             // The agent's own record is missing in the first cycle.
-            let own = w.view.ensemble.agents.remove("db2");
+            let own = w.view.snapshot.agents.remove("db2");
             w.step();
-            w.view.ensemble.agents.extend(own.map(|own| ("db2".into(), own)));
+            w.view.snapshot.agents.extend(own.map(|own| ("db2".into(), own)));
         })
     });
     case("R7", "racing", "", "observe, nothing adopted: would race when the primary is lost", {
@@ -203,7 +203,7 @@ fn cooldown(case: Add<'_>) {
     case("O6", "not_automatic", "Withdraw", "a vote of before is taken back where nobody leads", {
         voted().with(|w| {
             failover_seen(w, secs(10));
-            w.view.ensemble.locks.remove(&2);
+            w.view.snapshot.locks.remove(&2);
         })
     });
 }
@@ -211,13 +211,13 @@ fn cooldown(case: Add<'_>) {
 fn pauses(case: Add<'_>) {
     let paused_and_gone = || {
         replica().with(in_pause).with(|w| {
-            w.view.ensemble.master = Node::Absent;
+            w.view.snapshot.master = Node::Absent;
             age_lease(w, T * 10);
         })
     };
     case("O2", "paused", "", "paused, the primary's session expired: it stays named", paused_and_gone());
     case("O2", "paused", "", "resumed, and the primary has not renewed since", {
-        paused_and_gone().with(|w| w.view.ensemble.pause = Node::Absent)
+        paused_and_gone().with(|w| w.view.snapshot.pause = Node::Absent)
     });
     case("R2", "agent_lost", "Members", "the pause was never acknowledged: as ever", {
         paused_and_gone().with(|w| {
@@ -228,7 +228,7 @@ fn pauses(case: Add<'_>) {
     case("R2", "agent_lost", "Members", "its time is over", paused_and_gone().with(|w| w.lease().ttl_ms = 60_000));
     case("O1", "paused", "TakeOver", "paused, our session expired: master anew, same epoch", {
         primary().with(in_pause).with(|w| {
-            w.view.ensemble.master = Node::Absent;
+            w.view.snapshot.master = Node::Absent;
             age_lease(w, T * 10);
         })
     });
@@ -242,16 +242,16 @@ fn pauses(case: Add<'_>) {
     case("S5", "no_zookeeper", "", "paused without ZooKeeper: writes go on", {
         primary().with(in_pause).with(|w| {
             w.step();
-            w.view.ensemble.session = Session::Lost { since: NOW };
+            w.view.snapshot.session = Session::Lost { since: NOW };
         })
     });
     case("O4", "primary", "Progress", "the pause's own time is over", {
         primary().with(in_pause).with(|w| {
-            w.view.ensemble.pause = Node::Here(seen(pause(Some(5_000)), 0, Duration::from_secs(5)));
+            w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5)));
         })
     });
     case("O4", "primary", "Progress", "it is over, and the primary that had acknowledged it was lost meanwhile", {
-        primary().with(|w| w.view.ensemble.pause = Node::Here(seen(pause(Some(5_000)), 0, Duration::from_secs(5))))
+        primary().with(|w| w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5))))
     });
     case("O8", "paused", "FenceRemote", "by hand past a paused lease: the old server first", {
         voted().with(|w| {
@@ -294,12 +294,12 @@ fn past_pause(world: &mut World) {
 
 fn fences(case: Add<'_>) {
     case("O3", "fenced_by_hand", "Fence", "the marker of 'fence' was seen", {
-        primary().with(|w| w.view.server.fenced_by_hand = true)
+        primary().with(|w| w.view.server.manually_fenced = true)
     });
     case("O3", "fenced_by_hand", "Release", "proven read-only: the lease is given up", fenced());
     case("O3", "fenced_by_hand", "Release", "promoted and not opened: gives up without opening", {
         promoted().with(|w| {
-            w.view.server.fenced_by_hand = true;
+            w.view.server.manually_fenced = true;
             w.view.server.fenced = Some(Reason::FencedByHand);
         })
     });
@@ -308,12 +308,12 @@ fn fences(case: Add<'_>) {
         "fenced_by_hand",
         "",
         "a fenced replica leads no race",
-        lost().with(|w| w.view.server.fenced_by_hand = true),
+        lost().with(|w| w.view.server.manually_fenced = true),
     );
     case("R8", "racing", "Vote", "a fenced replica votes for another", {
-        vacant().with(|w| w.view.server.fenced_by_hand = true).lock(2, "db3", 9)
+        vacant().with(|w| w.view.server.manually_fenced = true).lock(2, "db3", 9)
     });
-    case("F7", "following", "", "a fenced replica follows", replica().with(|w| w.view.server.fenced_by_hand = true));
+    case("F7", "following", "", "a fenced replica follows", replica().with(|w| w.view.server.manually_fenced = true));
     case("O6", "paused", "", "fenced during a pause: nobody takes over before it ends", {
         vacant().with(|w| {
             in_pause(w);
@@ -323,14 +323,14 @@ fn fences(case: Add<'_>) {
     case("R8", "racing", "Vote", "the time of that pause is over", {
         vacant().with(|w| {
             in_pause(w);
-            w.view.ensemble.pause = Node::Here(seen(pause(Some(5_000)), 0, Duration::from_secs(5)));
+            w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5)));
             w.lease().released = true;
         })
     });
 }
 
 /// An operator made the primary read-only. Its agent fenced it for a promotion that then did not happen.
-fn closed_by_hand(case: Add<'_>) {
+fn manually_closed(case: Add<'_>) {
     let closed = |w: &mut World| {
         w.view.server.fenced = Some(Reason::ReadOnlyByHand);
         w.facts().offline_mode = true;
@@ -378,18 +378,18 @@ fn forced(case: Add<'_>) {
 
 /// Until it renews its lease, the primary may not know that the pause has ended and may still be writable.
 #[test]
-fn interleaving_12_nobody_races_while_a_paused_lease_may_be_in_use() {
+fn interleaving_12_no_election_while_a_paused_lease_may_be_in_use() {
     let resumed = |ttl_ms, paused: Option<&str>| {
         replica().with(in_pause).with(|w| {
-            w.view.ensemble.master = Node::Absent;
-            w.view.ensemble.pause = Node::Absent;
+            w.view.snapshot.master = Node::Absent;
+            w.view.snapshot.pause = Node::Absent;
             age_lease(w, T * 10);
             (w.lease().ttl_ms, w.lease().paused) = (ttl_ms, paused.map(str::to_owned));
         })
     };
-    assert_eq!(resumed(Lease::FOREVER_MS, Some("pause")).step().row, "O2");
-    assert_eq!(resumed(60_000, Some("pause")).step().row, "R2", "its own end has passed");
-    assert_eq!(resumed(10_000, None).step().row, "R2", "renewed without it, and lost since");
+    assert_eq!(resumed(Lease::FOREVER_MS, Some("pause")).step().rule, "O2");
+    assert_eq!(resumed(60_000, Some("pause")).step().rule, "R2", "its own end has passed");
+    assert_eq!(resumed(10_000, None).step().rule, "R2", "renewed without it, and lost since");
 }
 
 #[test]
@@ -403,7 +403,7 @@ fn a_manual_vote_is_cast_with_priority_0_and_counts() {
 }
 
 #[test]
-fn a_claim_by_hand_answers_the_request_and_a_forced_one_marks_the_epoch() {
+fn manual_claim_answers_the_request_and_a_forced_one_marks_the_epoch() {
     for force in [false, true] {
         let mut world = voted().with(|w| told(w, "db2", force));
         let decision = world.step();
@@ -423,7 +423,7 @@ fn a_claim_by_hand_answers_the_request_and_a_forced_one_marks_the_epoch() {
 
 /// An operator made the last primary read-only. It stepped down for a promotion that then did not happen.
 #[test]
-fn whoever_wins_after_a_primary_that_was_closed_by_hand_opens_its_server() {
+fn winner_enables_writes_after_a_manually_read_only_primary() {
     let claim = voted().with(|w| w.topology().reason = Reason::ReadOnlyByHand).step();
     let reason = write(&claim).ops.iter().find_map(|op| match op {
         Op::Set(Path::Topology, Record::Topology(next), _) => Some(next.reason),
@@ -434,37 +434,37 @@ fn whoever_wins_after_a_primary_that_was_closed_by_hand_opens_its_server() {
         w.held().opened = true;
     });
     let decision = holder.step();
-    assert_eq!((decision.row, names(&decision).join(" ")), ("P7", "Open".to_owned()), "{reason:?}");
+    assert_eq!((decision.rule, names(&decision).join(" ")), ("P7", "Open".to_owned()), "{reason:?}");
 }
 
 #[test]
-fn what_a_forced_promotion_loses_stands_in_its_history() {
+fn history_lists_the_loss_of_a_forced_promotion() {
     let mut world = vacant().lock(1, "db2", 9).with(|w| {
         told(w, "db2", true);
         w.lease().watermark = gtids(20);
         w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
     });
     world.step();
-    assert_eq!(world.race().expected, gtids(20));
+    assert_eq!(world.election().expected, gtids(20));
 }
 
 #[test]
-fn a_pause_is_acknowledged_and_a_break_of_the_connection_does_not_take_it_back() {
+fn acknowledged_pause_survives_a_disconnect() {
     let mut world = primary().with(|w| {
-        w.view.ensemble.pause = Node::Here(seen(pause(Some(60_000)), 0, Duration::from_secs(1)));
+        w.view.snapshot.pause = Node::Present(seen(pause(Some(60_000)), 0, Duration::from_secs(1)));
     });
     let term = world.step().pause.expect("acknowledged");
     assert_eq!((term.operation.as_str(), term.until), ("pause", NOW + Duration::from_secs(59)));
-    world.view.ensemble.session = Session::Lost { since: NOW };
+    world.view.snapshot.session = Session::Lost { since: NOW };
     assert_eq!(world.step().pause, Some(term));
-    let mut resumed = primary().with(in_pause).with(|w| w.view.ensemble.pause = Node::Absent);
+    let mut resumed = primary().with(in_pause).with(|w| w.view.snapshot.pause = Node::Absent);
     assert_eq!(resumed.step().pause, None, "the next renewal ends it");
 }
 
 #[test]
-fn a_restarted_agent_goes_on_with_what_is_left_of_the_pause() {
+fn restarted_agent_continues_the_remaining_pause() {
     let mut world = primary().with(in_pause).with(|w| {
-        w.view.ensemble.pause = Node::Here(seen(pause(Some(60_000)), 0, Duration::ZERO));
+        w.view.snapshot.pause = Node::Present(seen(pause(Some(60_000)), 0, Duration::ZERO));
         w.lease().ttl_ms = 20_000;
     });
     // The lease was seen a second ago.
@@ -472,21 +472,21 @@ fn a_restarted_agent_goes_on_with_what_is_left_of_the_pause() {
 }
 
 #[test]
-fn nothing_is_fetched_beside_a_claim_on_its_way() {
+fn no_fetch_while_a_claim_is_pending() {
     let mut world = voted();
     assert_eq!(names(&world.step()), ["Claim"]);
     world = world.lock(3, "db3", 12).only_candidate().with(|w| {
-        w.view.ensemble.locks.remove(&2);
+        w.view.snapshot.locks.remove(&2);
         w.now = NOW + Duration::from_millis(100);
     });
     let waits = world.step();
-    assert_eq!((waits.row, names(&waits)), ("R13", vec![]));
+    assert_eq!((waits.rule, names(&waits)), ("R13", vec![]));
     world.now = NOW + Duration::from_secs(2);
     assert_eq!(names(&world.step()), ["Fetch"]);
 }
 
 #[test]
-fn the_cooldown_says_how_long_and_ends_by_itself() {
+fn cooldown_reports_its_remaining_time_and_expires() {
     let mut world = lost().with(|w| failover_seen(w, Duration::from_secs(10)));
     assert!(world.step().outcome.detail.contains("in 50 s"), "{}", world.step().outcome.detail);
     world.now = NOW + Duration::from_secs(50);
@@ -522,7 +522,7 @@ fn status_counts_the_cooldown_from_the_failover() {
     let ages = Ages {
         now: Wall::default(),
         between: |earlier, _| Some(Duration::from_secs(if earlier.0 == "restart" { 5 } else { 78 })),
-        lives_within: Duration::from_secs(1),
+        fresh_within: Duration::from_secs(1),
     };
     let cools = |epoch, at: &str, from: &str| {
         let newest = HistoryRecord {
@@ -538,7 +538,7 @@ fn status_counts_the_cooldown_from_the_failover() {
             writes_stopped_ms: None,
             asked_by: None,
         };
-        cooling_by(&Case { view: &world.view, now: world.now }, &ages, Some(&newest))
+        cooldown_active(&Context { view: &world.view, now: world.now }, &ages, Some(&newest))
     };
     assert!(!cools(7, "failover", "db2"));
     assert!(cools(7, "restart", "db2"), "a failover of just now");
@@ -547,11 +547,12 @@ fn status_counts_the_cooldown_from_the_failover() {
 }
 
 #[test]
-fn status_names_a_primary_that_renews_no_more() {
+fn status_reports_a_primary_that_stopped_renewing() {
     let first = |world: World, lives_within| {
         let lives_within = Duration::from_secs(lives_within);
-        let ages = Ages { now: Wall::default(), between: |_, _| Some(Duration::from_secs(9)), lives_within };
-        status("orders", &world.view.ensemble, &ages).warnings.into_iter().next()
+        let ages =
+            Ages { now: Wall::default(), between: |_, _| Some(Duration::from_secs(9)), fresh_within: lives_within };
+        status("orders", &world.view.snapshot, &ages).warnings.into_iter().next()
     };
     let said = first(primary(), 4).unwrap_or_default();
     assert!(
@@ -560,6 +561,6 @@ fn status_names_a_primary_that_renews_no_more() {
     );
     assert_eq!(first(primary(), 10), None, "its last word is not old");
     assert_eq!(first(primary().with(in_pause), 4), None);
-    let cut_off = primary().with(|w| w.view.ensemble.session = Session::Lost { since: NOW });
+    let cut_off = primary().with(|w| w.view.snapshot.session = Session::Lost { since: NOW });
     assert_eq!(first(cut_off, 4), None, "nobody renews without ZooKeeper");
 }

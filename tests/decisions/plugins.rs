@@ -3,11 +3,11 @@
 use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind};
 use mysql_ha_agent::model::facts::{SemiSync, SemiSyncReplica};
-use mysql_ha_agent::model::records::{DurabilityMode, Fault, Unfit};
+use mysql_ha_agent::model::records::{DurabilityMode, Ineligibility, IneligibleKind};
 use mysql_ha_agent::model::server::Failure;
 use support::world::{World, names, primary, replica};
 
-use super::fitness::later;
+use super::eligibility::later;
 
 /// If the decision loads the plugins, returns whether it disables `super_read_only` to do so.
 fn loads(decision: &Decision) -> Option<bool> {
@@ -29,11 +29,11 @@ fn fails(world: &mut World, touched: bool) {
 }
 
 #[test]
-fn they_are_loaded_where_somebody_asks_for_lossless() {
+fn plugins_are_loaded_in_lossless_mode() {
     assert_eq!(loads(&without().step()), Some(true));
     let lacks_one = |w: &mut World| w.facts().semi_sync.replica = None;
     assert_eq!(loads(&primary().with(lacks_one).step()), Some(false), "whoever takes writes needs nothing lifted");
-    assert_eq!(loads(&without().with(|w| w.view.server.fenced_by_hand = true).step()), None);
+    assert_eq!(loads(&without().with(|w| w.view.server.manually_fenced = true).step()), None);
     let mut world = without().with(|w| w.topology().durability.mode = DurabilityMode::Async);
     assert_eq!(loads(&world.clone().step()), Some(true), "its file does");
     world.view.own.durability = DurabilityMode::Async;
@@ -55,32 +55,32 @@ fn tried(touched: bool) -> Vec<u64> {
 
 /// Each attempt briefly disables `super_read_only`.
 #[test]
-fn where_that_fails_the_next_try_comes_later_each_time() {
+fn failed_plugin_load_backs_off() {
     assert_eq!(tried(true), [0, 21, 62]);
 }
 
 /// A backup lock may last for hours. The plugins must load soon after it is released.
 #[test]
-fn somebodys_lock_uses_up_no_try() {
+fn blocked_plugin_load_does_not_count_as_an_attempt() {
     assert_eq!(tried(false), [0, 11, 22, 33, 44, 55, 66, 77, 88, 99]);
 }
 
 #[test]
-fn a_probe_that_looks_while_super_read_only_is_lifted_fences_nobody() {
+fn probe_during_a_plugin_load_does_not_fence() {
     let mut world = without();
     world.step();
     world.facts().super_read_only = false;
-    assert_eq!(world.step().row, "F7");
+    assert_eq!(world.step().rule, "F7");
     fails(&mut world, true);
     assert_eq!(names(&world.step()), ["Fence"], "the action has come back, and super_read_only has not");
 }
 
 /// The replica would otherwise restart its IO thread endlessly.
 #[test]
-fn nobody_begins_to_acknowledge_to_a_primary_without_them() {
+fn replicas_do_not_acknowledge_to_a_primary_without_plugins() {
     let mut world = replica();
     world.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: true, active: false });
     assert_eq!(names(&world.clone().step()), ["Acknowledge"]);
-    world.agent("db1").unfit = vec![Unfit { fault: Fault::SemiSync, why: String::new() }];
+    world.agent("db1").ineligible = vec![Ineligibility { fault: IneligibleKind::SemiSync, why: String::new() }];
     assert_eq!(names(&world.step()), Vec::<String>::new());
 }

@@ -5,31 +5,32 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::readiness::Forecast;
 use mysql_ha_agent::core::recovery::rewind::{
-    Ending, FileId, Kind, LastSeen, Leave, Site, StartedOn, Tail, Transaction, Wrote, cut, on_this_host,
+    Ending, FileId, LastSeen, NoRewind, NoRewindKind, StartedOn, StoppedServer, Tail, Transaction, WriteConditions,
+    cut, on_this_host,
 };
 use mysql_ha_agent::core::recovery::successor::{
-    Down, HOLD, MayMove, Noted, Ours, Patience, Roles, about_to, held, roles, still_counts,
+    Down, DownServer, ExitCause, HOLD, MayMove, TakeoverProgress, TakeoverTimeouts, about_to, held, roles, still_counts,
 };
 use mysql_ha_agent::model::facts::ServerFiles;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::records::MemberState;
-use mysql_ha_agent::model::snapshot::{Ensemble, Node};
+use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Node};
 use support::world::{NOW, World, primary, uuid, vacant, voted};
 
-const LIFE: FileId = FileId { inode: 7, born: 7 };
+const INCARNATION: FileId = FileId { inode: 7, born: 7 };
 /// The newest binary log file.
 const LOG: FileId = FileId { inode: 8, born: 6 };
-const WROTE: Wrote = Wrote { epoch: 6, lossless: true, waited: true };
+const WROTE: WriteConditions = WriteConditions { epoch: 6, lossless: true, waited: true };
 
 fn seen() -> LastSeen {
     LastSeen {
         cluster: "orders".into(),
         server_uuid: uuid("db2"),
         files: ServerFiles::default(),
-        life: LIFE,
+        incarnation: INCARNATION,
         synced: true,
         wrote: Some(WROTE),
-        strangers: vec![],
+        unmanaged_replicas: vec![],
         log: None,
         answers: false,
         ending: false,
@@ -37,12 +38,12 @@ fn seen() -> LastSeen {
     }
 }
 
-fn site(seen: &LastSeen) -> Site<'_> {
-    Site {
+fn site(seen: &LastSeen) -> StoppedServer<'_> {
+    StoppedServer {
         seen,
         cluster: "orders",
         server_uuid: Some(&seen.server_uuid),
-        life: Some(LIFE),
+        incarnation: Some(INCARNATION),
         file: "binlog.000007",
         id: Some(LOG),
         in_use: true,
@@ -52,54 +53,58 @@ fn site(seen: &LastSeen) -> Site<'_> {
 }
 
 #[test]
-fn this_host_alone_tells_against_it() {
+fn local_conditions_rule_out_a_rewind() {
     let noted = seen();
     assert_eq!(on_this_host(&site(&noted)), Ok(WROTE));
-    assert_eq!(on_this_host(&Site { copied: true, ..site(&noted) }), Ok(WROTE), "nothing was dropped for it yet");
-    type Change = (&'static str, Kind, fn(&mut LastSeen), fn(&mut Site<'_>));
+    assert_eq!(
+        on_this_host(&StoppedServer { copied: true, ..site(&noted) }),
+        Ok(WROTE),
+        "nothing was dropped for it yet"
+    );
+    type Change = (&'static str, NoRewindKind, fn(&mut LastSeen), fn(&mut StoppedServer<'_>));
     let none = |_: &mut LastSeen| {};
-    let same = |_: &mut Site<'_>| {};
+    let same = |_: &mut StoppedServer<'_>| {};
     let cases: [Change; 14] = [
-        ("L4", Kind::Refused, |seen| seen.cluster = "others".into(), same),
-        ("L4", Kind::Refused, none, |site| site.server_uuid = Some("another")),
-        ("L4", Kind::Refused, none, |site| site.server_uuid = None),
-        ("L18", Kind::Nothing, none, |site| (site.server_uuid, site.copied) = (None, true)),
-        ("L6", Kind::Nothing, none, |site| site.in_use = false),
-        ("L17", Kind::Refused, |seen| seen.ending = true, same),
-        ("L7", Kind::Nothing, |seen| seen.wrote = None, same),
-        ("L9", Kind::Refused, none, |site| site.life = None),
-        ("L9", Kind::Refused, none, |site| site.life = Some(FileId { born: 8, ..LIFE })),
-        ("L10", Kind::Refused, |seen| seen.wrote = Some(Wrote { lossless: false, ..WROTE }), same),
-        ("L10", Kind::Refused, |seen| seen.wrote = Some(Wrote { waited: false, ..WROTE }), same),
-        ("L11", Kind::Refused, |seen| seen.synced = false, same),
-        ("L12", Kind::Refused, |seen| seen.strangers = vec!["stranger".into()], same),
+        ("L4", NoRewindKind::Refused, |seen| seen.cluster = "others".into(), same),
+        ("L4", NoRewindKind::Refused, none, |site| site.server_uuid = Some("another")),
+        ("L4", NoRewindKind::Refused, none, |site| site.server_uuid = None),
+        ("L18", NoRewindKind::Nothing, none, |site| (site.server_uuid, site.copied) = (None, true)),
+        ("L6", NoRewindKind::Nothing, none, |site| site.in_use = false),
+        ("L17", NoRewindKind::Refused, |seen| seen.ending = true, same),
+        ("L7", NoRewindKind::Nothing, |seen| seen.wrote = None, same),
+        ("L9", NoRewindKind::Refused, none, |site| site.incarnation = None),
+        ("L9", NoRewindKind::Refused, none, |site| site.incarnation = Some(FileId { born: 8, ..INCARNATION })),
+        ("L10", NoRewindKind::Refused, |seen| seen.wrote = Some(WriteConditions { lossless: false, ..WROTE }), same),
+        ("L10", NoRewindKind::Refused, |seen| seen.wrote = Some(WriteConditions { waited: false, ..WROTE }), same),
+        ("L11", NoRewindKind::Refused, |seen| seen.synced = false, same),
+        ("L12", NoRewindKind::Refused, |seen| seen.unmanaged_replicas = vec!["stranger".into()], same),
         // The first rule that refuses is reported.
-        ("L6", Kind::Nothing, |seen| seen.synced = false, |site| site.in_use = false),
+        ("L6", NoRewindKind::Nothing, |seen| seen.synced = false, |site| site.in_use = false),
     ];
-    for (row, kind, change, move_on) in cases {
+    for (rule, kind, change, move_on) in cases {
         let mut seen = seen();
         change(&mut seen);
         let mut site = site(&seen);
         move_on(&mut site);
         let leave = on_this_host(&site).unwrap_err();
-        assert_eq!((leave.row, leave.kind), (row, kind), "{leave:?}");
+        assert_eq!((leave.rule, leave.kind), (rule, kind), "{leave:?}");
     }
 }
 
 /// `RESET BINARY LOGS AND GTIDS` restarts the numbering, so a recorded file name can be reused.
 #[test]
-fn only_the_very_file_of_the_last_start_has_been_tried_before() {
+fn only_the_binlog_of_the_last_start_counts_as_tried() {
     let noted = seen();
-    let row = |path: &str, then, now| {
+    let rule = |path: &str, then, now| {
         let on = StartedOn { path: path.into(), id: then };
-        on_this_host(&Site { id: now, started_on: Some(&on), ..site(&noted) }).map_err(|leave| leave.row)
+        on_this_host(&StoppedServer { id: now, started_on: Some(&on), ..site(&noted) }).map_err(|leave| leave.rule)
     };
     let another = Some(FileId { born: 5, ..LOG });
-    assert_eq!(row("binlog.000006", Some(LOG), Some(LOG)), Ok(WROTE));
-    assert_eq!(row("binlog.000007", another, Some(LOG)), Ok(WROTE));
+    assert_eq!(rule("binlog.000006", Some(LOG), Some(LOG)), Ok(WROTE));
+    assert_eq!(rule("binlog.000007", another, Some(LOG)), Ok(WROTE));
     // If a file id is unknown, as with an older `prestart`, only the names are compared.
     for (then, now) in [(Some(LOG), Some(LOG)), (None, Some(LOG)), (another, None)] {
-        assert_eq!(row("binlog.000007", then, now), Err("L8"), "{then:?} {now:?}");
+        assert_eq!(rule("binlog.000007", then, now), Err("L8"), "{then:?} {now:?}");
     }
 }
 
@@ -108,30 +113,33 @@ fn taken_over() -> World {
     primary().with(|world| world.topology().kept_since = Some(3))
 }
 
-fn told_of(world: &World, name: &str, seen: &LastSeen, wrote: Wrote, may_move: bool) -> Roles {
-    let ours = Ours { name, seen, wrote, told_from: NOW };
-    roles(&world.view.ensemble, ours, MayMove(may_move))
+fn told_of(world: &World, name: &str, seen: &LastSeen, wrote: WriteConditions, may_move: bool) -> TakeoverProgress {
+    let ours = DownServer { name, seen, wrote, told_from: NOW };
+    roles(&world.view.snapshot, ours, MayMove(may_move))
 }
 
-fn told(world: &World, may_move: bool) -> Roles {
+fn told(world: &World, may_move: bool) -> TakeoverProgress {
     told_of(world, "db2", &seen(), WROTE, may_move)
 }
 
 #[test]
-fn another_has_taken_over_and_all_others_follow_it() {
-    let Roles::Settled(found) = told(&taken_over(), true) else { panic!("{:?}", told(&taken_over(), true)) };
+fn rewinds_once_all_others_replicate_from_the_new_primary() {
+    let TakeoverProgress::Settled(found) = told(&taken_over(), true) else { panic!("{:?}", told(&taken_over(), true)) };
     assert_eq!((found.name.as_str(), found.server_uuid), ("db1", uuid("db1")));
 }
 
 /// Otherwise, primaries that died in succession would each wait for the others to rejoin, and none would start.
 #[test]
-fn who_has_led_since_need_not_follow() {
+fn later_primary_need_not_be_replicating() {
     let settled = |led| {
         let world = taken_over().with(|world| {
             let other = world.agent("db3");
             (other.source, other.healthy, other.read_in, other.led_in) = (None, false, None, Some(led));
         });
-        matches!(told_of(&world, "db2", &seen(), Wrote { epoch: 4, ..WROTE }, true), Roles::Settled(_))
+        matches!(
+            told_of(&world, "db2", &seen(), WriteConditions { epoch: 4, ..WROTE }, true),
+            TakeoverProgress::Settled(_)
+        )
     };
     assert_eq!([3, 5, 6].map(settled), [false, true, true]);
 }
@@ -139,10 +147,10 @@ fn who_has_led_since_need_not_follow() {
 /// A diverged server may not replicate for days. Its old channel may still point at the dead primary, but can receive
 /// nothing from it.
 #[test]
-fn who_follows_nobody_has_told_all_that_it_has() {
+fn server_without_a_source_has_reported_all_its_gtids() {
     for source in [None, Some("db4"), Some("db2")] {
         let world = taken_over().with(|world| {
-            world.view.ensemble.agents.get_mut("db3").unwrap().first_seen = NOW;
+            world.view.snapshot.agents.get_mut("db3").unwrap().first_seen = NOW;
             let out = world.agent("db3");
             out.errant = gtid("db3", 1);
             match source {
@@ -153,12 +161,12 @@ fn who_follows_nobody_has_told_all_that_it_has() {
                 }
             }
         });
-        assert!(matches!(told(&world, true), Roles::Settled(_)), "{:?}", told(&world, true));
+        assert!(matches!(told(&world, true), TakeoverProgress::Settled(_)), "{:?}", told(&world, true));
     }
 }
 
 #[test]
-fn while_roles_are_unsettled_it_waits_and_else_it_does_not() {
+fn waits_only_while_roles_are_unsettled() {
     type Change = fn(&mut World);
     let unsettled: [(&str, Change); 8] = [
         // Nobody has been promoted, or not yet.
@@ -168,28 +176,28 @@ fn while_roles_are_unsettled_it_waits_and_else_it_does_not() {
         ("C8", |world| world.topology().primary = None),
         ("C8", |world| world.topology().members.get_mut("db1").unwrap().state = MemberState::Na),
         // db1 was writable and has failed too.
-        ("C11", |world| (world.topology().primary, world.view.ensemble.master) = (None, Node::Absent)),
-        ("C11", |world| world.view.ensemble.master = Node::Absent),
+        ("C11", |world| (world.topology().primary, world.view.snapshot.master) = (None, Node::Absent)),
+        ("C11", |world| world.view.snapshot.master = Node::Absent),
         // db1 has failed, and only db2 is eligible.
         ("C5", |world| {
-            world.view.ensemble.master = Node::Absent;
+            world.view.snapshot.master = Node::Absent;
             for other in ["db1", "db3"] {
-                world.view.ensemble.agents.get_mut(other).unwrap().record.priority = 0;
+                world.view.snapshot.agents.get_mut(other).unwrap().record.priority = 0;
             }
         }),
         // db1 failed before it enabled writes.
         ("C5", |world| {
-            (world.topology().primary, world.view.ensemble.master) = (None, Node::Absent);
+            (world.topology().primary, world.view.snapshot.master) = (None, Node::Absent);
             (world.topology().last_writer, world.lease().opened) = (Some("db2".into()), false);
         }),
     ];
-    for (row, change) in unsettled {
+    for (rule, change) in unsettled {
         let world = taken_over().with(change);
         let found = told(&world, true);
-        assert!(matches!(&found, Roles::Unsettled(leave) if leave.row == row), "{row}: {found:?}");
+        assert!(matches!(&found, TakeoverProgress::Unsettled(leave) if leave.rule == rule), "{rule}: {found:?}");
     }
     let never: [(&str, Change); 7] = [
-        ("C2", |world| world.view.ensemble.topology = Node::Absent),
+        ("C2", |world| world.view.snapshot.topology = Node::Absent),
         ("C2", |world| world.topology().members.get_mut("db2").unwrap().server_uuid = "another".into()),
         ("C2", |world| drop(world.topology().members.remove("db2"))),
         ("C4", |world| world.topology().forced = Some(7)),
@@ -201,11 +209,11 @@ fn while_roles_are_unsettled_it_waits_and_else_it_does_not() {
             world.lease().paused = Some("op".into());
         }),
     ];
-    for (row, change) in never {
+    for (rule, change) in never {
         let world = taken_over().with(change);
         assert!(
-            matches!(told(&world, true), Roles::Never(leave) if leave.row == row),
-            "{row}: {:?}",
+            matches!(told(&world, true), TakeoverProgress::Never(leave) if leave.rule == rule),
+            "{rule}: {:?}",
             told(&world, true)
         );
     }
@@ -214,20 +222,25 @@ fn while_roles_are_unsettled_it_waits_and_else_it_does_not() {
         world.topology().members.remove("db3");
         world.agent("db3").source = None;
     });
-    assert!(matches!(told(&joins, true), Roles::Settled(_)));
+    assert!(matches!(told(&joins, true), TakeoverProgress::Settled(_)));
     // An earlier forced promotion cannot have lost db2's writes.
-    assert!(matches!(told(&taken_over().with(|world| world.topology().forced = Some(6)), true), Roles::Settled(_)));
+    assert!(matches!(
+        told(&taken_over().with(|world| world.topology().forced = Some(6)), true),
+        TakeoverProgress::Settled(_)
+    ));
     // Do not wait in `manual` mode, or if mysqld is expected back before a failover.
     let own = taken_over().with(|world| world.topology().epoch = 6);
-    assert!(matches!(told(&own, false), Roles::Never(leave) if leave.row == "C3" && leave.kind == Kind::Nothing));
+    assert!(
+        matches!(told(&own, false), TakeoverProgress::Never(leave) if leave.rule == "C3" && leave.kind == NoRewindKind::Nothing)
+    );
 }
 
 /// db3 may have received what db2 had in flight.
 #[test]
-fn while_somebody_may_have_more_nothing_is_taken_back() {
+fn no_rewind_while_a_server_may_have_more() {
     let doubtful: [fn(&mut World); 9] = [
-        |world| drop(world.view.ensemble.agents.remove("db3")),
-        |world| world.view.ensemble.agents.get_mut("db3").unwrap().record.server = None,
+        |world| drop(world.view.snapshot.agents.remove("db3")),
+        |world| world.view.snapshot.agents.get_mut("db3").unwrap().record.server = None,
         // db3 is down and has not been primary since, so its published received set may be stale.
         |world| (world.agent("db3").source, world.agent("db3").read_in) = (None, None),
         |world| (world.agent("db3").read_in, world.agent("db3").led_in) = (None, Some(5)),
@@ -252,8 +265,7 @@ fn while_somebody_may_have_more_nothing_is_taken_back() {
     ];
     for (number, change) in doubtful.into_iter().enumerate() {
         let found = told(&taken_over().with(change), true);
-        let right =
-            matches!(&found, Roles::Doubtful(primary, leave) if (primary.name.as_str(), leave.row) == ("db1", "C9"));
+        let right = matches!(&found, TakeoverProgress::Doubtful(primary, leave) if (primary.name.as_str(), leave.rule) == ("db1", "C9"));
         assert!(right, "{number}: {found:?}");
     }
 }
@@ -261,18 +273,23 @@ fn while_somebody_may_have_more_nothing_is_taken_back() {
 /// db1 died as the primary of epoch 7, and db2 leads the election. With a quorum, db2 takes over regardless of its
 /// backlog or db1's configuration. Without one, db1's vote may be needed.
 #[test]
-fn who_leads_with_enough_votes_is_waited_for() {
+fn waits_for_a_leader_with_a_quorum() {
     let seen = LastSeen { server_uuid: uuid("db1"), ..seen() };
-    let since = |epoch, world: World, may_move| match told_of(&world, "db1", &seen, Wrote { epoch, ..WROTE }, may_move)
-    {
-        Roles::Unsettled(leave) => (leave.row, true),
-        Roles::Never(leave) => (leave.row, false),
+    let since = |epoch, world: World, may_move| match told_of(
+        &world,
+        "db1",
+        &seen,
+        WriteConditions { epoch, ..WROTE },
+        may_move,
+    ) {
+        TakeoverProgress::Unsettled(leave) => (leave.rule, true),
+        TakeoverProgress::Never(leave) => (leave.rule, false),
         settled => panic!("{settled:?}"),
     };
     let told = |world, may_move| since(7, world, may_move);
     assert_eq!(told(voted(), true), ("C8", true));
     assert_eq!(told(voted(), false), ("C8", true));
-    let alone = || voted().with(|world| drop(world.view.ensemble.locks.remove(&2)));
+    let alone = || voted().with(|world| drop(world.view.snapshot.locks.remove(&2)));
     assert_eq!(told(alone(), true), ("C3", true));
     assert_eq!(told(alone(), false), ("C3", false));
     // db1's successor has failed too.
@@ -304,15 +321,16 @@ fn executed() -> GtidSet {
 }
 
 #[test]
-fn what_is_missing_is_cut_where_it_begins() {
+fn truncates_at_the_first_missing_transaction() {
     let cut =
-        cut(&tail([Ending::Xid, Ending::XaPrepare]), &seen(), &executed(), &Ensemble::default(), (8, 0, 30)).unwrap();
+        cut(&tail([Ending::Xid, Ending::XaPrepare]), &seen(), &executed(), &ClusterSnapshot::default(), (8, 0, 30))
+            .unwrap();
     let gtids: GtidSet = format!("{}:5-6", uuid("db2")).parse().unwrap();
     assert_eq!((cut.at, cut.whole, cut.count, cut.gtids), (500, 900, 2, gtids));
 }
 
 #[test]
-fn what_the_file_holds_tells_against_it() {
+fn binlog_contents_rule_out_a_rewind() {
     type Change = (&'static str, fn(&mut Tail), fn(&mut World));
     let same = |_: &mut Tail| {};
     let none = |_: &mut World| {};
@@ -329,23 +347,23 @@ fn what_the_file_holds_tells_against_it() {
         ("T8", same, |world| world.agent("db3").retrieved = gtid("db2", 6)),
         ("T8", same, |world| world.agent("db3").executed = gtid("db2", 5)),
     ];
-    for (row, change, elsewhere) in cases {
+    for (rule, change, elsewhere) in cases {
         let mut tail = tail([Ending::Xid, Ending::Definition]);
         change(&mut tail);
         let world = taken_over().with(elsewhere);
-        let leave = cut(&tail, &seen(), &executed(), &world.view.ensemble, (8, 0, 29)).unwrap_err();
-        assert_eq!((leave.row, leave.kind == Kind::Nothing), (row, row == "T3"), "{leave:?}");
+        let leave = cut(&tail, &seen(), &executed(), &world.view.snapshot, (8, 0, 29)).unwrap_err();
+        assert_eq!((leave.rule, leave.kind == NoRewindKind::Nothing), (rule, rule == "T3"), "{leave:?}");
     }
 }
 
 /// During a takeover, mysqld stays down for a bounded time, because crash recovery would commit transactions that the
 /// new primary lacks. If the cluster cannot be queried, a server that a fence killed stays down longer.
 #[test]
-fn a_server_waits_until_the_new_primary_can_be_asked() {
+fn waits_until_the_new_primary_responds() {
     let second = Duration::from_secs(1);
-    let patience = Patience { catch_up: second * 60, begin: second * 15, cooldown: second * 50 };
+    let patience = TakeoverTimeouts { catch_up: second * 60, begin: second * 15, cooldown: second * 50 };
     let (catch_up, begin) = (Some(patience.catch_up), Some(patience.begin));
-    for (row, fenced, died) in [
+    for (rule, fenced, died) in [
         ("C1", Some(HOLD), catch_up),
         ("C5", catch_up, None),
         ("C7", Some(HOLD), catch_up),
@@ -360,38 +378,38 @@ fn a_server_waits_until_the_new_primary_can_be_asked() {
         ("C4", None, None),
         ("L2", None, None),
     ] {
-        let leave = Leave::refused(row, "why");
-        for (noted, bound) in [(Noted::Fenced, fenced), (Noted::by(&leave), died)] {
+        let leave = NoRewind::refused(rule, "why");
+        for (noted, bound) in [(ExitCause::Fenced, fenced), (ExitCause::by(&leave), died)] {
             let after = |ago| held(&leave, Down { ago, noted }, patience);
-            assert_eq!(after(second), bound.map(|bound| bound - second), "{row} {noted:?}");
-            assert_eq!(after(bound.unwrap_or(second)), None, "{row} {noted:?}: long enough");
+            assert_eq!(after(second), bound.map(|bound| bound - second), "{rule} {noted:?}");
+            assert_eq!(after(bound.unwrap_or(second)), None, "{rule} {noted:?}: long enough");
         }
     }
 }
 
 /// The agent died with mysqld, so the lease remains valid for a few seconds.
 #[test]
-fn whom_the_others_are_about_to_replace_is_not_started() {
-    let row = |ready| {
+fn server_about_to_be_replaced_is_not_started() {
+    let rule = |ready| {
         let forecast = Forecast { ready, reason: "", text: "db2 would take over".into(), would_be_lost: None };
-        about_to(Leave::nothing("C3", "why"), &forecast).row
+        about_to(NoRewind::nothing("C3", "why"), &forecast).rule
     };
-    assert_eq!([row(true), row(false)], ["C10", "C3"]);
+    assert_eq!([rule(true), rule(false)], ["C10", "C3"]);
 }
 
 /// ZooKeeper returns 55 s after a power failure. The successor must still get its full time to catch up.
 #[test]
 fn waiting_for_zookeeper_does_not_use_up_the_time_for_a_takeover() {
-    let row = |row| Leave::refused(row, "why");
-    let noted = |leave: &Leave| Down { ago: Duration::from_secs(55), noted: Noted::by(leave) };
-    assert!(still_counts(&row("C1"), noted(&row("C1"))));
-    assert!(!still_counts(&row("C8"), noted(&row("C1"))), "the clock starts anew, once");
-    assert!(still_counts(&row("C1"), noted(&row("C8"))), "and not again when ZooKeeper is silent once more");
-    assert!(still_counts(&row("C8"), Down { noted: Noted::Fenced, ..noted(&row("C1")) }));
+    let rule = |rule| NoRewind::refused(rule, "why");
+    let noted = |leave: &NoRewind| Down { ago: Duration::from_secs(55), noted: ExitCause::by(leave) };
+    assert!(still_counts(&rule("C1"), noted(&rule("C1"))));
+    assert!(!still_counts(&rule("C8"), noted(&rule("C1"))), "the clock starts anew, once");
+    assert!(still_counts(&rule("C1"), noted(&rule("C8"))), "and not again when ZooKeeper is silent once more");
+    assert!(still_counts(&rule("C8"), Down { noted: ExitCause::Fenced, ..noted(&rule("C1")) }));
 }
 
 #[test]
-fn files_are_found_by_the_servers_variables() {
+fn files_are_located_from_server_variables() {
     let of = |home, data, temp| ServerFiles::of("/var/lib/mysql/", "/log/binlog.index", "relay", home, data, temp);
     let default = of(None, "ibdata1:12M:autoextend", "ibtmp1:12M:autoextend").unwrap();
     assert_eq!(

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::context::{self, Case};
+use mysql_ha_agent::core::context::{self, Context};
 use mysql_ha_agent::core::eligibility::no_ops::Scan;
 use mysql_ha_agent::core::readiness::{ExpectedVotes, best_candidate, forecast};
 use mysql_ha_agent::core::report::agent_record::agent_record;
 use mysql_ha_agent::model::action::{Op, Record};
-use mysql_ha_agent::model::filtered::LeftOut;
+use mysql_ha_agent::model::filtered::FilteredData;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{Fault, Unfit};
+use mysql_ha_agent::model::records::{Ineligibility, IneligibleKind};
 use mysql_ha_agent::model::server::Health;
 use support::world::{NOW, T, World, beat_at, gtids, handed_over, names, primary, replica, uuid, vacant, voted, write};
 
@@ -70,14 +70,14 @@ fn a_restart_invalidates_proofs() {
 #[test]
 fn an_empty_transaction_that_may_replace_a_real_one_is_not_proven() {
     let scan = Scan { empty: gtid("db2").union(&gtid("db3")).union(&gtid("db9")), ..Scan::default() };
-    let proven = |world: World| scan.proven(&world.view.server, &world.view.ensemble);
+    let proven = |world: World| scan.proven(&world.view.server, &world.view.snapshot);
     assert_eq!(proven(replica()), gtid("db2").union(&gtid("db9")));
     assert_eq!(proven(replica().with(|w| apply_with(w, SHARED))), gtid("db2"));
 }
 
 fn apply_with(world: &mut World, filter: &str) {
     world.channel().filters = vec![filter.into()];
-    world.view.server.left_out = LeftOut::after(world.view.server.left_out.take(), world.facts());
+    world.view.server.filtered = FilteredData::after(world.view.server.filtered.take(), world.facts());
 }
 
 #[test]
@@ -85,10 +85,10 @@ fn shared_filters_do_not_hide_an_earlier_filter() {
     let mut world = voted().with(|w| w.topology().filters = vec![SHARED.into()]);
     for (filter, excluded) in [(SHARED, false), ("Replicate_Ignore_DB: app", true), (SHARED, true)] {
         apply_with(&mut world, filter);
-        assert_eq!(world.clone().step().row == "R6", excluded, "{filter}");
+        assert_eq!(world.clone().step().rule == "R6", excluded, "{filter}");
     }
-    world.view.server.left_out = LeftOut::after_data_complete(world.facts());
-    assert_ne!(world.step().row, "R6");
+    world.view.server.filtered = FilteredData::after_data_complete(world.facts());
+    assert_ne!(world.step().rule, "R6");
 }
 
 #[test]
@@ -111,17 +111,18 @@ fn an_unlogged_heartbeat_does_not_extend_the_failsafe() {
     let mut world = primary().with(|w| w.held().proof = T);
     world.view.own.failsafe = true;
     world.view.server.heartbeat = Some(beat_at(NOW));
-    assert!(context::failsafe_deadline(&Case { view: &world.view, now: NOW }).is_some());
+    assert!(context::failsafe_deadline(&Context { view: &world.view, now: NOW }).is_some());
     world.facts().heartbeat_not_logged = Some(Default::default());
-    assert!(context::failsafe_deadline(&Case { view: &world.view, now: NOW }).is_none());
+    assert!(context::failsafe_deadline(&Context { view: &world.view, now: NOW }).is_none());
 }
 
 #[test]
 fn failover_is_not_ready_when_every_candidate_refuses_logins() {
     let mut world = primary();
     for (name, reason) in [("db2", "ready"), ("db3", "login_refused")] {
-        world.agent(name).unfit = vec![Unfit { fault: Fault::LoginRefused, why: "expired".into() }];
-        assert_eq!(forecast(&Case { view: &world.view, now: NOW }, false).reason, reason);
+        world.agent(name).ineligible =
+            vec![Ineligibility { fault: IneligibleKind::LoginRefused, why: "expired".into() }];
+        assert_eq!(forecast(&Context { view: &world.view, now: NOW }, false).reason, reason);
     }
 }
 
@@ -151,8 +152,8 @@ fn a_member_is_expected_to_vote_exactly_if_it_votes() {
         assert_eq!(names(&decision) == ["Vote"], votes, "{name}: {}", decision.outcome.detail);
 
         let record = agent_record(&world.view.own, &world.view.server, Some(&decision), world.view.wall.clone(), NOW);
-        world.view.ensemble.agents.get_mut("db2").unwrap().record = record;
-        let expected = ExpectedVotes::without(&Case { view: &world.view, now: NOW }, None);
+        world.view.snapshot.agents.get_mut("db2").unwrap().record = record;
+        let expected = ExpectedVotes::without(&Context { view: &world.view, now: NOW }, None);
         assert_eq!(expected.locks().iter().any(|(_, lock)| lock.record.name == "db2"), votes, "{name}");
     }
 }
@@ -161,10 +162,10 @@ fn a_member_is_expected_to_vote_exactly_if_it_votes() {
 fn promote_picks_the_member_that_would_vote_first() {
     let mut world = vacant();
     let topology = world.topology().clone();
-    assert_eq!(best_candidate(&Case { view: &world.view, now: NOW }, &topology, false), Some("db2"));
+    assert_eq!(best_candidate(&Context { view: &world.view, now: NOW }, &topology, false), Some("db2"));
     assert_eq!(names(&world.clone().step()), ["Vote"]);
 
     world.agent("db3").retrieved = gtids(10);
-    assert_eq!(best_candidate(&Case { view: &world.view, now: NOW }, &topology, false), Some("db3"));
+    assert_eq!(best_candidate(&Context { view: &world.view, now: NOW }, &topology, false), Some("db3"));
     assert!(names(&world.step()).is_empty());
 }

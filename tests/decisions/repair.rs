@@ -18,7 +18,7 @@ fn ran() -> World {
     replica().with(|w| drop(w.step()))
 }
 
-fn by_hand(world: &mut World) {
+fn manual(world: &mut World) {
     world.channel().io = IoThread::No;
     world.channel().sql_running = false;
 }
@@ -30,7 +30,7 @@ fn applier_error(world: &mut World, code: u32) {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case("F12", "replication_broken", "", "stopped by hand a moment ago", ran().with(by_hand));
+    case("F12", "replication_broken", "", "stopped by hand a moment ago", ran().with(manual));
     case(
         "F12",
         "replication_broken",
@@ -67,7 +67,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "replication_broken",
         "",
         "stopped by hand in a pause",
-        ran().with(by_hand).with(|w| {
+        ran().with(manual).with(|w| {
             w.lease().paused = Some("pause".into());
             w.lease().ttl_ms = Lease::FOREVER_MS;
             later(w, Duration::from_secs(3600));
@@ -94,7 +94,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         w.facts().super_read_only = true;
         let mut record = request(Progress::Requested);
         record.after_loss = true;
-        w.view.ensemble.switchover = Node::Here(seen(record, 0, Duration::from_secs(1)));
+        w.view.snapshot.switchover = Node::Present(seen(record, 0, Duration::from_secs(1)));
     };
     case("P6", "read_only_by_hand", "Fence", "read-only by hand, another is promoted", primary().with(promoted));
     case(
@@ -110,7 +110,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 fn later(world: &mut World, after: Duration) {
     world.now = world.now + after;
     world.view.server.facts.as_mut().unwrap().1 = world.now;
-    if let Node::Here(lease) = &mut world.view.ensemble.lease {
+    if let Node::Present(lease) = &mut world.view.snapshot.lease {
         lease.first_seen = world.now;
     }
 }
@@ -152,7 +152,7 @@ fn an_hour(world: &mut World) -> (Vec<u64>, Vec<String>) {
 }
 
 #[test]
-fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
+fn attempts_back_off_are_recorded_and_give_up() {
     let mut world = ran().with(|w| applier_error(w, 1205));
     world.step();
     let (tries, told) = an_hour(&mut world);
@@ -169,7 +169,7 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
     world.channel().sql_running = true;
     world.channel().sql_error.clear();
     later(&mut world, Duration::from_secs(61));
-    assert_eq!(world.step().row, "F7");
+    assert_eq!(world.step().rule, "F7");
     applier_error(&mut world, 1205);
     world.step();
     later(&mut world, Duration::from_secs(2));
@@ -177,13 +177,13 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
 }
 
 #[test]
-fn a_thread_that_was_stopped_cleanly_is_left_alone_for_a_while() {
+fn cleanly_stopped_thread_gets_a_grace_period() {
     let first = |change: fn(&mut World)| {
         let mut world = ran().with(change);
         world.step();
         Duration::from_secs(an_hour(&mut world).0[0])
     };
-    assert_eq!(first(by_hand), MANUAL_STOP_DELAY);
+    assert_eq!(first(manual), MANUAL_STOP_DELAY);
     assert_eq!(first(|w| w.channel().sql_running = false), MANUAL_STOP_DELAY);
     // The agent died while it turned the old primary into a replica.
     let half_way = |w: &mut World| {
@@ -200,7 +200,7 @@ fn a_thread_that_was_stopped_cleanly_is_left_alone_for_a_while() {
         w.step();
         w.channel().sql_running = true;
         later(w, MANUAL_STOP_DELAY);
-        assert_eq!(w.step().row, "F7");
+        assert_eq!(w.step().rule, "F7");
         w.channel().sql_running = false;
     };
     assert_eq!(first(once_before), MANUAL_STOP_DELAY);

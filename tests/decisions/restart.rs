@@ -7,37 +7,37 @@ use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::core::recovery::restart::{DELAY_WITHOUT_PRIMARY, INITIAL_DELAY};
 use mysql_ha_agent::model::action::Action;
 use mysql_ha_agent::model::records::{Lease, Mode, Role};
-use mysql_ha_agent::model::rejoin::Copy;
+use mysql_ha_agent::model::rejoin::CloneRecord;
 use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::Node;
-use mysql_ha_agent::model::unit::{Hand, OwnEnd, Start, Unit, UnitSeen};
+use mysql_ha_agent::model::unit::{Start, Termination, Terminator, Unit, UnitObservation};
 use support::world::{NOW, World, primary, replica, vacant};
 
 use super::repair::told;
 use super::scenarios::Add;
 
-fn down(world: World, hand: Hand) -> World {
+fn down(world: World, hand: Terminator) -> World {
     world.with(|w| {
         w.view.own.service_unit = Some("mysql.service".into());
         let server = &mut w.view.server;
         server.process = Process::Exited { at: NOW };
         server.health = Health::Failed { since: NOW, why: "mysqld has exited".into() };
-        server.own_end = Some(OwnEnd { hand, life: "db2/1".into() });
+        server.termination = Some(Termination { hand, incarnation: "db2/1".into() });
         says(w, Unit::Failed);
     })
 }
 
 fn says(world: &mut World, unit: Unit) {
-    world.view.server.unit = Some(UnitSeen { unit, at: world.now });
+    world.view.server.unit = Some(UnitObservation { unit, at: world.now });
 }
 
-fn copying(world: &mut World) {
-    world.view.server.copy = Some(Copy {
+fn cloning(world: &mut World) {
+    world.view.server.clone_record = Some(CloneRecord {
         operation: "op".into(),
         donor: "db3".into(),
         from: None,
         attempt: 1,
-        life: "db2/1".into(),
+        incarnation: "db2/1".into(),
         before: None,
         dropped: true,
         server_uuid: None,
@@ -50,7 +50,7 @@ fn later(world: &mut World, after: Duration) {
     if let Some(seen) = &mut world.view.server.unit {
         seen.at = world.now;
     }
-    if let Node::Here(lease) = &mut world.view.ensemble.lease {
+    if let Node::Present(lease) = &mut world.view.snapshot.lease {
         lease.first_seen = world.now;
     }
 }
@@ -63,7 +63,7 @@ fn patient(mut world: World, patience: Duration) -> World {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    let fenced = || down(replica(), Hand::Fence);
+    let fenced = || down(replica(), Terminator::Fence);
     case("F13", "unhealthy", "", "ended by a fence: the service manager has its turn", fenced());
     case("F13", "unhealthy", "StartUnit Incident", "nobody has started it", patient(fenced(), INITIAL_DELAY));
     case(
@@ -71,16 +71,16 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "",
         "ended by a fence, a race may be decided",
-        patient(down(vacant(), Hand::Fence), INITIAL_DELAY),
+        patient(down(vacant(), Terminator::Fence), INITIAL_DELAY),
     );
     case(
         "R16",
         "unhealthy",
         "StartUnit Incident",
         "ended by a fence, no race is decided",
-        patient(down(vacant(), Hand::Fence), DELAY_WITHOUT_PRIMARY),
+        patient(down(vacant(), Terminator::Fence), DELAY_WITHOUT_PRIMARY),
     );
-    let copied = || down(replica().with(copying), Hand::Copy).with(|w| says(w, Unit::Inactive));
+    let copied = || down(replica().with(cloning), Terminator::Clone).with(|w| says(w, Unit::Inactive));
     case("C5", "rebuilding", "", "its copy is complete: the service manager has its turn", copied());
     case(
         "C5",
@@ -94,7 +94,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "rebuilding",
         "",
         "mysqld has ended in a copy, not by its end",
-        patient(copied().with(|w| w.view.server.own_end = None), INITIAL_DELAY),
+        patient(copied().with(|w| w.view.server.termination = None), INITIAL_DELAY),
     );
     // A restarted agent has never seen the process.
     let restarted = |w: &mut World| {
@@ -108,7 +108,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "the agent was restarted between the kill and the start",
         patient(fenced().with(restarted), INITIAL_DELAY),
     );
-    let by_itself = |w: &mut World| w.view.server.own_end = None;
+    let by_itself = |w: &mut World| w.view.server.termination = None;
     case(
         "F2",
         "unhealthy",
@@ -135,27 +135,27 @@ pub(crate) fn scenarios(case: Add<'_>) {
 /// With `mode: manual` there is no failover, so only a restart restores the primary.
 #[test]
 fn a_primary_that_keeps_its_role_is_started() {
-    let manual = |hand: Option<Hand>| {
-        let mut world = down(primary(), Hand::Fence).with(|w| {
+    let manual = |hand: Option<Terminator>| {
+        let mut world = down(primary(), Terminator::Fence).with(|w| {
             w.view.own.mode = Mode::Manual;
-            w.view.server.own_end = hand.map(|hand| OwnEnd { hand, life: "db1/1".into() });
+            w.view.server.termination = hand.map(|hand| Termination { hand, incarnation: "db1/1".into() });
         });
         assert_eq!(support::world::names(&world.step()), ["Members"], "first that nobody takes writes");
         world.topology().primary = None;
         let mut world = patient(world, INITIAL_DELAY);
         world.held().until = world.now + Duration::from_secs(3);
         let decision = world.step();
-        assert_eq!((decision.row, decision.outcome.role), ("P2", Role::Primary));
+        assert_eq!((decision.rule, decision.outcome.role), ("P2", Role::Primary));
         (starts(&decision), decision.outcome.detail)
     };
-    let (started, detail) = manual(Some(Hand::Fence));
+    let (started, detail) = manual(Some(Terminator::Fence));
     assert!(started && detail.contains("manual") && detail.contains("starting mysql.service"), "{detail}");
     assert!(!manual(None).0, "stopped by hand, or failed by itself");
 }
 
 #[test]
 fn clone_hint_says_whether_the_agent_may_start_mysqld() {
-    let exited = || down(replica().with(copying), Hand::Copy).with(|w| w.view.server.own_end = None);
+    let exited = || down(replica().with(cloning), Terminator::Clone).with(|w| w.view.server.termination = None);
     let detail = exited().step().outcome.detail;
     assert!(detail.ends_with("start mysqld on db2 only if it stays down"), "{detail}");
     let detail = exited().with(|w| w.view.own.service_unit = None).step().outcome.detail;
@@ -164,11 +164,11 @@ fn clone_hint_says_whether_the_agent_may_start_mysqld() {
 
 /// If the agent will not start mysqld, `status` must say who should.
 #[test]
-fn who_starts_it_is_said_in_each_role() {
-    let said = |world: World, unit: Option<&str>, hand: Option<Hand>| {
-        let mut world = down(world, Hand::Fence).with(|w| {
+fn each_role_reports_who_starts_mysqld() {
+    let said = |world: World, unit: Option<&str>, hand: Option<Terminator>| {
+        let mut world = down(world, Terminator::Fence).with(|w| {
             w.view.own.service_unit = unit.map(str::to_owned);
-            w.view.server.own_end = hand.map(|hand| OwnEnd { hand, life: "db2/1".into() });
+            w.view.server.termination = hand.map(|hand| Termination { hand, incarnation: "db2/1".into() });
         });
         world.step().outcome.detail
     };
@@ -179,7 +179,7 @@ fn who_starts_it_is_said_in_each_role() {
         (None, None, format!("mysqld is not running; hint: {you}")),
         (
             None,
-            Some(Hand::Fence),
+            Some(Terminator::Fence),
             format!("mysqld was stopped by a fence; hint: {you}; set mysql.service_unit to let the agent start it"),
         ),
     ] {
@@ -208,8 +208,8 @@ fn left(world: World) -> String {
 }
 
 #[test]
-fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
-    let mut world = down(replica(), Hand::Fence);
+fn attempts_back_off_are_recorded_and_give_up() {
+    let mut world = down(replica(), Terminator::Fence);
     world.step();
     let (mut tries, mut incidents) = (Vec::new(), Vec::new());
     for second in 1..=3600 {
@@ -241,28 +241,28 @@ fn tries_come_at_growing_intervals_are_written_down_and_given_up() {
 /// A unit that is in transition or was stopped manually is left alone (cases 1 and 2 in `core::rows::restart`).
 #[test]
 fn a_unit_that_is_not_failed_is_left_alone() {
-    let with = |unit: Unit| left(down(replica(), Hand::Fence).with(|w| says(w, unit)));
+    let with = |unit: Unit| left(down(replica(), Terminator::Fence).with(|w| says(w, unit)));
     assert!(with(Unit::Busy("activating, auto-restart".into())).contains("waiting for systemd"));
     assert!(with(Unit::Busy("deactivating, job pending".into())).contains("waiting for systemd"));
     assert!(with(Unit::Inactive).contains("since been stopped"));
     assert!(with(Unit::Active).contains("active, but mysqld is not responding"));
     assert!(with(Unit::Unusable("masked".into())).contains("fix mysql.service_unit"));
-    assert!(with(Unit::Silent("no systemctl".into())).contains("start mysqld manually"));
-    assert!(left(down(replica(), Hand::Fence).with(|w| w.view.server.unit = None)).contains("querying systemd"));
+    assert!(with(Unit::Unresponsive("no systemctl".into())).contains("start mysqld manually"));
+    assert!(left(down(replica(), Terminator::Fence).with(|w| w.view.server.unit = None)).contains("querying systemd"));
 }
 
 /// A server that must stay down (case 8 in `core::rows::restart`).
 #[test]
-fn a_pause_and_a_fence_by_hand_keep_it_down() {
-    let fenced = || down(replica(), Hand::Fence);
-    assert!(left(fenced().with(|w| w.view.server.fenced_by_hand = true)).contains("manually fenced"));
+fn pause_and_manual_fence_keep_mysqld_down() {
+    let fenced = || down(replica(), Terminator::Fence);
+    assert!(left(fenced().with(|w| w.view.server.manually_fenced = true)).contains("manually fenced"));
     let paused = fenced().with(|w| {
         w.lease().paused = Some("pause".into());
         w.lease().ttl_ms = Lease::FOREVER_MS;
     });
     assert!(left(paused).contains("during the pause"));
     left(fenced().with(|w| drop(w.topology().members.remove("db2"))));
-    left(fenced().with(|w| w.view.ensemble.complete = false));
+    left(fenced().with(|w| w.view.snapshot.complete = false));
     // `observe` mode only reports the action.
     left(fenced().with(|w| w.view.own.mode = Mode::Observe));
 }
@@ -270,8 +270,8 @@ fn a_pause_and_a_fence_by_hand_keep_it_down() {
 /// Only one start runs at a time, and unit states read before it returned are ignored (cases 5 and 9 in
 /// `core::rows::restart`).
 #[test]
-fn a_start_under_way_is_waited_for_and_looked_at_anew() {
-    let mut world = patient(down(replica(), Hand::Fence), INITIAL_DELAY);
+fn pending_start_is_awaited_and_rechecked() {
+    let mut world = patient(down(replica(), Terminator::Fence), INITIAL_DELAY);
     assert!(starts(&world.step()));
     world.view.server.start = Start::UnderWay;
     for _ in 0..60 {
@@ -288,7 +288,7 @@ fn a_start_under_way_is_waited_for_and_looked_at_anew() {
     later(&mut world, Duration::from_secs(2));
     assert!(starts(&world.step()), "it has failed again");
     // The unit state is stale.
-    let mut world = patient(down(replica(), Hand::Fence), INITIAL_DELAY);
+    let mut world = patient(down(replica(), Terminator::Fence), INITIAL_DELAY);
     world.now = world.now + Duration::from_secs(11);
     assert!(!starts(&world.step()));
 }

@@ -12,7 +12,7 @@ use mysql_ha_agent::model::records::{MemberState, Progress};
 use mysql_ha_agent::model::server::{Failure, Health, Process};
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
-use mysql_ha_agent::model::view::Held;
+use mysql_ha_agent::model::view::LocalLease;
 use support::world::{
     NOW, T, VERSION, World, asked, gtids, handed_over, led_away, master, primary, promoted, replica, request, seen,
     switch, unadopted, uuid, vacant, voted,
@@ -21,7 +21,7 @@ use support::world::{
 /// A state and its expected decision.
 pub(crate) struct Scenario {
     pub(crate) name: &'static str,
-    pub(crate) row: &'static str,
+    pub(crate) rule: &'static str,
     pub(crate) reason: &'static str,
     /// As [`support::world::names`] gives them, separated by spaces.
     pub(crate) actions: &'static str,
@@ -40,15 +40,16 @@ fn exited(world: &mut World) {
 /// All scenarios, in the order of the table.
 pub(crate) fn all() -> Vec<Scenario> {
     let mut all = Vec::new();
-    let mut case = |row, reason, actions, name, world: World| all.push(Scenario { name, row, reason, actions, world });
+    let mut case =
+        |rule, reason, actions, name, world: World| all.push(Scenario { name, rule, reason, actions, world });
     before_roles(&mut case);
     adoption(&mut case);
     holder(&mut case);
     planned_switch(&mut case);
-    race(&mut case);
+    election(&mut case);
     followers(&mut case);
     super::durability::scenarios(&mut case);
-    super::shut_out::scenarios(&mut case);
+    super::eviction::scenarios(&mut case);
     super::unmanaged::scenarios(&mut case);
     super::hooks::scenarios(&mut case);
     super::operator::scenarios(&mut case);
@@ -145,7 +146,7 @@ fn before_roles(case: Add<'_>) {
         "Fence",
         "managed, writable, and no ZooKeeper since the start",
         replica().with(|w| {
-            w.view.ensemble = Default::default();
+            w.view.snapshot = Default::default();
             w.facts().super_read_only = false;
         }),
     );
@@ -155,7 +156,7 @@ fn before_roles(case: Add<'_>) {
         "",
         "a primary without ZooKeeper, its lease still holds",
         primary().with(|w| {
-            w.view.ensemble.session = Session::Lost { since: NOW };
+            w.view.snapshot.session = Session::Lost { since: NOW };
         }),
     );
     case(
@@ -164,7 +165,7 @@ fn before_roles(case: Add<'_>) {
         "",
         "a session in which the name is not taken yet",
         replica().with(|w| {
-            w.view.ensemble.agents.get_mut("db2").unwrap().owner = 77;
+            w.view.snapshot.agents.get_mut("db2").unwrap().owner = 77;
         }),
     );
     case(
@@ -173,10 +174,10 @@ fn before_roles(case: Add<'_>) {
         "",
         "topology is no JSON",
         primary().with(|w| {
-            w.view.ensemble.topology = Node::Unreadable { why: "no JSON".into(), version: 4 };
+            w.view.snapshot.topology = Node::Unreadable { why: "no JSON".into(), version: 4 };
         }),
     );
-    let stray = |w: &mut World| w.view.ensemble.master = Node::Here(seen(master("db2", 7), 2, Duration::ZERO));
+    let stray = |w: &mut World| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, Duration::ZERO));
     case("S7", "stray_master", "DropStrayMaster", "master is ours beside another's lease", replica().with(stray));
     let claimed = || replica().with(stray).with(|w| w.lease().name = "db2".into());
     case("S7", "stray_master", "", "its claim has no answer: the next renewal tells what became of it", claimed());
@@ -228,7 +229,7 @@ fn adoption(case: Add<'_>) {
         "",
         "nothing follows it",
         unadopted("db1").with(|w| {
-            w.view.ensemble.agents.retain(|name, _| name == "db1");
+            w.view.snapshot.agents.retain(|name, _| name == "db1");
         }),
     );
     case(
@@ -247,8 +248,8 @@ fn adoption(case: Add<'_>) {
         "",
         "a connected replica's agent is not there yet",
         unadopted("db1").with(|w| {
-            w.view.ensemble.agents.remove("db3");
-            w.view.ensemble.session = Session::Connected { since: NOW, granted: T, id: 1 };
+            w.view.snapshot.agents.remove("db3");
+            w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 1 };
         }),
     );
     case("A4", "waiting_for_adoption", "", "a replica waits for the primary's agent", unadopted("db2"));
@@ -270,7 +271,7 @@ fn holder(case: Add<'_>) {
         "TakeOver",
         "the nodes of our last process",
         primary().with(|w| {
-            w.view.ensemble.master = Node::Here(seen(master("db1", 7), 99, T));
+            w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T));
         }),
     );
     case("P2", "mysql_down", "Release", "mysqld of the primary has exited", primary().with(exited));
@@ -278,7 +279,7 @@ fn holder(case: Add<'_>) {
         primary().with(exited).with(|w| w.view.server.fence_begins_for(Reason::MysqlSilent, NOW))
     });
     case("P2", "fenced_by_hand", "Release", "fenced by hand, and killed by that", {
-        primary().with(exited).with(|w| w.view.server.fenced_by_hand = true)
+        primary().with(exited).with(|w| w.view.server.manually_fenced = true)
     });
     case(
         "P3",
@@ -371,14 +372,14 @@ fn holder(case: Add<'_>) {
         "tried to: not longer than that",
         fencing().with(|w| w.now = NOW + Duration::from_millis(400)),
     );
-    let by_hand = |w: &mut World| {
+    let manual = |w: &mut World| {
         w.topology().primary = None;
         w.topology().reason = Reason::ReadOnlyByHand;
     };
-    case("P5", "opening", "Publish", "the operator cleared read-only", primary().with(by_hand));
+    case("P5", "opening", "Publish", "the operator cleared read-only", primary().with(manual));
     let half = |w: &mut World| w.facts().read_only = true;
     case("P6", "read_only_by_hand", "Members", "read_only alone refuses applications, too", primary().with(half));
-    case("P6", "read_only_by_hand", "", "the same, and told already", primary().with(by_hand).with(half));
+    case("P6", "read_only_by_hand", "", "the same, and told already", primary().with(manual).with(half));
     case(
         "P6",
         "read_only_by_hand",
@@ -406,7 +407,7 @@ fn holder(case: Add<'_>) {
         "read_only_by_hand",
         "",
         "read-only by hand, no longer named",
-        primary().with(by_hand).with(|w| {
+        primary().with(manual).with(|w| {
             w.facts().super_read_only = true;
         }),
     );
@@ -469,13 +470,13 @@ fn holder(case: Add<'_>) {
     let unfenced = || primary().with(|w| w.local().unfenced = Some("db3".into()));
     case("P11", "old_primary_unfenced", "FenceRemote", "nobody has seen the old primary read-only", {
         unfenced().with(|w| {
-            w.view.ensemble.agents.remove("db3");
+            w.view.snapshot.agents.remove("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
         })
     });
     case("P11", "old_primary_unfenced", "", "the same, tried a moment ago", {
         unfenced().with(|w| {
-            w.view.ensemble.agents.remove("db3");
+            w.view.snapshot.agents.remove("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
             w.view.server.remote_failure = Some(Failure {
                 kind: MysqlKind::FenceRemote,
@@ -493,7 +494,7 @@ fn holder(case: Add<'_>) {
         "Members",
         "a replica's agent has gone, and is not back in a moment",
         primary().with(|w| {
-            w.view.ensemble.agents.remove("db3");
+            w.view.snapshot.agents.remove("db3");
             w.primary_state().quiet.insert("db3".into(), NOW - Duration::from_secs(4));
         }),
     );
@@ -555,7 +556,7 @@ fn planned_switch(case: Add<'_>) {
         "Progress",
         "for an epoch that has ended",
         asked().with(|w| {
-            w.view.ensemble.switchover = Node::Here(seen(
+            w.view.snapshot.switchover = Node::Present(seen(
                 {
                     let mut other = request(Progress::Requested);
                     other.epoch = 6;
@@ -581,7 +582,7 @@ fn planned_switch(case: Add<'_>) {
     case("W1", "switchover", "", "to a server whose errant transaction is not classified yet", {
         written().with(|w| {
             w.local().switchover.switch = Some(switch(None));
-            w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW;
+            w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
         })
     });
     case("W1", "switchover_refused", "Progress", "to a server that was written to by hand", {
@@ -591,7 +592,7 @@ fn planned_switch(case: Add<'_>) {
     let returning = |reason| {
         move |w: &mut World| {
             w.topology().members.get_mut("db2").unwrap().state = MemberState::Na;
-            w.view.ensemble.agents.get_mut("db2").unwrap().record.reason = reason;
+            w.view.snapshot.agents.get_mut("db2").unwrap().record.reason = reason;
             w.agent("db2").source.as_mut().unwrap().io_running = false;
         }
     };
@@ -628,7 +629,7 @@ fn planned_switch(case: Add<'_>) {
     case("W1", "switchover", "", "what is known of the target is from before the request", asked());
     let read_since = |w: &mut World| {
         w.local().switchover.switch = Some(switch(None));
-        w.view.ensemble.agents.get_mut("db2").unwrap().first_seen = NOW;
+        w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
     };
     case("W4", "switchover", "LookBeforeClose", "the target has caught up", asked().with(read_since));
     let looked = |came: Result<(), &str>| {
@@ -645,7 +646,7 @@ fn planned_switch(case: Add<'_>) {
     case("W2", "switchover", "", "somebody is: clients stay", looked(Err("LOCK TABLES")));
     case("W4", "switchover", "", "clients finish what is under way", {
         asked().with(read_since).with(led_away).with(|w| {
-            let Node::Here(seen) = &mut w.view.ensemble.topology else { unreachable!() };
+            let Node::Present(seen) = &mut w.view.snapshot.topology else { unreachable!() };
             seen.first_seen = NOW - Duration::from_millis(19);
         })
     });
@@ -735,14 +736,14 @@ fn planned_switch(case: Add<'_>) {
     });
 }
 
-fn race(case: Add<'_>) {
+fn election(case: Add<'_>) {
     case(
         "R1",
         "settling",
         "",
         "ZooKeeper has just come back",
         vacant().with(|w| {
-            w.view.ensemble.session = Session::Connected { since: NOW, granted: T, id: 2 };
+            w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 2 };
             w.lease().released = false;
         }),
     );
@@ -759,10 +760,10 @@ fn race(case: Add<'_>) {
             w.step();
             w.leave_role();
             w.view.server.facts.as_mut().unwrap().1 = NOW;
-            w.view.ensemble.session = Session::Connected { since: NOW, granted: T, id: 2 };
-            w.view.ensemble.master = Node::Here(seen(master("db1", 7), 1, T));
+            w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 2 };
+            w.view.snapshot.master = Node::Present(seen(master("db1", 7), 1, T));
             w.topology().primary = Some("db1".into());
-            let Node::Here(lease) = &mut w.view.ensemble.lease else { panic!("no lease") };
+            let Node::Present(lease) = &mut w.view.snapshot.lease else { panic!("no lease") };
             lease.record.released = false;
             lease.first_seen = NOW - Duration::from_secs(12);
         })
@@ -812,7 +813,7 @@ fn race(case: Add<'_>) {
         vacant().with(|w| {
             w.topology().handover = handed_over("db3").topology().handover.clone();
             w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
-            w.view.ensemble.switchover = Node::Here(seen(request(Progress::Released), 0, T));
+            w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, T));
             w.facts().channel = None;
         })
     };
@@ -851,7 +852,7 @@ fn race(case: Add<'_>) {
         handed_over("db3").with(|w| {
             w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(9))));
             w.local().switchover.switch.as_mut().unwrap().deadline = NOW;
-            w.view.ensemble.switchover = Node::Here(seen(request(Progress::Released), 0, T));
+            w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, T));
         }),
     );
     case("R6", "unhealthy", "Withdraw", "a vote whose server has died", voted().with(exited));
@@ -907,7 +908,7 @@ fn race(case: Add<'_>) {
             w.facts().super_read_only = false;
             let until = NOW + Duration::from_secs(60);
             let epoch = w.topology().epoch;
-            w.view.held = Some(Held { epoch, until, opened: true, inherited: false, proof: Duration::ZERO });
+            w.view.held = Some(LocalLease { epoch, until, opened: true, inherited: false, proof: Duration::ZERO });
         }),
     );
     case("R7", "racing", "StopIo", "the IO thread runs", vacant().with(|w| w.channel().io = IoThread::Connecting));
@@ -927,7 +928,7 @@ fn race(case: Add<'_>) {
         "Withdraw",
         "a vote under an older topology",
         vacant().lock(1, "db2", 9).with(|w| {
-            w.view.ensemble.locks.get_mut(&1).unwrap().record.topology_version = VERSION - 1;
+            w.view.snapshot.locks.get_mut(&1).unwrap().record.topology_version = VERSION - 1;
         }),
     );
     case("R9", "another_leads", "", "another's lock is lower", vacant().lock(1, "db3", 9).lock(2, "db2", 9));
@@ -971,7 +972,7 @@ fn race(case: Add<'_>) {
         "",
         "nobody may be promoted",
         vacant().lock(1, "db2", 9).with(|w| {
-            w.view.ensemble.locks.get_mut(&1).unwrap().record.priority = 0;
+            w.view.snapshot.locks.get_mut(&1).unwrap().record.priority = 0;
             w.view.own.priority = 0;
         }),
     );
@@ -981,7 +982,7 @@ fn race(case: Add<'_>) {
             let epoch = w.topology().epoch;
             let lease = w.lease();
             (lease.name, lease.epoch, lease.opened) = ("db3".into(), epoch, true);
-            w.view.ensemble.agents.remove("db3");
+            w.view.snapshot.agents.remove("db3");
         })
     });
     case(
@@ -1043,14 +1044,14 @@ fn race(case: Add<'_>) {
     case("R13", "fetching", "Fetch", "the same, and it has given way already", {
         voted().with(far_behind).after_both_yielded().with(|w| {
             w.step();
-            w.race().requeued = Some((0, NOW));
+            w.election().requeued = Some((0, NOW));
         })
     });
     case("R11", "catching_up", "Withdraw", "the same, long ago: whoever led instead has voted anew behind us", {
         voted().with(far_behind).after_both_yielded().with(|w| {
             w.step();
-            let (race, long_ago) = (w.race(), NOW - Duration::from_secs(10));
-            (race.requeued, race.led) = (Some((0, long_ago)), Some(long_ago));
+            let (election, long_ago) = (w.election(), NOW - Duration::from_secs(10));
+            (election.requeued, election.led) = (Some((0, long_ago)), Some(long_ago));
         })
     });
     let passing = |w: &mut World| {
@@ -1140,7 +1141,7 @@ fn race(case: Add<'_>) {
         "the last writer needs nobody",
         vacant().lock(1, "db2", 9).with(|w| {
             w.lease().name = "db2".into();
-            w.view.ensemble.agents.remove("db3");
+            w.view.snapshot.agents.remove("db3");
         }),
     );
     case(
@@ -1150,7 +1151,7 @@ fn race(case: Add<'_>) {
         "the writer before one that opened and died unnamed is not the last writer",
         vacant().lock(1, "db2", 9).with(|w| {
             w.topology().last_writer = Some("db2".into());
-            w.view.ensemble.agents.remove("db3");
+            w.view.snapshot.agents.remove("db3");
         }),
     );
 }
@@ -1176,20 +1177,20 @@ fn followers(case: Add<'_>) {
             w.view.server.errant = gtids(2);
         }),
     );
-    let by_hand =
+    let manual =
         || replica().with(|w| w.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap());
-    case("F15", "following", "Compare", "written by hand between two probes", by_hand());
+    case("F15", "following", "Compare", "written by hand between two probes", manual());
     case("F15", "following", "Compare", "the same, and its applier is broken", {
-        by_hand().with(|w| {
+        manual().with(|w| {
             w.channel().sql_running = false;
             w.channel().sql_error = "duplicate key".into();
         })
     });
     case("F7", "following", "", "the same, and the primary has it", {
-        by_hand().with(|w| w.lease().watermark = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap())
+        manual().with(|w| w.lease().watermark = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap())
     });
     case("F7", "following", "", "the same, and compared a moment ago", {
-        by_hand().with(|w| {
+        manual().with(|w| {
             w.step();
             w.view.server.done = Some((MysqlKind::Compare, NOW));
         })
@@ -1253,10 +1254,10 @@ fn followers(case: Add<'_>) {
     let given = |named: bool| {
         replica().with(|w| {
             w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
-            w.view.ensemble.switchover = Node::Here(seen(request(Progress::Released), 0, T));
+            w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, T));
             w.topology().primary = named.then(|| "db1".into());
             if named {
-                w.view.ensemble.switchover = Node::Here(seen(request(Progress::Done), 0, T));
+                w.view.snapshot.switchover = Node::Present(seen(request(Progress::Done), 0, T));
             }
             w.channel().source = "db3:3306".into();
         })
@@ -1272,9 +1273,9 @@ fn followers(case: Add<'_>) {
     );
     let unsaid = |age| {
         given(false).with(|w| {
-            w.view.ensemble.agents.remove("db3");
+            w.view.snapshot.agents.remove("db3");
             w.agent("db2").acknowledges = Some(false);
-            let Node::Here(topology) = &mut w.view.ensemble.topology else { unreachable!() };
+            let Node::Present(topology) = &mut w.view.snapshot.topology else { unreachable!() };
             topology.first_seen = NOW - age;
         })
     };
@@ -1288,7 +1289,7 @@ fn followers(case: Add<'_>) {
     case("F5", "repointing", "Follow", "that takes too long", unsaid(Duration::from_millis(200)));
     let named = || {
         replica().with(|w| {
-            w.view.ensemble.switchover = Node::Here(seen(request(Progress::Requested), 0, Duration::from_secs(1)));
+            w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::from_secs(1)));
         })
     };
     case("F7", "following", "FlushBinaryLog", "a planned switch to us is asked for", named());
@@ -1315,7 +1316,7 @@ fn followers(case: Add<'_>) {
         "",
         "master of another epoch than topology",
         replica().with(|w| {
-            w.view.ensemble.master = Node::Here(seen(master("db1", 6), 1, T));
+            w.view.snapshot.master = Node::Present(seen(master("db1", 6), 1, T));
         }),
     );
     case(
@@ -1324,7 +1325,7 @@ fn followers(case: Add<'_>) {
         "",
         "master outlives a lease that still holds",
         replica().with(|w| {
-            w.view.ensemble.master = Node::Here(seen(master("db1", 8), 1, T));
+            w.view.snapshot.master = Node::Present(seen(master("db1", 8), 1, T));
             w.now = Moment(NOW.0 + 1);
         }),
     );
@@ -1336,7 +1337,7 @@ fn refused_login_is_reported_before_adoption() {
     world.view.server.facts = None;
     world.view.server.health = Health::Unreachable { why: "access denied".into() };
     let decision = world.step();
-    assert!(decision.row == "A1" && decision.outcome.detail.contains("access denied"), "{}", decision.outcome.detail);
+    assert!(decision.rule == "A1" && decision.outcome.detail.contains("access denied"), "{}", decision.outcome.detail);
 }
 
 #[test]
@@ -1346,5 +1347,5 @@ fn errant_replica_reports_its_stopped_applier() {
     let channel = world.view.server.facts.as_mut().unwrap().0.channel.as_mut().unwrap();
     (channel.sql_running, channel.sql_errno) = (false, 1062);
     let decision = world.step();
-    assert!(decision.row == "F4" && decision.outcome.detail.contains("error 1062"), "{}", decision.outcome.detail);
+    assert!(decision.rule == "F4" && decision.outcome.detail.contains("error 1062"), "{}", decision.outcome.detail);
 }

@@ -41,7 +41,7 @@ fn a_dns_name_follows_the_primary() {
 }
 
 #[test]
-fn what_cannot_be_meant_is_refused() {
+fn invalid_arguments_are_rejected() {
     for (name, words) in [
         ("virtual-ip", &["10.0.0.100/24"][..]),
         ("virtual-ip", &["10.0.0.100/24", "eth0"]),

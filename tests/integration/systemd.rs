@@ -35,12 +35,12 @@ impl Drop for Agent {
 }
 
 /// Collects the notifications sent to systemd.
-struct Told {
+struct Notifications {
     socket: UnixDatagram,
     so_far: Vec<String>,
 }
 
-impl Told {
+impl Notifications {
     /// Waits until any notification received so far contains `part`.
     fn expect(&mut self, part: &str) {
         let since = Instant::now();
@@ -55,27 +55,27 @@ impl Told {
 }
 
 #[test]
-fn agent_ready_without_zookeeper_and_mysql_fed_and_stopped() {
+fn agent_notifies_systemd_without_zookeeper_and_mysql() {
     ready_fed_and_stopped("run", "STATUS=unknown: waiting for a ZooKeeper session");
 }
 
 #[test]
-fn guard_ready_without_mysql_fed_and_stopped() {
+fn guard_notifies_systemd_without_mysql() {
     ready_fed_and_stopped("guard", "STATUS=");
 }
 
-fn ready_fed_and_stopped(verb: &str, status: &str) {
+fn ready_fed_and_stopped(subcommand: &str, status: &str) {
     let folder = configured("failover: {durability: async}");
     let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a socket");
     socket.set_read_timeout(Some(Duration::from_secs(1))).expect("a limit");
     let child = Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"))
-        .args([verb, "--config"])
+        .args([subcommand, "--config"])
         .arg(folder.path().join("agent.yaml"))
         .env("NOTIFY_SOCKET", folder.path().join("notify"))
         .spawn()
         .expect("the program starts");
     let mut agent = Agent(child);
-    let mut told = Told { socket, so_far: Vec::new() };
+    let mut told = Notifications { socket, so_far: Vec::new() };
     told.expect("READY=1");
     told.expect("WATCHDOG=1");
     told.expect(status);
@@ -87,7 +87,7 @@ fn ready_fed_and_stopped(verb: &str, status: &str) {
 
 /// Whatever stops the agent must not stop the guard, nor the other way round.
 #[test]
-fn no_unit_stops_with_the_other() {
+fn units_stop_independently() {
     for unit in ["agent", "guard"] {
         let path = format!("{}/packaging/mysql-ha-{unit}.service", env!("CARGO_MANIFEST_DIR"));
         let text = std::fs::read_to_string(&path).expect("the unit can be read");
@@ -107,7 +107,7 @@ fn no_unit_stops_with_the_other() {
 
 /// At shutdown, systemd stops a unit before those listed in its `After=`.
 #[test]
-fn the_handover_unit_acts_at_its_stop_and_before_what_it_needs_is_stopped() {
+fn handover_unit_runs_on_stop_before_its_dependencies() {
     let path = format!("{}/packaging/mysql-ha-handover.service", env!("CARGO_MANIFEST_DIR"));
     let text = std::fs::read_to_string(&path).expect("the unit can be read");
     let settings: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
@@ -126,7 +126,7 @@ const START: &str = "ExecStartPre=+/bin/sh -c '/usr/bin/mysql-ha-agent prestart;
 
 /// Only exit code 7 prevents mysqld from starting. Other codes and a missing program do not.
 #[test]
-fn prestart_keeps_mysqld_down_by_one_exit_code_alone() {
+fn only_one_prestart_exit_code_keeps_mysqld_down() {
     let line = START.split('\'').nth(1).expect("a command in quotes").replace("$$", "$");
     let starts = |program: &str| {
         let line = line.replace("/usr/bin/mysql-ha-agent prestart", program);
@@ -147,7 +147,7 @@ fn prestart_keeps_mysqld_down_by_one_exit_code_alone() {
 /// Each drop-in runs an existing subcommand as root.
 #[test]
 fn the_drop_ins_of_mysqlds_unit_run_prestop_and_prestart() {
-    for (file, line, verb) in [
+    for (file, line, subcommand) in [
         ("mysql-ha-stop.conf", "ExecStop=+/usr/bin/mysql-ha-agent prestop", "prestop"),
         ("mysql-ha-start.conf", START, "prestart"),
     ] {
@@ -156,7 +156,8 @@ fn the_drop_ins_of_mysqlds_unit_run_prestop_and_prestart() {
         let settings: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
         assert_eq!(settings.iter().filter(|setting| setting.contains("/usr/bin/mysql-ha-agent")).count(), 1);
         assert!(settings.contains(&"[Service]") && settings.contains(&line), "{settings:?}");
-        let help = Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent")).args([verb, "--help"]).output().expect("it runs");
+        let help =
+            Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent")).args([subcommand, "--help"]).output().expect("it runs");
         assert!(help.status.success(), "{help:?}");
     }
 }
@@ -170,7 +171,7 @@ fn prestart(folder: &Path) -> Output {
 
 /// In both cases `prestart` changes nothing and prints the reason.
 #[test]
-fn prestart_without_a_note_or_switched_off_says_so() {
+fn prestart_reports_a_missing_state_file_or_disabled_rewind() {
     for (rewind, part) in [("true", "has not recorded this server"), ("false", "rejoin.rewind is false")] {
         let folder = configured(&format!("failover: {{durability: lossless}}\nrejoin: {{rewind: {rewind}}}"));
         let output = prestart(folder.path());
@@ -182,7 +183,7 @@ fn prestart_without_a_note_or_switched_off_says_so() {
 
 /// A hung disk may delay mysqld's start only by seconds. A FIFO without a writer simulates it.
 #[test]
-fn prestart_ends_also_where_the_disk_does_not_answer() {
+fn prestart_times_out_on_a_hung_disk() {
     let folder = configured("failover: {durability: lossless}");
     let state = folder.path().join("state");
     std::fs::create_dir(&state).expect("a folder");

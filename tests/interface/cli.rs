@@ -30,12 +30,12 @@ fn folder(text: &str) -> (tempfile::TempDir, PathBuf) {
 }
 
 /// Runs a subcommand and returns its exit code, stdout and stderr. It times out after a minute with code 124.
-fn verb(file: &Path, words: &[&str]) -> (Option<i32>, String, String) {
-    verb_by(&[], file, words)
+fn subcommand(file: &Path, words: &[&str]) -> (Option<i32>, String, String) {
+    subcommand_by(&[], file, words)
 }
 
 /// Like `verb`, but runs under the wrapper command `by`.
-fn verb_by(by: &[&str], file: &Path, words: &[&str]) -> (Option<i32>, String, String) {
+fn subcommand_by(by: &[&str], file: &Path, words: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new("timeout");
     command.arg("60").args(by).arg(env!("CARGO_BIN_EXE_mysql-ha-agent")).args(words).arg("--config").arg(file);
     let Output { status, stdout, stderr } = command.output().expect("the program starts");
@@ -45,43 +45,43 @@ fn verb_by(by: &[&str], file: &Path, words: &[&str]) -> (Option<i32>, String, St
 
 /// Nagios expects stdout and its own exit codes, even for a configuration error.
 #[test]
-fn a_monitor_is_told_of_an_unusable_file_in_one_line() {
+fn nagios_reports_an_invalid_file_in_one_line() {
     let faulty = "cluster: c\nnonsense: 1\n";
     for (text, part) in [(Some(faulty), "nonsense"), (Some(""), "is empty"), (None, "cannot be read")] {
         let (_folder, mut file) = folder(text.unwrap_or_default());
         if text.is_none() {
             file = file.with_file_name("missing.yaml");
         }
-        let (code, stdout, stderr) = verb(&file, &["check", "--nagios"]);
+        let (code, stdout, stderr) = subcommand(&file, &["check", "--nagios"]);
         assert_eq!(code, Some(3), "{stdout}{stderr}");
         assert!(stdout.starts_with("UNKNOWN: ") && stdout.lines().count() == 1, "{stdout}");
         assert!(stderr.contains(part), "{stderr}");
-        let (code, stdout, _) = verb(&file, &["check"]);
+        let (code, stdout, _) = subcommand(&file, &["check"]);
         assert_eq!((code, stdout.as_str()), (Some(2), ""), "without a monitor as ever");
     }
     let (_folder, file) = folder("");
-    let (_, _, stderr) = verb(&file, &["status"]);
+    let (_, _, stderr) = subcommand(&file, &["status"]);
     assert!(stderr.contains("is empty") && stderr.contains("agent.yaml.example"), "{stderr}");
 }
 
 #[test]
-fn config_show_gives_json_where_that_is_asked_for() {
+fn config_show_supports_json() {
     let (_folder, file) = folder(FILE);
-    let (code, stdout, _) = verb(&file, &["config", "show", "--json"]);
+    let (code, stdout, _) = subcommand(&file, &["config", "show", "--json"]);
     let shown: serde_json::Value = serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{error}: {stdout}"));
     assert_eq!(code, Some(0));
     assert_eq!((&shown["cluster"], &shown["tags"]["rack"]), (&"c".into(), &"7".into()), "{shown}");
     assert!(shown["mysql"]["password"] == "***" && !stdout.contains("secret"), "{shown}");
-    let (_, yaml, _) = verb(&file, &["config", "show"]);
+    let (_, yaml, _) = subcommand(&file, &["config", "show"]);
     assert!(yaml.starts_with("cluster: c"), "{yaml}");
 }
 
 #[test]
-fn status_says_without_zookeeper_what_the_lease_file_tells() {
+fn status_without_zookeeper_shows_the_lease_file() {
     use mysql_ha_agent::host::clock;
     use mysql_ha_agent::host::lease_file::{LeaseFile, LeaseState};
     let (folder, file) = folder(FILE);
-    let (code, stdout, stderr) = verb(&file, &["status"]);
+    let (code, stdout, stderr) = subcommand(&file, &["status"]);
     assert_eq!((code, stdout.as_str()), (Some(3), ""), "{stderr}");
     assert!(stderr.contains("ZooKeeper cannot be reached") && stderr.contains("does not allow writes"), "{stderr}");
     let state = LeaseState {
@@ -92,22 +92,22 @@ fn status_says_without_zookeeper_what_the_lease_file_tells() {
         instance: "agent".into(),
     };
     std::fs::write(LeaseFile::path_in(folder.path(), "c", "db1"), state.encode()).expect("it can be written");
-    let (code, _, stderr) = verb(&file, &["status"]);
+    let (code, _, stderr) = subcommand(&file, &["status"]);
     assert!(code == Some(3) && stderr.contains("allows writes for another 5"), "{stderr}");
-    let (_, stdout, _) = verb(&file, &["check", "--verbose"]);
+    let (_, stdout, _) = subcommand(&file, &["check", "--verbose"]);
     assert!(stdout.contains("allows writes for another 5"), "{stdout}");
 }
 
 /// These subcommands work from any host. They need no MySQL settings and do not mention a local server.
 #[test]
-fn two_keys_are_enough_for_what_asks_zookeeper_alone() {
+fn zookeeper_only_subcommands_need_two_keys() {
     let (_folder, file) = folder("");
     std::fs::write(&file, "cluster: c\nzookeeper: {hosts: ['127.0.0.1:1']}\n").expect("the file can be written");
     let file = file.as_path();
-    let verbs: [&[&str]; 5] = [&["status"], &["history"], &["promote", "--dry-run"], &["pause"], &["resume"]];
+    let subcommands: [&[&str]; 5] = [&["status"], &["history"], &["promote", "--dry-run"], &["pause"], &["resume"]];
     // Run in parallel, because each waits for the default ZooKeeper timeout.
     std::thread::scope(|scope| {
-        let asked = verbs.map(|words| (words, scope.spawn(move || verb(file, words))));
+        let asked = subcommands.map(|words| (words, scope.spawn(move || subcommand(file, words))));
         for (words, ended) in asked {
             let (code, stdout, stderr) = ended.join().expect("the verb ends");
             assert_eq!((code, stdout.as_str()), (Some(3), ""), "{words:?}: {stderr}");
@@ -115,16 +115,16 @@ fn two_keys_are_enough_for_what_asks_zookeeper_alone() {
             assert!(!stderr.contains("local lease"), "{words:?}: {stderr}");
         }
     });
-    let (code, _, stderr) = verb(file, &["check"]);
+    let (code, _, stderr) = subcommand(file, &["check"]);
     assert!(code == Some(2) && stderr.contains("mysql.user: is missing"), "it examines a server: {stderr}");
 }
 
 #[test]
-fn check_warns_of_a_file_with_passwords_that_everyone_can_read() {
+fn check_warns_about_world_readable_passwords() {
     let (_folder, file) = folder(FILE);
     for (mode, verdict) in [(0o644, "warn"), (0o640, "pass")] {
         set_permissions(&file, Permissions::from_mode(mode)).expect("it is ours");
-        let (_, stdout, stderr) = verb(&file, &["check", "--json"]);
+        let (_, stdout, stderr) = subcommand(&file, &["check", "--json"]);
         let report: serde_json::Value =
             serde_json::from_str(&stdout).unwrap_or_else(|error| panic!("{error}: {stdout}{stderr}"));
         let findings = report["findings"].as_array().expect("a list");
@@ -135,14 +135,14 @@ fn check_warns_of_a_file_with_passwords_that_everyone_can_read() {
 
 /// Triggers the `check` rules that need no server.
 #[test]
-fn check_names_what_is_wrong_on_this_host() {
+fn check_reports_local_problems() {
     let tls = "tls: {ca_file: /no/such}";
     let text = FILE
         .replace("op_timeout: 100ms", &format!("op_timeout: 100ms, {tls}"))
         .replace("mysql:\n", &format!("mysql:\n  {tls}\n  service_unit: no-such.service\n"));
     let (folder, file) = folder(&format!("{text}hooks: {{post_promote: /no/such}}\n"));
     set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("it is ours");
-    let (_, stdout, stderr) = verb(&file, &["check", "--json"]);
+    let (_, stdout, stderr) = subcommand(&file, &["check", "--json"]);
     let report: serde_json::Value = serde_json::from_str(&stdout).expect(&stderr);
     let findings = report["findings"].as_array().expect("a list");
     for rule in ["directories", "zookeeper-tls-files", "mysql-tls-files", "hooks", "service-unit"] {
@@ -154,12 +154,12 @@ fn check_names_what_is_wrong_on_this_host() {
 /// systemd restarts the agent after exit code 1 but not 2, so the agent recovers with the disk. The failing `config
 /// test` keeps an upgrade from stopping a running agent.
 #[test]
-fn an_agent_whose_disk_fails_is_to_be_started_again() {
+fn disk_failure_exits_with_a_restartable_code() {
     let (folder, file) = folder(FILE);
     // Simulate a failing disk: the lock file exists but cannot be opened.
     let _lock = UnixListener::bind(folder.path().join("lock")).expect("a socket can be made");
     for (words, expected) in [(&["run"][..], 1), (&["config", "test"][..], 5)] {
-        let (code, _, stderr) = verb(&file, words);
+        let (code, _, stderr) = subcommand(&file, words);
         assert!(code == Some(expected) && stderr.contains("cannot open"), "{words:?}: {code:?} {stderr}");
     }
 }
@@ -168,7 +168,7 @@ fn an_agent_whose_disk_fails_is_to_be_started_again() {
 /// then exits, because it refuses `observe` mode on a primary.
 #[test]
 #[ignore = "needs root"]
-fn a_state_dir_that_can_only_be_read_is_named_as_that() {
+fn reports_a_read_only_state_dir() {
     use mysql_ha_agent::host::clock;
     use mysql_ha_agent::host::lease_file::LeaseFile;
     let can_mount =
@@ -182,7 +182,7 @@ fn a_state_dir_that_can_only_be_read_is_named_as_that() {
     let script = "mount --bind \"$0\" \"$0\" && mount -o remount,bind,ro \"$0\" && exec \"$@\"";
     let by = ["unshare", "--mount", "sh", "-c", script, folder.path().to_str().expect("a plain path")];
     for (expected, part) in [(2, "Read-only file system"), (5, "state_dir is read-only")] {
-        let (code, _, stderr) = verb_by(&by, &file, &["run"]);
+        let (code, _, stderr) = subcommand_by(&by, &file, &["run"]);
         assert!(code == Some(expected) && stderr.contains(part), "{code:?} {stderr}");
         std::fs::write(folder.path().join("lock"), "").expect("it can be written");
     }
@@ -190,11 +190,11 @@ fn a_state_dir_that_can_only_be_read_is_named_as_that() {
 
 /// Another local user could forge a lease file that keeps the server writable.
 #[test]
-fn agent_and_guard_do_not_start_where_others_can_write() {
+fn agent_and_guard_refuse_directories_writable_by_others() {
     let (folder, file) = folder(FILE);
     set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("it is ours");
     for words in [&["run"][..], &["guard"], &["config", "test"]] {
-        let (code, _, stderr) = verb(&file, words);
+        let (code, _, stderr) = subcommand(&file, words);
         assert!(code == Some(5) && stderr.contains("chmod go-w"), "{words:?}: {code:?} {stderr}");
     }
 }

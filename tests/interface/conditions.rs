@@ -7,8 +7,8 @@ use support::doc_blocks::{block_in, blocks};
 /// The file under `tests` and the test's name, or the reason why no test exists.
 type RunBy = Result<(&'static str, &'static str), &'static str>;
 
-const BARE: RunBy = Ok(("live/readme", "bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it"));
-const RUNNING: RunBy = Ok(("live/readme", "a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it"));
+const BARE: RunBy = Ok(("live/readme", "bare_servers_are_bootstrapped_and_hosts_change_as_documented"));
+const RUNNING: RunBy = Ok(("live/readme", "running_replica_set_is_adopted_and_operated_as_documented"));
 const PACKAGES: RunBy = Ok(("packaging/main", "installed_upgraded_under_writes_and_removed"));
 
 /// Each documented block's language, the substrings that identify it, and its test.
@@ -33,13 +33,13 @@ const PRINTED: &[(&str, &[&str], RunBy)] = &[
     ("sh", &["--allow-data-loss"], RUNNING),
     ("sh", &["prestart --dry-run"], BARE),
     ("sh", &["mysql-ha-agent route"], PACKAGES),
-    ("sql", &["GTID_NEXT"], Ok(("live/replicas", "a_replica_that_was_written_to_before_the_agents_came_is_named"))),
+    ("sql", &["GTID_NEXT"], Ok(("live/replicas", "errant_transactions_from_before_adoption_are_reported"))),
     ("sql", &["RELAY_LOG_FILE"], RUNNING),
-    ("sql", &["rpl_semi_sync_source_enabled"], Ok(("live/outages", "writes_by_hand_without_zookeeper"))),
+    ("sql", &["rpl_semi_sync_source_enabled"], Ok(("live/outages", "manual_writes_without_zookeeper"))),
 ];
 
 #[test]
-fn every_printed_command_is_run_or_has_a_reason() {
+fn every_documented_command_is_run_or_has_a_reason() {
     for language in ["sh", "sql"] {
         let rows = PRINTED.iter().filter(|(of, ..)| *of == language);
         let known: Vec<String> = rows.map(|(_, parts, _)| block_in(language, parts)).collect();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::CommandFactory;
 use mysql_ha_agent::cli::args::Cli;
 use mysql_ha_agent::config::keys::{Fallback, KEYS, OnReload};
-use mysql_ha_agent::core::readiness::Prospect;
+use mysql_ha_agent::core::readiness::Readiness;
 use mysql_ha_agent::model::phase_code::phase_code;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::Phases;
@@ -92,7 +92,7 @@ fn every_configuration_key_is_listed_with_its_default() {
     let page = read("docs/reference/configuration.md");
     for key in KEYS {
         let line = row(&page, key.path);
-        if let Fallback::Is(value) = key.default {
+        if let Fallback::Fixed(value) = key.default {
             assert!(line.contains(&format!("| `{value}` |")), "the default is {value}: {line}");
         }
         assert_eq!(line.contains("| yes |"), key.on_reload == OnReload::Applied, "wrong reload column: {line}");
@@ -113,7 +113,7 @@ fn every_reason_code_and_phase_is_listed() {
     let expected: Vec<&str> = reasons.iter().map(|reason| reason.code()).chain(phases).collect();
     assert_eq!(listed, expected);
     let runbook = read("docs/troubleshooting.md");
-    for code in Prospect::ALL.map(Prospect::code) {
+    for code in Readiness::ALL.map(Readiness::code) {
         assert!(runbook.contains(&format!("`{code}`")), "the readiness reason {code} is not in the runbook");
     }
 }

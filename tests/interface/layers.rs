@@ -107,7 +107,7 @@ const CLIENT_CRATES: &[&str] = &[
 const UNSAFE_IN: &str = "host/memory.rs";
 
 /// The main loops, which ping systemd's watchdog themselves. A timer would keep pinging while a loop hangs.
-const FED_IN: &[&str] = &["agent/turn.rs", "guard/run.rs", "router/run.rs"];
+const FED_IN: &[&str] = &["agent/control_loop.rs", "guard/run.rs", "router/run.rs"];
 
 /// Returns the forbidden crates and constructs in one file of `layer`, with line numbers.
 fn forbidden_code(layer: &str, name: &str, source: &str) -> Vec<String> {
@@ -123,7 +123,7 @@ fn forbidden_code(layer: &str, name: &str, source: &str) -> Vec<String> {
         if name != UNSAFE_IN && (code.contains("unsafe_code") || code.contains("unsafe {")) {
             report(format!("only {UNSAFE_IN} may have unsafe code"));
         }
-        if code.contains(".turned(") && !FED_IN.contains(&name) {
+        if code.contains(".cycle_completed(") && !FED_IN.contains(&name) {
             report(format!("only {FED_IN:?} may feed the watchdog"));
         }
         if PURE.contains(&layer) {
@@ -239,7 +239,7 @@ fn forbidden_code_is_detected() {
         ("agent", "use zookeeper_client::Client;"),
         ("core", "fn f() { mysql_async::Conn::new() }"),
         ("host", "#[allow(unsafe_code)]"),
-        ("agent", "notifier.turned(now());"),
+        ("agent", "notifier.cycle_completed(now());"),
     ] {
         assert!(!forbidden_code(layer, "made_up.rs", line).is_empty(), "not noticed in {layer}: {line}");
     }

@@ -26,7 +26,7 @@ fn two_writers_are_seen() {
 }
 
 #[test]
-fn a_change_of_hands_is_no_alarm() {
+fn switchover_raises_no_alarm() {
     let base = Instant::now();
     let yes = |asked| sample(base, asked, true, 1);
     let no = |asked| sample(base, asked, false, 2);

@@ -5,7 +5,7 @@ use support::doc_blocks::{block_in, blocks};
 
 /// Applications pass `mysql_async` types to the library, so the versions must match.
 #[test]
-fn the_printed_dependency_is_the_one_of_the_library() {
+fn documented_dependency_matches_the_library() {
     let own = include_str!("../../Cargo.toml");
     let printed = block_in("toml", &["mysql-ha-agent"]);
     let version = printed.lines().find_map(|line| line.strip_prefix("mysql_async = ")).expect("it is printed");
@@ -14,7 +14,7 @@ fn the_printed_dependency_is_the_one_of_the_library() {
 
 /// The snippet must come from the example, which `another_language_follows` runs on a real ensemble.
 #[test]
-fn the_printed_python_is_that_of_the_example() {
+fn documented_python_matches_the_example() {
     let printed = block_in("python", &["def take("]);
     let method: String = printed.lines().map(|line| format!("    {line}\n")).collect();
     assert!(include_str!("../../examples/follow.py").contains(&method), "it is not there: {method}");
@@ -22,7 +22,7 @@ fn the_printed_python_is_that_of_the_example() {
 
 /// Catches renamed keys and invalid values.
 #[test]
-fn printed_settings_are_read_as_they_stand() {
+fn documented_settings_are_valid() {
     let folder = tempfile::tempdir().expect("a folder can be made");
     let [password, file] = ["password", "router.yaml"].map(|name| folder.path().join(name));
     std::fs::write(&password, "secret").expect("it can be written");

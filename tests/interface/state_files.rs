@@ -5,18 +5,18 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
-use mysql_ha_agent::agent::persistence::{keep_opened_epoch, opened_epoch, restore_server};
+use mysql_ha_agent::agent::persistence::{opened_epoch, persist_opened_epoch, restore_server};
 use mysql_ha_agent::agent::renewal::mirror;
 use mysql_ha_agent::config::{self, Config};
 use mysql_ha_agent::core::policy::OpenedEpoch;
 use mysql_ha_agent::core::recovery::rewind::{FileId, StartedOn};
-use mysql_ha_agent::guard::sight::Files;
+use mysql_ha_agent::guard::files::Files;
 use mysql_ha_agent::host::lease_file::{self, LeaseFile};
 use mysql_ha_agent::model::facts::ServerFacts;
-use mysql_ha_agent::model::rejoin::{Copy, Wish};
+use mysql_ha_agent::model::rejoin::{CloneRecord, RejoinRequest};
 use mysql_ha_agent::model::server::Server;
 use mysql_ha_agent::model::time::Moment;
-use mysql_ha_agent::model::view::Held;
+use mysql_ha_agent::model::view::LocalLease;
 use mysql_ha_agent::store::*;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use tokio::sync::watch;
@@ -55,14 +55,14 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
     round_trip(ended(config), "ended", "copy boot/7/9");
     round_trip(term(config), "term", "boot 7");
     round_trip(unmanaged_replicas(config), "unmanaged_replicas", "a\nb");
-    round_trip(holdings(config), "holdings", &format!("2 {UUID} {UUID}:1-9"));
-    round_trip(left_out(config), "left_out", &format!("{UUID} Replicate_Do_DB: app"));
+    round_trip(high_water(config), "holdings", &format!("2 {UUID} {UUID}:1-9"));
+    round_trip(filtered(config), "left_out", &format!("{UUID} Replicate_Do_DB: app"));
     round_trip(member(dir), "member.json", r#"{"cluster":"c","server_uuid":"u","adopted":true}"#);
     let marker = "set by 'mysql-ha-agent fence', removed by 'mysql-ha-agent unfence'\n";
     round_trip(manual_fence(dir), "fenced_by_hand", marker);
-    let request = Wish { operation: "op".into(), clone: true, data_complete: false, from: None, epoch: None };
+    let request = RejoinRequest { operation: "op".into(), clone: true, data_complete: false, from: None, epoch: None };
     round_trip(rejoin_request(dir), "rejoin.json", &serde_json::to_string(&request).unwrap());
-    round_trip(clone_state(dir), "copy.json", &serde_json::to_string(&Copy::unknown()).unwrap());
+    round_trip(clone_state(dir), "copy.json", &serde_json::to_string(&CloneRecord::unknown()).unwrap());
     let start = round_trip(started_on(dir), "started_on", r#"{"path":"/b.7","id":{"inode":1,"born":2}}"#);
     assert_eq!(start.id, Some(FileId { inode: 1, born: 2 }));
     round_trip(channel_options::<serde_json::Value>(dir), "channel.json", r#"{"name":""}"#);
@@ -94,7 +94,7 @@ fn a_file_is_private_and_links_are_not_followed() {
     fs::write(&foreign, "not ours").unwrap();
     symlink(&foreign, file.path()).unwrap();
     symlink(&foreign, directory.path().join("copy.new")).unwrap();
-    file.write(&Copy::unknown()).unwrap();
+    file.write(&CloneRecord::unknown()).unwrap();
     let metadata = fs::symlink_metadata(file.path()).unwrap();
     assert!(metadata.is_file() && metadata.permissions().mode() & 0o007 == 0, "{metadata:?}");
     assert_eq!(fs::read_to_string(&foreign).unwrap(), "not ours");
@@ -119,7 +119,7 @@ async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
     assert_eq!(opened_epoch(&file, "boot", Moment(9)), None);
     let opened = OpenedEpoch { epoch: 7, primary: "db 1".into(), at: Moment(5), failover: true };
     let writer = Persisted::start(file.clone());
-    keep_opened_epoch(&writer, "boot", &opened);
+    persist_opened_epoch(&writer, "boot", &opened);
     assert!(writer.recoverable_within(Duration::from_secs(60)).await);
     assert_eq!(opened_epoch(&file, "boot", Moment(9)), Some(opened.clone()));
     assert_eq!(opened_epoch(&file, "later", Moment(9)), Some(OpenedEpoch { at: Moment(9), ..opened }));
@@ -151,7 +151,7 @@ fn after_restart(config: &Config) -> Server {
 }
 
 fn incarnation_after_restart(config: &Config) -> String {
-    after_restart(config).facts.unwrap().0.life()
+    after_restart(config).facts.unwrap().0.data_incarnation()
 }
 
 /// An interrupted clone leaves the server empty. Its vote must not count under the incarnation from before the clone.
@@ -160,8 +160,8 @@ async fn the_loss_count_of_an_empty_server_survives_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let config = configuration(directory.path());
     assert_eq!(incarnation_after_restart(&config), "boot");
-    fs::write(holdings(&config).path(), format!("1 {UUID} {UUID}:1-9")).unwrap();
-    holdings(&config).write(&after_restart(&config).holdings).unwrap();
+    fs::write(high_water(&config).path(), format!("1 {UUID} {UUID}:1-9")).unwrap();
+    high_water(&config).write(&after_restart(&config).high_water).unwrap();
     assert_eq!(incarnation_after_restart(&config), "boot+2");
 }
 
@@ -170,7 +170,7 @@ async fn a_malformed_high_water_mark_starts_an_incarnation_that_topology_cannot_
     for content in [&b""[..], b"\xff", b"\0\0\0", b"1", b"1 uuid no-set"] {
         let directory = tempfile::tempdir().unwrap();
         let config = configuration(directory.path());
-        fs::write(holdings(&config).path(), content).unwrap();
+        fs::write(high_water(&config).path(), content).unwrap();
         // An agent that stops before its first reading must leave the evidence in place.
         restore_server(&config, "boot").settle().await;
         let incarnation = incarnation_after_restart(&config);
@@ -184,13 +184,13 @@ async fn a_malformed_filter_mark_still_marks_the_server() {
     for content in [&b""[..], b"\xff", b"\0\0\0", &UUID.as_bytes()[..20], UUID.as_bytes()] {
         let directory = tempfile::tempdir().unwrap();
         let config = configuration(directory.path());
-        fs::write(left_out(&config).path(), content).unwrap();
+        fs::write(filtered(&config).path(), content).unwrap();
         restore_server(&config, "boot").settle().await;
-        let mark = after_restart(&config).left_out.map(|mark| mark.text());
+        let mark = after_restart(&config).filtered.map(|mark| mark.text());
         assert_eq!(mark, Some(format!("{UUID} unknown")), "{content:?}");
     }
     let directory = tempfile::tempdir().unwrap();
-    assert_eq!(after_restart(&configuration(directory.path())).left_out, None);
+    assert_eq!(after_restart(&configuration(directory.path())).filtered, None);
 }
 
 /// Deletes the lease file and keeps the agent from recreating it, as a full `/run` would.
@@ -220,7 +220,7 @@ async fn a_failed_write_of_a_released_lease_is_retried() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("lease");
     let file = LeaseFile::open(&path, "boot", "agent").unwrap();
-    let ((leases, held), (forward, mut forwarded)) = (watch::channel(None::<Held>), watch::channel(None));
+    let ((leases, held), (forward, mut forwarded)) = (watch::channel(None::<LocalLease>), watch::channel(None));
     tokio::spawn(mirror(held, watch::channel(None).1, Some(file), forward));
     block(&path);
     leases.send_replace(None);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use support::scene::{LIMIT, Scene, epoch, lossless, nothing_happened, renewed, says};
+use support::test_bed::{LIMIT, TestBed, epoch, lossless, nothing_happened, renewed, says};
 use support::{Cluster, Kind, run, wait_for};
 
 /// Kills all of the agent's connections to the server.
@@ -36,9 +36,9 @@ pub(super) async fn publishes_against(cluster: &Cluster, host: &str, why: &str) 
 /// The agent reconnects each time.
 #[test]
 #[ignore = "needs servers"]
-fn a2_connections_killed_again_and_again() {
+fn a2_connections_killed_repeatedly() {
     run("a2_connections_killed", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         let mut roots = Vec::new();
         for host in &scene.cluster.hosts {
@@ -61,7 +61,7 @@ fn a2_connections_killed_again_and_again() {
 #[ignore = "needs servers"]
 fn a2_password_rotated() {
     run("a2_password_rotated", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1");
         let (another, right) =
@@ -84,7 +84,7 @@ fn a2_password_rotated() {
         db1.execute(&[another]).await;
         publishes_against(&scene.cluster, "db1", "refuses new connections").await;
         wait_for("status tells of it", LIMIT, async || {
-            let status = scene.cluster.verb("db1", &["status", "--json"]).await;
+            let status = scene.cluster.subcommand("db1", &["status", "--json"]).await;
             let told =
                 status.stdout.lines().any(|line| line.contains("db1") && line.contains("refuses new connections"));
             if told { Ok(()) } else { Err(status.stdout) }
@@ -104,7 +104,7 @@ fn a2_password_rotated() {
 #[ignore = "needs servers"]
 fn a2_replication_password_rotated() {
     run("a2_replication_password", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.host("db1").execute(&["ALTER USER repl IDENTIFIED BY 'another'"]).await;
         let db3 = scene.cluster.host("db3");
@@ -137,7 +137,7 @@ fn a2_replication_password_rotated() {
 #[ignore = "needs servers"]
 fn m1_all_connections_taken() {
     run("m1_connections_taken", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1");
         db1.execute(&["SET GLOBAL max_connections = 20"]).await;

@@ -3,14 +3,14 @@
 
 use std::time::{Duration, Instant};
 
-use support::scene::{LIMIT, Scene, epoch, lasting, lossless, nothing_happened, renewed, says};
+use support::test_bed::{LIMIT, TestBed, epoch, lasting, lossless, nothing_happened, renewed, says};
 use support::{Cluster, WriterOptions, run};
 
 use super::accounts::publishes_against;
-use super::unfit::both_warn;
+use super::eligibility::both_warn;
 
 /// Asserts for `length` that the lease is renewed and the cluster does not degrade.
-async fn a_while_passes(scene: &Scene, length: Duration) {
+async fn a_while_passes(scene: &TestBed, length: Duration) {
     let began = Instant::now();
     while began.elapsed() < length {
         renewed(&scene.cluster, 10).await;
@@ -26,7 +26,7 @@ fn a_backup_holds_the_global_read_lock() {
     run("backup_read_lock", async |stage| {
         // The client's timeout must outlast the backup.
         let client = WriterOptions { timeout: Duration::from_secs(180), ..WriterOptions::default() };
-        let scene = Scene::with(Cluster::start(&stage, lossless().standalone()).await, client).await;
+        let scene = TestBed::with(Cluster::start(&stage, lossless().standalone()).await, client).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1");
         // Set only now, because such a short period could delay adoption.
@@ -47,7 +47,7 @@ fn a_backup_holds_the_global_read_lock() {
 #[ignore = "needs servers"]
 fn a_backup_holds_the_instance_lock() {
     run("backup_instance_lock", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         let lock = scene.cluster.host("db1").hold("LOCK INSTANCE FOR BACKUP").await;
         let reader = scene.cluster.host("db2").hold("LOCK TABLES app.t READ").await;

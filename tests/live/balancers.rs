@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use mysql_async::prelude::Queryable;
-use support::scene::{LIMIT, Scene, at_rest, lossless};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
 use support::{Balancer, Cluster, ClusterOptions, Kind, Span, missing, run, wait_for};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -176,10 +176,10 @@ fn as_shipped() -> ClusterOptions {
 /// write is lost. Reads go to replicas that do not lag, even while there is no primary.
 #[test]
 #[ignore = "needs root"]
-fn haproxy_leads_writes_to_the_primary_and_reads_to_replicas() {
+fn haproxy_routes_writes_to_the_primary_and_reads_to_replicas() {
     run("haproxy", async |stage| {
         stage.require_namespaces();
-        let mut scene = Scene::start(&stage, as_shipped()).await;
+        let mut scene = TestBed::start(&stage, as_shipped()).await;
         let balancer = Arc::new(Balancer::start(&scene.cluster).await);
         let clients = Clients::start(&balancer);
         clients.write_to("db1").await;
@@ -209,7 +209,7 @@ fn haproxy_leads_writes_to_the_primary_and_reads_to_replicas() {
 
         let target = others(&scene.cluster, &third)[0].to_owned();
         let since = Instant::now();
-        scene.cluster.verb(&third, &["promote", &target]).await.expect_code(0);
+        scene.cluster.subcommand(&third, &["promote", &target]).await.expect_code(0);
         clients.write_to(&target).await;
         at_rest(&scene.cluster, &target).await;
         eprintln!("planned switch: gap {:?}", clients.gap(since, &third, &target));

@@ -2,14 +2,14 @@
 
 use std::time::Instant;
 
-use support::scene::{LIMIT, Scene, at_rest, lossless};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
 use support::{Cluster, Kind, run, wait_for};
 
 use super::rewinds::{dies_with_commits_in_flight, nothing_beyond};
 
 async fn expect_finding(cluster: &Cluster, host: &str, verdict: &str, parts: &[&str]) {
     wait_for(&format!("rewind is {verdict} and names {parts:?}"), LIMIT, async || {
-        let report = cluster.verb(host, &["check", "--json"]).await.json();
+        let report = cluster.subcommand(host, &["check", "--json"]).await.json();
         let mut findings = report["findings"].as_array().ok_or("no findings")?.iter();
         let finding = findings.find(|finding| finding["rule"] == "rewind").ok_or("no such rule")?;
         let named = parts.iter().all(|part| finding["found"].to_string().contains(part));
@@ -25,7 +25,7 @@ fn a_full_binlog_with_compressed_transactions_is_rewound() {
         stage.require_namespaces();
         let mut options = lossless().standalone().default_timing().set("*", "degrade.allow_times", 0);
         options.mysqld.push("--binlog-transaction-compression=ON".into());
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let (cluster, db1) = (&scene.cluster, scene.cluster.host("db1"));
         expect_finding(cluster, "db1", "pass", &["can rewind"]).await;
 

@@ -1,7 +1,7 @@
 //! Failover while reports and backups block the appliers of the replicas.
 
 use mysql_async::prelude::Queryable;
-use support::scene::{Scene, lossless};
+use support::test_bed::{TestBed, lossless};
 use support::{Kind, run};
 
 use super::large_data::wait_until;
@@ -13,7 +13,7 @@ use super::large_data::wait_until;
 fn row_locks_and_a_pending_stop_replica_do_not_block_a_failover() {
     run("blocked_appliers", async |stage| {
         let options = lossless().standalone().default_timing().set("db3", "failover.priority", 0);
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| scene.cluster.host(name));
         db1.execute(&["CREATE TABLE app.u (id INT PRIMARY KEY, v INT)", "INSERT INTO app.u VALUES (1, 1)"]).await;
         for replica in [db2, db3] {

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use mysql_async::prelude::Queryable;
 use mysql_ha_agent::host::shutdown::{self, Shutdown};
 use rustix::process::Signal;
-use support::scene::{LIMIT, Scene, at_rest, lossless, says};
-use support::{Cluster, ClusterOptions, Host, Kind, Stage, ask, run, run_on_disk, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says};
+use support::{Cluster, ClusterOptions, Host, Kind, Sandbox, ask, run, run_on_disk, wait_for};
 use tokio::time::sleep;
 
-async fn start(stage: &Stage, options: ClusterOptions) -> Cluster {
+async fn start(stage: &Sandbox, options: ClusterOptions) -> Cluster {
     let cluster = Cluster::start(stage, options.standalone()).await;
     cluster.start_agents();
     at_rest(&cluster, "db1").await;
@@ -79,7 +79,7 @@ fn saturation_and_pauses_without_a_quorum_keep_the_primary() {
 
         saturate_innodb(db1, 12).await;
         says(&cluster, "db1", "blocked").await;
-        let status = cluster.verb("db2", &["status"]).await;
+        let status = cluster.subcommand("db2", &["status"]).await;
         assert!(status.stdout.contains("slow"), "{status:?}");
         sleep(Duration::from_secs(6)).await;
         assert_eq!(ask(db1, "/primary").await.unwrap().code, 200);
@@ -105,7 +105,7 @@ fn saturation_and_pauses_without_a_quorum_keep_the_primary() {
 fn progress_outlasts_the_stall_timeout_and_a_stall_does_not() {
     run("busy_then_stalled", async |stage| {
         let scene =
-            Scene::start(&stage, lossless().default_timing().standalone().set("*", "heartbeat.stall_timeout", "5s"))
+            TestBed::start(&stage, lossless().default_timing().standalone().set("*", "heartbeat.stall_timeout", "5s"))
                 .await;
         let db1 = scene.cluster.host("db1");
         db1.execute(&["CREATE TABLE app.one (id INT PRIMARY KEY, v LONGTEXT)", "INSERT INTO app.one VALUES (1, '')"])
@@ -140,7 +140,7 @@ fn a_long_clean_shutdown_fails_over_without_a_kill() {
     run("busy_shutdown", async |stage| {
         let mut options = lossless().default_timing().standalone();
         options.mysqld.extend(["--mysqlx=ON".into(), "--mysqlx-socket=".into()]);
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let db1 = scene.cluster.host("db1");
         db1.start(Kind::Guard);
         db1.execute(&["CREATE TABLE app.big (id INT PRIMARY KEY)"]).await;

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use support::scene::{LIMIT, Scene, at_rest, lossless, says};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says};
 use support::{Cluster, Kind, next_heartbeat, run, wait_for};
 
 use super::rejoin::KeptRunning;
@@ -37,7 +37,7 @@ fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
         create_named_channel(&cluster, "db2", 2).await;
         create_named_channel(&cluster, "db3", 5).await;
         let (of_db2, of_db3) = (options(&cluster, "db2").await, options(&cluster, "db3").await);
-        let scene = Scene::of(cluster).await;
+        let scene = TestBed::of(cluster).await;
         let cluster = &scene.cluster;
 
         let paused = scene.writer.pause_between_writes().await;
@@ -58,14 +58,14 @@ fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
         // db2 gets its own options back from the state file.
         cluster.host("db2").kill(Kind::Agent);
         cluster.host("db2").start(Kind::Agent);
-        support::scene::renewed(cluster, 5).await;
+        support::test_bed::renewed(cluster, 5).await;
         at_rest(cluster, "db2").await;
-        cluster.verb("db1", &["promote", "db1"]).await.expect_code(0);
+        cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
         scene.returns("db2", "db1").await;
         assert_eq!(options(cluster, "db2").await, of_db2);
 
         let _service = KeptRunning::start(cluster.host("db2"));
-        cluster.verb("db2", &["rejoin", "--clone"]).await.expect_code(0);
+        cluster.subcommand("db2", &["rejoin", "--clone"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
         assert_eq!(options(cluster, "db2").await, of_db2);
         assert_eq!(options(cluster, "db3").await, of_db3);
@@ -77,7 +77,7 @@ fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
 #[ignore = "needs servers"]
 fn a_replica_recovers_from_lost_relay_logs() {
     run("lost_relay_logs", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone().set("db3", "rejoin.policy", "manual")).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("db3", "rejoin.policy", "manual")).await;
         let cluster = &scene.cluster;
         // In the second round the channel already has the agent's settings, so no change of source hides the damage.
         for name in ["db2", "db3", "db2", "db3"] {
@@ -88,7 +88,7 @@ fn a_replica_recovers_from_lost_relay_logs() {
             let started = Instant::now();
             if name == "db3" {
                 says(cluster, name, "waiting_for_rejoin").await;
-                cluster.verb(name, &["rejoin"]).await.expect_code(0);
+                cluster.subcommand(name, &["rejoin"]).await.expect_code(0);
             }
             cluster.wait_for_replica(name, "db1").await;
             println!("{name} replicates again after {:?}", started.elapsed());
@@ -100,7 +100,7 @@ fn a_replica_recovers_from_lost_relay_logs() {
 
 #[test]
 #[ignore = "needs servers"]
-fn check_and_promote_name_what_a_promotion_leaves_behind() {
+fn check_and_promote_report_side_effects() {
     run("promotion_effects", async |stage| {
         let cluster = &Cluster::start(&stage, lossless().standalone()).await;
         let (db1, db2) = (cluster.host("db1"), cluster.host("db2"));
@@ -110,13 +110,13 @@ fn check_and_promote_name_what_a_promotion_leaves_behind() {
         db2.start(Kind::Agent);
         cluster.wait_for_topology("db2 acknowledges", LIMIT, |it| it["durability"]["sync"][0] == "db2").await;
         db1.execute(&["CREATE EVENT app.nightly ON SCHEDULE EVERY 1 DAY DO SET @a = 1"]).await;
-        support::scene::renewed(cluster, 10).await;
+        support::test_bed::renewed(cluster, 10).await;
         db1.execute(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.2' FOR CHANNEL 'sales'"]).await;
         db2.execute(&["SET GLOBAL event_scheduler = OFF, GLOBAL time_zone = '+03:00'"]).await;
 
         let unmanaged = format!("unmanaged replica repl@{}", cluster.host("db3").address);
         for command in [&["check"][..], &["promote", "db2", "--dry-run"], &["promote", "db2"]] {
-            let output = cluster.verb("db2", command).await;
+            let output = cluster.subcommand("db2", command).await;
             for part in [unmanaged.as_str(), "event_scheduler is off on db2", "channel 'sales'", "time_zone"] {
                 assert!(output.stdout.contains(part), "{command:?} does not name {part}: {output:?}");
             }

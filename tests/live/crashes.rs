@@ -1,6 +1,6 @@
 //! Servers and hosts that die or freeze.
 
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless};
 use support::{Cluster, Kind, next_heartbeat, run, wait_for};
 
 /// An option file meant for a primary. It would make a replica writable and block its commits on semi-sync forever.
@@ -22,7 +22,7 @@ fn m1_mysqld_killed_and_back_as_a_replica() {
         let (mut options, own_file) = (lossless().standalone(), stage.folder().join("my.cnf"));
         std::fs::write(&own_file, "").expect("it can be written");
         options.environment.push(("MYSQLD_OPTION_FILE".into(), own_file.display().to_string()));
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         // Create the event disabled. A new event runs at once, and when mysqld 9.7 records that run it can undo a
         // concurrent ALTER EVENT … DISABLE (190 of 4,000 times on a busy machine).
         let [nightly, purge] = [("nightly", "ENABLE"), ("purge", "DISABLE")].map(|(name, state)| {
@@ -127,7 +127,7 @@ async fn tells_its_story(cluster: &Cluster, primary: &str, before: &str) {
 #[ignore = "needs servers"]
 fn m1_mysqld_frozen() {
     run("m1_mysqld_frozen", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.host("db1").pause(Kind::Mysqld);
         scene.failed_over_from("db1").await;
         wait_for("the frozen mysqld is ended", LIMIT, async || {
@@ -146,7 +146,7 @@ fn m1_mysqld_frozen() {
 #[ignore = "needs servers"]
 fn a4_m2_host_killed() {
     run("a4_m2_host_killed", async |stage| {
-        let scene = Scene::start(&stage, lossless()).await;
+        let scene = TestBed::start(&stage, lossless()).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.kill_host("db1");
         scene.failed_over_from("db1").await;
@@ -157,7 +157,7 @@ fn a4_m2_host_killed() {
 
 /// Kills the primary and makes `behind` vote first without the latest acknowledged writes. `ahead` has them, and its
 /// agent is left paused.
-pub(super) async fn votes_first_with_less(scene: &Scene, primary: &str, behind: &str, ahead: &str) {
+pub(super) async fn votes_first_with_less(scene: &TestBed, primary: &str, behind: &str, ahead: &str) {
     let cluster = &scene.cluster;
     let paused = scene.writer.pause_between_writes().await;
     cluster.host(behind).pause(Kind::Agent);
@@ -184,9 +184,9 @@ pub(super) async fn votes(cluster: &Cluster, host: &str) {
 /// The election leader fetches missing transactions from an ineligible voter before it promotes.
 #[test]
 #[ignore = "needs servers"]
-fn a_lower_lock_that_has_received_less_fetches_the_rest() {
+fn leader_with_fewer_transactions_fetches_the_rest() {
     run("lower_lock_fetches", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone().set("db3", "failover.priority", 0)).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("db3", "failover.priority", 0)).await;
         votes_first_with_less(&scene, "db1", "db2", "db3").await;
         scene.cluster.host("db3").resume(Kind::Agent);
         assert_eq!(scene.failed_over_from("db1").await, "db2");
@@ -197,11 +197,11 @@ fn a_lower_lock_that_has_received_less_fetches_the_rest() {
 /// The leader is applying a long transaction. After `failover.catch_up_timeout` it yields to a faster candidate.
 #[test]
 #[ignore = "needs servers"]
-fn a_leader_that_does_not_catch_up_in_time_gives_way() {
+fn leader_yields_after_the_catch_up_timeout() {
     run("catch_up_timeout", async |stage| {
         let options =
             lossless().standalone().set("*", "failover.catch_up_timeout", "1s").set("db2", "failover.priority", 200);
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let cluster = &scene.cluster;
         // With statement-based replication this is slow only on db2, where it takes six times the timeout.
         let slow = "INSERT INTO app.late SELECT IF(@@server_id = 2, SLEEP(6), 0)";

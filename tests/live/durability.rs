@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, two_leases_pass};
-use support::{Cluster, ClusterOptions, Kind, Way, WriterOptions, next_heartbeat, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, two_leases_pass};
+use support::{Cluster, ClusterOptions, Direction, Kind, WriterOptions, next_heartbeat, run, wait_for};
 
 fn quick() -> ClusterOptions {
     lossless().standalone().set("*", "degrade.check_period", "300ms").set("*", "degrade.allow_times", 5)
@@ -15,7 +15,7 @@ fn degraded(topology: &Value) -> bool {
     topology["durability"]["degraded"] == true
 }
 
-async fn commits_wait(scene: &Scene) {
+async fn commits_wait(scene: &TestBed) {
     wait_for("commits wait", LIMIT, async || {
         let agent = scene.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
         if agent["reason"] == "blocked" { Ok(()) } else { Err(agent["detail"].to_string()) }
@@ -23,7 +23,7 @@ async fn commits_wait(scene: &Scene) {
     .await;
 }
 
-async fn writes_go_on(scene: &Scene) {
+async fn writes_go_on(scene: &TestBed) {
     scene.writer.wait_for_acknowledged(50).await;
 }
 
@@ -37,13 +37,13 @@ async fn replicas_start(cluster: &Cluster) {
 #[ignore = "needs servers"]
 fn degrades_while_nobody_acknowledges_and_is_restored() {
     run("degrade", async |stage| {
-        let scene = Scene::start(&stage, quick()).await;
+        let scene = TestBed::start(&stage, quick()).await;
         for replica in ["db2", "db3"] {
             scene.cluster.host(replica).kill(Kind::Mysqld);
         }
         scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
         writes_go_on(&scene).await;
-        let status = scene.cluster.verb("db2", &["status"]).await;
+        let status = scene.cluster.subcommand("db2", &["status"]).await;
         assert_eq!(status.code, 1, "{}", status.stdout);
         assert!(status.stdout.contains("degraded"), "{}", status.stdout);
         replicas_start(&scene.cluster).await;
@@ -56,19 +56,19 @@ fn degrades_while_nobody_acknowledges_and_is_restored() {
 /// `status` says why.
 #[test]
 #[ignore = "needs root"]
-fn who_is_lost_while_degraded_is_waited_for() {
+fn primary_lost_while_degraded_is_awaited() {
     run("degraded_lost", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, quick()).await;
+        let scene = TestBed::start(&stage, quick()).await;
         for replica in ["db2", "db3"] {
-            scene.cluster.cut_mysql("db1", replica, &Way::BOTH);
+            scene.cluster.cut_mysql("db1", replica, &Direction::BOTH);
         }
         scene.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
         writes_go_on(&scene).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.host("db1").kill(Kind::Mysqld);
         wait_for("status says whom it waits for", LIMIT, async || {
-            let status = scene.cluster.verb("db2", &["status", "--json"]).await;
+            let status = scene.cluster.subcommand("db2", &["status", "--json"]).await;
             let told = status.code == 1 && status.stdout.contains("only the last primary (db1)");
             if told { Ok(()) } else { Err(status.stdout) }
         })
@@ -103,12 +103,12 @@ async fn db3_has_all_that_waits(cluster: &Cluster) {
 /// it received earlier, so the primary's agent commits a marker.
 #[test]
 #[ignore = "needs servers"]
-fn interleaving_16_blocks_without_degrading_and_goes_on_when_a_replica_is_back() {
+fn interleaving_16_blocks_without_degrading_until_a_replica_returns() {
     run("block", async |stage| {
         let cluster = Cluster::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
         // The client must not time out, because its next write would do the marker's job.
         let patient = WriterOptions { rate: Some(100), timeout: Duration::from_secs(600), ..WriterOptions::default() };
-        let scene = Scene::with(cluster, patient).await;
+        let scene = TestBed::with(cluster, patient).await;
         let db3 = scene.cluster.host("db3");
         db3.kill(Kind::Agent);
         db3.execute(&[
@@ -139,9 +139,9 @@ fn interleaving_16_blocks_without_degrading_and_goes_on_when_a_replica_is_back()
 /// restart, failover or lost write.
 #[test]
 #[ignore = "needs servers"]
-fn interleaving_16_an_account_statement_without_acknowledgement_is_no_silent_server() {
+fn interleaving_16_blocked_account_statement_is_not_a_server_failure() {
     run("accounts_wait", async |stage| {
-        let scene = Scene::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
+        let scene = TestBed::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1");
         let mysqld = db1.pid(Kind::Mysqld);
@@ -180,7 +180,7 @@ fn interleaving_16_an_account_statement_without_acknowledgement_is_no_silent_ser
 #[ignore = "needs servers"]
 fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
     run("reload", async |stage| {
-        let scene = Scene::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
+        let scene = TestBed::start(&stage, quick().set("*", "degrade.allow_times", 0)).await;
         for replica in ["db2", "db3"] {
             scene.cluster.host(replica).kill(Kind::Mysqld);
         }
@@ -211,7 +211,7 @@ fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
 #[ignore = "needs servers"]
 fn a_replica_that_is_down_leaves_the_sync_set_and_the_other_alone_can_take_over() {
     run("sync_set", async |stage| {
-        let scene = Scene::start(&stage, quick()).await;
+        let scene = TestBed::start(&stage, quick()).await;
         scene.cluster.host("db3").kill(Kind::Mysqld);
         let alone = |topology: &Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
         scene.cluster.wait_for_topology("db3 has left the sync set", LIMIT, alone).await;

@@ -1,7 +1,7 @@
 //! Tests a ZooKeeper member that moves, and one whose data has diverged (as in ZOOKEEPER-4712, and once seen in a
 //! five-host chaos run).
 
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed};
 use support::{ALONE_PORT, Cluster, Kind, ZOOKEEPER_PORT, run, wait_for};
 
 /// Makes a follower lose its ephemeral nodes, and returns its name. It runs standalone until its sessions expire. The
@@ -49,10 +49,10 @@ async fn reads_from(cluster: &Cluster, agent: &str, member: &str) {
 /// `check` names the diverged member, and wiping its data repairs it.
 #[test]
 #[ignore = "needs root"]
-fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
+fn inconsistent_zookeeper_member_changes_nothing() {
     run("other_data", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless()).await;
+        let scene = TestBed::start(&stage, lossless()).await;
         let before = epoch(&scene.cluster).await;
         let member = diverges(&scene.cluster).await;
         for agent in ["db1", "db2"] {
@@ -60,7 +60,7 @@ fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
             renewed(&scene.cluster, 3).await;
         }
         let rule = async || {
-            let check = scene.cluster.verb("db3", &["check", "--json"]).await;
+            let check = scene.cluster.subcommand("db3", &["check", "--json"]).await;
             check.findings("zookeeper-agrees").pop().unwrap_or_default()
         };
         let address = format!("{}:{ZOOKEEPER_PORT} reports primary none", scene.cluster.host(&member).address);
@@ -86,12 +86,12 @@ fn a_zookeeper_member_that_holds_other_data_changes_nothing() {
 /// Follows the documented procedure. The member moves to new ports on the same host, with an empty data directory.
 #[test]
 #[ignore = "needs servers"]
-fn a_zookeeper_member_moves_and_nothing_happens() {
+fn zookeeper_member_changes_its_address() {
     run("zookeeper_moves", async |stage| {
-        let scene = Scene::start(&stage, lossless()).await;
+        let scene = TestBed::start(&stage, lossless()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
-        cluster.verb("db1", &["pause", "--for", "1h"]).await.expect_code(0);
+        cluster.subcommand("db1", &["pause", "--for", "1h"]).await.expect_code(0);
         let db3 = cluster.host("db3");
         db3.stop(Kind::Zookeeper).await;
         let (old, new) = (format!("{}:12888:13888", db3.address), format!("{}:12889:13889", db3.address));
@@ -113,7 +113,7 @@ fn a_zookeeper_member_moves_and_nothing_happens() {
             member.start(Kind::Zookeeper);
             cluster.wait_for_ensemble().await;
         }
-        cluster.verb("db1", &["resume"]).await.expect_code(0);
+        cluster.subcommand("db1", &["resume"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
         nothing_happened(scene, before).await;
     });

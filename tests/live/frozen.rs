@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use support::scene::{Scene, lossless};
+use support::test_bed::{TestBed, lossless};
 use support::{Follow, Kind, Span, Writer, WriterOptions, run};
 
 /// How long a suspended host may stay writable after it resumes (`docs/protocol.md#guarantees`).
@@ -15,7 +15,7 @@ pub(super) const THAWED: Duration = Duration::from_secs(1);
 fn primary_host_frozen_and_thawed() {
     run("host_frozen", async |stage| {
         stage.require_namespaces();
-        let mut scene = Scene::start(&stage, lossless()).await;
+        let mut scene = TestBed::start(&stage, lossless()).await;
         // This client ignores role changes, and its connections survive the suspension.
         let stubborn = WriterOptions { workers: 4, follow: Follow::Fixed("db1".into()), ..WriterOptions::default() };
         let stubborn = Writer::start(&scene.cluster, stubborn);
@@ -38,7 +38,7 @@ fn primary_host_frozen_and_thawed() {
 #[ignore = "needs servers"]
 fn a1_agent_frozen_and_thawed() {
     run("a1_agent_frozen_alone", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.host("db1").pause(Kind::Agent);
         let primary = scene.failed_over_from("db1").await;
         scene.cluster.host("db1").resume(Kind::Agent);
@@ -53,7 +53,7 @@ fn a1_agent_frozen_and_thawed() {
 #[ignore = "needs servers"]
 fn a1_agent_killed_and_kept_down() {
     run("a1_agent_kept_down_alone", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.host("db1").kill(Kind::Agent);
         let primary = scene.failed_over_from("db1").await;
         assert!(!scene.cluster.host("db1").is_writable().await.unwrap_or(false), "the old primary takes writes");

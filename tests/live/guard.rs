@@ -6,8 +6,8 @@ use mysql_ha_agent::host::clock::now;
 use mysql_ha_agent::host::lease_file;
 use mysql_ha_agent::model::time::Moment;
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, steady_state_published, two_leases_pass};
-use support::{Cluster, ClusterOptions, Host, Kind, Stage, assert_nothing_lost, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, steady_state_published, two_leases_pass};
+use support::{Cluster, ClusterOptions, Host, Kind, Sandbox, assert_nothing_lost, run, wait_for};
 
 /// `fencing.budget` of [`in_time`].
 const BUDGET: Duration = Duration::from_secs(1);
@@ -24,8 +24,8 @@ fn guard_in_time() -> ClusterOptions {
 }
 
 /// Starts a cluster with agents and guards, and waits until each agent sees its guard.
-pub(crate) async fn guarded(stage: &Stage, options: ClusterOptions) -> Scene {
-    let scene = Scene::start(stage, options).await;
+pub(crate) async fn guarded(stage: &Sandbox, options: ClusterOptions) -> TestBed {
+    let scene = TestBed::start(stage, options).await;
     for host in &scene.cluster.hosts {
         host.start(Kind::Guard);
     }
@@ -211,7 +211,7 @@ fn paused_neither_agent_nor_guard_fences() {
         let scene = guarded(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
-        cluster.verb("db2", &["pause"]).await.expect_code(0);
+        cluster.subcommand("db2", &["pause"]).await.expect_code(0);
         // `pause` may see the extended lease before the primary does. Cut off then, the primary would use the old one.
         renewed(cluster, 1).await;
         for host in &cluster.hosts {
@@ -234,7 +234,7 @@ fn paused_neither_agent_nor_guard_fences() {
         }
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before, "a role changed during the pause");
-        cluster.verb("db3", &["resume"]).await.expect_code(0);
+        cluster.subcommand("db3", &["resume"]).await.expect_code(0);
         let (_, written) = scene.end().await;
         let (_, failed, unknown) = written.counts();
         assert_eq!((failed, unknown), (0, 0), "writes failed during the pause");
@@ -250,21 +250,21 @@ fn guard_alone_killed() {
         let (cluster, db1) = (&scene.cluster, scene.cluster.host("db1"));
         let before = epoch(cluster).await;
         steady_state_published(cluster, "db1", &["db2", "db3"]).await;
-        let status = cluster.verb("db2", &["status"]).await.expect_code(0);
+        let status = cluster.subcommand("db2", &["status"]).await.expect_code(0);
         assert!(!status.stdout.contains('~'), "{status:?}");
-        let check = cluster.verb("db1", &["check", "--json"]).await.expect_code(0);
+        let check = cluster.subcommand("db1", &["check", "--json"]).await.expect_code(0);
         assert!(check.has_finding("guard", "pass") && check.has_finding("clock", "pass"), "{check:?}");
 
         db1.kill(Kind::Guard);
         sees_guard(cluster, "db1", false).await;
-        let status = cluster.verb("db2", &["status"]).await.expect_code(0);
+        let status = cluster.subcommand("db2", &["status"]).await.expect_code(0);
         assert!(status.stdout.contains("~  db1: the guard is not running"), "{status:?}");
-        let check = cluster.verb("db1", &["check", "--json"]).await.expect_code(0);
+        let check = cluster.subcommand("db1", &["check", "--json"]).await.expect_code(0);
         assert!(check.has_finding("guard", "warn"), "{check:?}");
 
         db1.start(Kind::Guard);
         sees_guard(cluster, "db1", true).await;
-        let second = cluster.verb("db1", &["guard"]).await.expect_code(5);
+        let second = cluster.subcommand("db1", &["guard"]).await.expect_code(5);
         assert!(second.stderr.contains("another guard"), "{}", second.stderr);
         assert_eq!(epoch(cluster).await, before, "a role changed");
         let (_, written) = scene.end().await;

@@ -1,7 +1,7 @@
 //! Tests hooks on a cluster: a virtual IP, the hook environment, and a `pre_promote` veto.
 
 use serde_json::json;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless};
 use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, next_heartbeat, repository, run, wait_for};
 
 /// An address that no test host uses.
@@ -69,7 +69,7 @@ async fn reaches(cluster: &Cluster, host: &str) {
 fn a_virtual_ip_moves_with_the_primary() {
     run("virtual_ip", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, with_virtual_ip()).await;
+        let scene = TestBed::start(&stage, with_virtual_ip()).await;
         let cluster = &scene.cluster;
         for host in &cluster.hosts {
             host.start(Kind::Guard);
@@ -80,7 +80,7 @@ fn a_virtual_ip_moves_with_the_primary() {
         })
         .await;
         reaches(cluster, "db1").await;
-        cluster.verb("db3", &["promote", "db2"]).await.expect_code(0);
+        cluster.subcommand("db3", &["promote", "db2"]).await.expect_code(0);
         moves_to(cluster, "db2").await;
         reaches(cluster, "db2").await;
         at_rest(cluster, "db2").await;
@@ -128,7 +128,7 @@ async fn has_logged(cluster: &Cluster, host: &str, parts: &[&str]) {
 /// A veto aborts a switchover before any change. In an election, the next candidate takes over.
 #[test]
 #[ignore = "needs servers"]
-fn a_hook_refuses_and_the_others_are_told() {
+fn pre_promote_vetoes_and_the_other_hooks_run() {
     run("hooks", async |stage| {
         let events_of_all = ["pre_promote", "post_promote", "post_demote", "fenced", "failover_failed"];
         let mut options = lossless().standalone();
@@ -142,12 +142,12 @@ fn a_hook_refuses_and_the_others_are_told() {
         for (host, verdict) in [("db1", "0"), ("db2", "1"), ("db3", "0")] {
             std::fs::write(cluster.host(host).folder.join("verdict"), verdict).expect("a verdict can be written");
         }
-        let scene = Scene::of(cluster).await;
+        let scene = TestBed::of(cluster).await;
         let cluster = &scene.cluster;
         is_told(cluster, "db1", "post_promote epoch=1 reason=adopted old= new=db1").await;
         has_logged(cluster, "db1", &[r#"event="hook_output""#, "hears of post_promote"]).await;
 
-        let refused = cluster.verb("db1", &["promote", "db2"]).await.expect_code(5);
+        let refused = cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(5);
         assert!(refused.stderr.contains("pre_promote on db2 refused the promotion: exit status: 1"), "{refused:?}");
         assert_eq!(epoch(cluster).await, 1);
         assert_eq!(events(cluster, "db2"), ["pre_promote epoch=2 reason=switchover old=db1 new=db2"]);
@@ -155,7 +155,7 @@ fn a_hook_refuses_and_the_others_are_told() {
         // A reload changes the command.
         cluster.host("db2").reload_with("hooks.pre_promote", json!(["sh", "-c", "exit 3"]));
         has_logged(cluster, "db2", &[RELOADED]).await;
-        let refused = cluster.verb("db1", &["promote", "db2"]).await.expect_code(5);
+        let refused = cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(5);
         assert!(refused.stderr.contains("pre_promote on db2 refused the promotion: exit status: 3"), "{refused:?}");
 
         next_heartbeat(cluster.host("db1")).await;
@@ -174,7 +174,7 @@ fn a_hook_refuses_and_the_others_are_told() {
         cluster.host("db3").kill(Kind::Mysqld);
         drop(paused);
         wait_for("status says who refuses", LIMIT, async || {
-            let status = cluster.verb("db2", &["status", "--json"]).await;
+            let status = cluster.subcommand("db2", &["status", "--json"]).await;
             let told = status.code == 1 && status.stdout.contains("hooks.pre_promote refused");
             if told { Ok(()) } else { Err(status.stdout) }
         })
@@ -187,7 +187,7 @@ fn a_hook_refuses_and_the_others_are_told() {
         std::fs::write(cluster.host("db1").folder.join("verdict"), "0").expect("a verdict can be written");
         cluster.host("db3").reload_with("hooks.post_demote", json!(["/no/such/hook"]));
         has_logged(cluster, "db3", &[RELOADED]).await;
-        cluster.verb("db1", &["promote", "db1"]).await.expect_code(0);
+        cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
         wait_for("an incident tells of it", LIMIT, async || {
             let incidents = cluster.tree.children("incidents").await?;
             let told = |it: &serde_json::Value| {

@@ -1,7 +1,7 @@
 //! Tests the subcommands that add and remove hosts.
 
 use serde_json::json;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, says};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, says};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
 use super::rejoin::KeptRunning;
@@ -16,7 +16,7 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
         for host in ["db2", "db3"] {
             cluster.host(host).execute(&["STOP REPLICA", "RESET REPLICA ALL"]).await;
         }
-        let without_agent = cluster.verb("db1", &["bootstrap"]).await.expect_code(5);
+        let without_agent = cluster.subcommand("db1", &["bootstrap"]).await.expect_code(5);
         assert!(without_agent.stderr.contains("agent is not running"), "{without_agent:?}");
         cluster.start_agents();
         says(&cluster, "db1", "nothing_follows").await;
@@ -24,13 +24,13 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
         for host in ["db2", "db3"] {
             says(&cluster, host, "waiting_for_adoption").await;
         }
-        let elsewhere = cluster.verb("db2", &["bootstrap"]).await.expect_code(5);
+        let elsewhere = cluster.subcommand("db2", &["bootstrap"]).await.expect_code(5);
         assert!(elsewhere.stderr.contains("db1 is writable"), "{elsewhere:?}");
         assert_eq!(cluster.tree.get("topology").await, Ok(None), "a refused verb has touched something");
-        let done = cluster.verb("db1", &["bootstrap"]).await.expect_code(0);
+        let done = cluster.subcommand("db1", &["bootstrap"]).await.expect_code(0);
         assert!(done.stdout.contains("db1 is the primary"), "{done:?}");
         assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
-        let again = cluster.verb("db1", &["bootstrap"]).await.expect_code(5);
+        let again = cluster.subcommand("db1", &["bootstrap"]).await.expect_code(5);
         assert!(again.stderr.contains("already exists"), "{again:?}");
         for host in ["db2", "db3"] {
             cluster.follow(host, "db1").await;
@@ -43,9 +43,9 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
 /// chooses the primary. It accepts a server whose data was replaced, unless that server lacks transactions.
 #[test]
 #[ignore = "needs servers"]
-fn a_lost_topology_is_made_anew() {
+fn lost_topology_is_recreated() {
     run("lost_topology", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let db1 = cluster.host("db1");
         let before = epoch(cluster).await;
@@ -74,17 +74,17 @@ fn a_lost_topology_is_made_anew() {
         db1.reset_binary_logs().await;
         wait_for("its agent has seen that its data were replaced", LIMIT, async || {
             let agent = cluster.tree.get("agents/db1").await?.ok_or("it has no agent")?;
-            let life = agent["server"]["incarnation"].as_str().unwrap_or_default();
-            if life.ends_with("+1") { Ok(()) } else { Err(agent.to_string()) }
+            let incarnation = agent["server"]["incarnation"].as_str().unwrap_or_default();
+            if incarnation.ends_with("+1") { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
-        let emptied = cluster.verb("db1", &["bootstrap"]).await.expect_code(5);
+        let emptied = cluster.subcommand("db1", &["bootstrap"]).await.expect_code(5);
         assert!(emptied.stderr.contains("that this server lacks"), "{emptied:?}");
         db1.execute(&[&format!("SET GLOBAL gtid_purged = '{had}'")]).await;
-        cluster.verb("db1", &["bootstrap"]).await.expect_code(0);
+        cluster.subcommand("db1", &["bootstrap"]).await.expect_code(0);
         drop(paused);
         for host in ["db2", "db3"] {
-            cluster.verb(host, &["rejoin"]).await.expect_code(0);
+            cluster.subcommand(host, &["rejoin"]).await.expect_code(0);
         }
         at_rest(cluster, "db1").await;
         scene.end().await;
@@ -95,31 +95,31 @@ fn a_lost_topology_is_made_anew() {
 /// because neither can be queried about the other.
 #[test]
 #[ignore = "needs servers"]
-fn dead_hosts_are_removed_where_nobody_counts_on_them() {
+fn dead_hosts_are_removed_only_outside_the_sync_set() {
     run("remove", async |stage| {
         let options = ClusterOptions { hosts: 4, own_accounts: true, ..lossless().standalone() };
         // db2 ends up without replicas. Let it degrade after 5 s instead of 20 s.
-        let scene = Scene::start(&stage, options.set("db2", "degrade.check_period", "500ms")).await;
+        let scene = TestBed::start(&stage, options.set("db2", "degrade.check_period", "500ms")).await;
         let cluster = &scene.cluster;
         let recorded = json!({"db2": ["repl_db2"], "db3": ["repl_db3"], "db4": ["repl_db4"]});
         cluster.wait_for_topology("accounts are known", LIMIT, |it| it["durability"]["accounts"] == recorded).await;
         at_rest(cluster, "db1").await;
         for (name, why) in [("db3", "leave' on that host"), ("db1", "db1 is running"), ("db9", "not a member")] {
-            let refused = cluster.verb("db2", &["remove", name]).await.expect_code(5);
+            let refused = cluster.subcommand("db2", &["remove", name]).await.expect_code(5);
             assert!(refused.stderr.contains(why), "{refused:?}");
         }
         for gone in ["db3", "db4"] {
             cluster.host(gone).kill_all();
         }
         cluster.wait_for_topology("both are shut out", LIMIT, |it| it["durability"]["sync"] == json!(["db2"])).await;
-        let alone = cluster.verb("db2", &["remove", "db3"]).await.expect_code(5);
+        let alone = cluster.subcommand("db2", &["remove", "db3"]).await.expect_code(5);
         assert!(alone.stderr.contains("is evicted") || alone.stderr.contains("remove both"), "{alone:?}");
-        let refused = cluster.verb("db2", &["remove", "db3", "db4"]).await.expect_code(5);
+        let refused = cluster.subcommand("db2", &["remove", "db3", "db4"]).await.expect_code(5);
         assert!(refused.stderr.contains("is evicted"), "{refused:?}");
         let before = epoch(cluster).await;
         cluster.host("db1").execute(&["DROP USER 'repl_db3', 'repl_db4'"]).await;
         wait_for("db2 has executed it", LIMIT, async || {
-            let removed = cluster.verb("db2", &["remove", "db3", "db4"]).await;
+            let removed = cluster.subcommand("db2", &["remove", "db3", "db4"]).await;
             // If ZooKeeper's response was lost (exit code 6), the next attempt finds the removal done.
             let done = removed.code == 0 || removed.stderr.contains("db3 is not a member");
             if done { Ok(()) } else { Err(format!("{removed:?}")) }
@@ -139,15 +139,15 @@ fn dead_hosts_are_removed_where_nobody_counts_on_them() {
 /// `handover` switches over on the primary and does nothing on a replica.
 #[test]
 #[ignore = "needs servers"]
-fn handover_switches_only_where_the_primary_is() {
+fn handover_switches_over_only_on_the_primary() {
     run("handover", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
-        let nothing = cluster.verb("db2", &["handover"]).await.expect_code(0);
+        let nothing = cluster.subcommand("db2", &["handover"]).await.expect_code(0);
         assert!(nothing.stdout.contains("db2 is not the primary"), "{nothing:?}");
         assert_eq!(epoch(cluster).await, before);
-        cluster.verb("db1", &["handover"]).await.expect_code(0);
+        cluster.subcommand("db1", &["handover"]).await.expect_code(0);
         let topology = cluster.wait_for_topology("another is the primary", LIMIT, |it| it["primary"].is_string()).await;
         let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
         assert_ne!(primary, "db1");
@@ -163,17 +163,17 @@ fn handover_switches_only_where_the_primary_is() {
 fn a_dead_host_is_replaced_under_its_name() {
     run("replaced", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, ClusterOptions { own_accounts: true, ..lossless().standalone() }).await;
+        let scene = TestBed::start(&stage, ClusterOptions { own_accounts: true, ..lossless().standalone() }).await;
         let cluster = &scene.cluster;
         let db3 = cluster.host("db3");
         cluster.replace_host("db3").await;
         db3.start(Kind::Agent);
         says(cluster, "db3", "not_member").await;
         let kept = KeptRunning::start(db3);
-        cluster.verb("db3", &["rejoin", "--clone"]).await.expect_code(0);
+        cluster.subcommand("db3", &["rejoin", "--clone"]).await.expect_code(0);
         drop(kept);
         at_rest(cluster, "db1").await;
-        cluster.verb("db3", &["promote", "db3"]).await.expect_code(0);
+        cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(0);
         at_rest(cluster, "db3").await;
         scene.end().await;
     });

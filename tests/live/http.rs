@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed};
-use support::{Cluster, ClusterOptions, Host, Kind, Said, ask, open_connection, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed};
+use support::{Cluster, ClusterOptions, Host, Kind, Response, ask, open_connection, run, wait_for};
 use tokio::io::AsyncWriteExt;
 
 use self::schema::assert_is_status;
@@ -51,7 +51,7 @@ async fn codes_fit(cluster: &Cluster, primary: &str) {
 }
 
 /// Continuously polls `/primary` on every host.
-struct Askers {
+struct Pollers {
     stop: tokio::sync::watch::Sender<bool>,
     tasks: Vec<tokio::task::JoinHandle<Vec<Yes>>>,
 }
@@ -64,7 +64,7 @@ struct Yes {
     came: Instant,
 }
 
-impl Askers {
+impl Pollers {
     fn start(cluster: &Cluster) -> Self {
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let asks = |host: &Arc<Host>| {
@@ -111,15 +111,15 @@ impl Askers {
 #[ignore = "needs servers"]
 fn http_follows_the_roles() {
     run("http_roles", async |stage| {
-        let scene = Scene::start(&stage, patient()).await;
+        let scene = TestBed::start(&stage, patient()).await;
         let cluster = &scene.cluster;
-        let askers = Askers::start(cluster);
+        let askers = Pollers::start(cluster);
         codes_fit(cluster, "db1").await;
-        cluster.verb("db1", &["promote", "db2"]).await.expect_code(0);
+        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         codes_fit(cluster, "db2").await;
         assert!(metrics(cluster, "db2").await.contains("mysql_ha_switchovers_total{result=\"done\"} 1\n"));
-        same_as_the_verbs(cluster, "db3").await;
+        same_as_the_subcommands(cluster, "db3").await;
 
         let paused = scene.writer.pause_between_writes().await;
         cluster.host("db2").kill(Kind::Mysqld);
@@ -164,7 +164,7 @@ async fn metrics(cluster: &Cluster, host: &str) -> String {
 
 /// Polls until HTTP and the subcommands agree. Between two queries the primary may still record the old primary's
 /// replication account, or a commit may block briefly.
-async fn same_as_the_verbs(cluster: &Cluster, host: &str) {
+async fn same_as_the_subcommands(cluster: &Cluster, host: &str) {
     let of_host = cluster.host(host);
     wait_for("topology over HTTP is what stands in ZooKeeper", LIMIT, async || {
         let over_http = ask(of_host, "/topology").await?.json();
@@ -174,28 +174,32 @@ async fn same_as_the_verbs(cluster: &Cluster, host: &str) {
     .await;
     wait_for("the history is read again", LIMIT, async || {
         let over_http = ask(of_host, "/history").await?.json();
-        let of_verb = cluster.verb(host, &["history", "--json"]).await.expect_code(0).json();
-        if over_http == of_verb && of_verb.as_array().is_some_and(|list| !list.is_empty()) {
+        let of_subcommand = cluster.subcommand(host, &["history", "--json"]).await.expect_code(0).json();
+        if over_http == of_subcommand && of_subcommand.as_array().is_some_and(|list| !list.is_empty()) {
             return Ok(());
         }
-        Err(format!("{over_http} and {of_verb}"))
+        Err(format!("{over_http} and {of_subcommand}"))
     })
     .await;
-    let (status, of_verb) =
+    let (status, of_subcommand) =
         wait_for("status over HTTP is that of the verb, and finds nothing wrong", LIMIT, async || {
             let over_http = ask(of_host, "/status").await?.json();
-            let verb = cluster.verb(host, &["status", "--json"]).await;
-            let of_verb = verb.json();
-            let same = |key: &&str| over_http[key] == of_verb[key];
+            let subcommand = cluster.subcommand(host, &["status", "--json"]).await;
+            let of_subcommand = subcommand.json();
+            let same = |key: &&str| over_http[key] == of_subcommand[key];
             let same = ["cluster", "epoch", "primary", "healthy", "topology"].iter().all(same);
-            if same && verb.code == 0 { Ok((over_http, of_verb)) } else { Err(format!("{over_http} and {of_verb}")) }
+            if same && subcommand.code == 0 {
+                Ok((over_http, of_subcommand))
+            } else {
+                Err(format!("{over_http} and {of_subcommand}"))
+            }
         })
         .await;
-    for json in [&status, &of_verb] {
+    for json in [&status, &of_subcommand] {
         assert_is_status(json);
     }
     let keys = |value: &Value| value.as_object().map(|map| map.keys().cloned().collect::<Vec<_>>());
-    assert_eq!(keys(&status), keys(&of_verb));
+    assert_eq!(keys(&status), keys(&of_subcommand));
 }
 
 /// A request queued at a paused agent is answered with the state after it resumes.
@@ -203,11 +207,11 @@ async fn same_as_the_verbs(cluster: &Cluster, host: &str) {
 #[ignore = "needs servers"]
 fn a_thawed_agent_offers_no_writes() {
     run("http_thawed", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let db1 = scene.cluster.host("db1");
         codes_fit(&scene.cluster, "db1").await;
         db1.pause(Kind::Agent);
-        stands_still(db1).await;
+        is_stalled(db1).await;
         // The kernel queues the connections for the agent.
         let mut waiting = Vec::new();
         for _ in 0..20 {
@@ -225,7 +229,7 @@ fn a_thawed_agent_offers_no_writes() {
         }
         db1.resume(Kind::Agent);
         for stream in waiting {
-            let said = tokio::time::timeout(LIMIT, Said::read(stream)).await.expect("an answer comes");
+            let said = tokio::time::timeout(LIMIT, Response::read(stream)).await.expect("an answer comes");
             assert_eq!(said.expect("it is whole").code, 503, "an old snapshot offered writes");
         }
         scene.returns("db1", &primary).await;
@@ -235,7 +239,7 @@ fn a_thawed_agent_offers_no_writes() {
 }
 
 /// Waits until all agent threads have stopped. SIGSTOP only takes effect once the receiving thread is scheduled.
-async fn stands_still(host: &Host) {
+async fn is_stalled(host: &Host) {
     let pid = host.pid(Kind::Agent).expect("the agent runs");
     wait_for("every thread of the agent stands still", LIMIT, async || {
         let threads = std::fs::read_dir(format!("/proc/{pid}/task")).map_err(|error| error.to_string())?;
@@ -257,7 +261,7 @@ async fn stands_still(host: &Host) {
 #[ignore = "needs servers"]
 fn a_flood_of_requests_delays_nothing() {
     run("http_flood", async |stage| {
-        let scene = Scene::start(&stage, patient()).await;
+        let scene = TestBed::start(&stage, patient()).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1").clone();
         let at_first = resident_kb(&db1);
@@ -324,7 +328,7 @@ async fn in_earnest(host: Arc<Host>, stopped: tokio::sync::watch::Receiver<bool>
     let (mut answered, mut unanswered) = (0, 0);
     while !*stopped.borrow() {
         match ask(&host, "/primary").await {
-            Ok(Said { code: 200, .. }) => answered += 1,
+            Ok(Response { code: 200, .. }) => answered += 1,
             other => {
                 eprintln!("{other:?}");
                 unanswered += 1;

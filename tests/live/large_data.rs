@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use support::scene::{LIMIT, Scene, at_rest, lossless};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
 use support::{Cluster, ClusterOptions, Host, Kind, run, wait_for};
 
 use super::crashes::votes;
@@ -41,7 +41,7 @@ async fn wait_for_promotion(cluster: &Cluster, old: &str) -> String {
 fn leader_is_behind(name: &str, db3_priority: u32, expected: &'static str) {
     run(name, async move |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, options().set("db3", "failover.priority", db3_priority)).await;
+        let scene = TestBed::start(&stage, options().set("db3", "failover.priority", db3_priority)).await;
         let cluster = &scene.cluster;
         create_table(cluster).await;
         cluster.throttle("db2", Some(40));
@@ -73,7 +73,7 @@ fn necessary_fetch_runs_to_completion() {
 fn partial_transaction_leaves_no_row_locks() {
     run("large_partial", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, options()).await;
+        let scene = TestBed::start(&stage, options()).await;
         let cluster = &scene.cluster;
         create_table(cluster).await;
         let replicas = ["db2", "db3"];
@@ -121,9 +121,9 @@ fn roles_change_with_50_000_gtid_intervals() {
         for host in cluster.hosts.iter().rev() {
             drop(host.hold(&purge).await);
         }
-        let scene = Scene::of(cluster).await;
+        let scene = TestBed::of(cluster).await;
         let cluster = &scene.cluster;
-        cluster.verb("db1", &["promote", "db2"]).await.expect_code(0);
+        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         cluster.host("db2").kill(Kind::Mysqld);
         wait_for_promotion(cluster, "db2").await;

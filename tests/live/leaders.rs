@@ -5,7 +5,7 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 use std::time::Duration;
 
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, steady_state_published};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, steady_state_published};
 use support::{Cluster, Kind, run};
 
 use super::crashes::votes_first_with_less;
@@ -69,7 +69,7 @@ async fn kill_at(cluster: &Cluster, among: &[&str], what: &str) -> String {
     }
 }
 
-async fn lose(scene: &Scene, primary: &str, others: &[&str], how: Loss) {
+async fn lose(scene: &TestBed, primary: &str, others: &[&str], how: Loss) {
     let primary = scene.cluster.host(primary);
     if how == Loss::Unapplied {
         for other in others {
@@ -94,7 +94,7 @@ async fn lose(scene: &Scene, primary: &str, others: &[&str], how: Loss) {
 
 /// Waits until one of `others` is the primary of a settled cluster, and returns its name. `dead` restarts promptly if
 /// it is in `others`, and otherwise after the promotion.
-async fn goes_on(scene: &Scene, others: &[&str], before: u64, dead: &str, step: &str) -> String {
+async fn goes_on(scene: &TestBed, others: &[&str], before: u64, dead: &str, step: &str) -> String {
     let cluster = &scene.cluster;
     eprintln!("{dead} dies where {step}");
     if others.contains(&dead) {
@@ -150,7 +150,7 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
         }
         replicas.retain(|name| *name != primary);
         steady_state_published(cluster, &primary, &replicas).await;
-        let status = cluster.verb("db2", &["status"]).await.expect_code(0).stdout;
+        let status = cluster.subcommand("db2", &["status"]).await.expect_code(0).stdout;
         let clean = !status.lines().any(|line| line.starts_with(['!', '~']));
         assert!(clean && status.contains("failover ready"), "{status}");
         scene.end().await;

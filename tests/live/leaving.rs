@@ -1,6 +1,6 @@
 //! Tests the `leave` subcommand.
 
-use support::scene::{LIMIT, Scene, at_rest, lossless, steady_state_published};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless, steady_state_published};
 use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
 const PERSISTED: &str = "SELECT COUNT(*) FROM performance_schema.persisted_variables";
@@ -13,11 +13,11 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
     run("leave_replica", async |stage| {
         // The primary's agent is down while a subcommand runs. Two one-second stalls would expire a 3 s lease.
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let cluster = &scene.cluster;
-        cluster.verb("db3", &["leave"]).await.expect_code(5); // its agent runs
+        cluster.subcommand("db3", &["leave"]).await.expect_code(5); // its agent runs
         cluster.host("db1").stop(Kind::Agent).await;
-        cluster.verb("db1", &["leave"]).await.expect_code(5); // the primary
+        cluster.subcommand("db1", &["leave"]).await.expect_code(5); // the primary
         cluster.host("db1").start(Kind::Agent);
         at_rest(cluster, "db1").await;
 
@@ -26,7 +26,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         cluster.host("db3").stop(Kind::Agent).await;
         cluster.host("db2").pause(Kind::Agent);
         cluster.host("db2").execute(&["STOP REPLICA IO_THREAD"]).await;
-        let undone = cluster.verb("db3", &["leave"]).await.expect_code(1);
+        let undone = cluster.subcommand("db3", &["leave"]).await.expect_code(1);
         assert!(undone.stderr.contains("rolled back"), "{}", undone.stderr);
         scene.writer.wait_for_acknowledged(20).await;
         cluster.host("db2").resume(Kind::Agent);
@@ -42,7 +42,7 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         let db3 = cluster.host("db3");
         // Simulate an interrupted `leave`. The next one restarts the IO thread.
         db3.execute(&["STOP REPLICA IO_THREAD"]).await;
-        cluster.verb("db3", &["leave"]).await.expect_code(0);
+        cluster.subcommand("db3", &["leave"]).await.expect_code(0);
         cluster.wait_for_replica("db3", "db1").await;
         let topology = cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
         assert!(topology["members"]["db3"].is_null(), "{topology}");
@@ -52,11 +52,11 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         // Repeating `leave` disables semi-sync on a server that is no longer a member.
         let anew = ["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"];
         db3.execute(&anew).await;
-        let again = cluster.verb("db3", &["leave"]).await.expect_code(0);
+        let again = cluster.subcommand("db3", &["leave"]).await.expect_code(0);
         assert!(again.stdout.contains("not a cluster member") && !db3.value::<bool>(ACKNOWLEDGES).await, "{again:?}");
         cluster.wait_for_replica("db3", "db1").await;
         steady_state_published(cluster, "db1", &["db2"]).await;
-        cluster.verb("db2", &["status"]).await.expect_code(0);
+        cluster.subcommand("db2", &["status"]).await.expect_code(0);
 
         next_heartbeat(cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
@@ -79,7 +79,7 @@ fn the_last_server_leaves_nothing_behind() {
         at_rest(&cluster, "db1").await;
         for host in ["db2", "db1"] {
             cluster.host(host).stop(Kind::Agent).await;
-            cluster.verb(host, &["leave"]).await.expect_code(0);
+            cluster.subcommand(host, &["leave"]).await.expect_code(0);
             assert_eq!(cluster.host(host).value::<u64>(PERSISTED).await, 0, "{host}");
         }
         for node in ["topology", "lease", "history", "control"] {

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, epoch, renewed};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, renewed};
 use support::{ClusterOptions, Follow, Kind, Span, Writer, WriterOptions, run, wait_for};
 
 use super::frozen::THAWED;
@@ -15,7 +15,7 @@ fn asynchronous() -> ClusterOptions {
 }
 
 /// Stops replication on both replicas while clients keep writing.
-async fn fall_behind(scene: &Scene) {
+async fn fall_behind(scene: &TestBed) {
     for host in ["db2", "db3"] {
         scene.cluster.host(host).execute(&["STOP REPLICA"]).await;
     }
@@ -27,9 +27,9 @@ async fn fall_behind(scene: &Scene) {
 /// and `status`, and as errant on the returning primary.
 #[test]
 #[ignore = "needs servers"]
-fn what_a_promotion_loses_is_named() {
+fn promotion_reports_lost_transactions() {
     run("async_lost", async |stage| {
-        let scene = Scene::start(&stage, asynchronous()).await;
+        let scene = TestBed::start(&stage, asynchronous()).await;
         let cluster = &scene.cluster;
         fall_behind(&scene).await;
         let lease = cluster.tree.get("lease").await.expect("ZooKeeper answers").expect("there is a lease");
@@ -57,7 +57,7 @@ fn what_a_promotion_loses_is_named() {
         .await;
         // `status` omits the history if ZooKeeper stalls for half a second.
         wait_for("status names it", LIMIT, async || {
-            let status = cluster.verb("db2", &["--json", "status"]).await.json();
+            let status = cluster.subcommand("db2", &["--json", "status"]).await.json();
             if status["lost"] == lost.as_str() { Ok(()) } else { Err(status.to_string()) }
         })
         .await;
@@ -80,9 +80,9 @@ fn what_a_promotion_loses_is_named() {
 /// loss once the old primary returns.
 #[test]
 #[ignore = "needs servers"]
-fn nobody_older_than_max_lag_is_promoted() {
+fn replica_beyond_max_lag_is_not_promoted() {
     run("async_max_lag", async |stage| {
-        let scene = Scene::start(&stage, asynchronous().set("*", "failover.max_lag", "1s")).await;
+        let scene = TestBed::start(&stage, asynchronous().set("*", "failover.max_lag", "1s")).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         fall_behind(&scene).await;
@@ -128,10 +128,10 @@ fn nobody_older_than_max_lag_is_promoted() {
 /// it loses ZooKeeper, and within a second if its host resumes after a failover.
 #[test]
 #[ignore = "needs root"]
-fn an_old_primary_that_waits_for_nobody_is_closed_in_time() {
+fn async_old_primary_is_fenced_in_time() {
     run("async_one_writer", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, asynchronous()).await;
+        let scene = TestBed::start(&stage, asynchronous()).await;
         let cluster = &scene.cluster;
         let db1 = cluster.host("db1");
         cluster.cut_zookeeper("db1");

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use support::scene::{LIMIT, Scene, epoch, lossless, nothing_happened, renewed};
-use support::{Kind, Way, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, epoch, lossless, nothing_happened, renewed};
+use support::{Direction, Kind, run, wait_for};
 
 use super::crashes::votes_first_with_less;
 
@@ -11,20 +11,20 @@ use super::crashes::votes_first_with_less;
 #[test]
 #[ignore = "needs root"]
 fn a3_requests_to_zookeeper_lost() {
-    one_way("a3_requests_lost", Way::Out);
+    one_way("a3_requests_lost", Direction::Out);
 }
 
 /// Only ZooKeeper's responses are dropped, so writes that time out have been committed.
 #[test]
 #[ignore = "needs root"]
-fn a3_answers_of_zookeeper_lost() {
-    one_way("a3_answers_lost", Way::In);
+fn a3_zookeeper_responses_lost() {
+    one_way("a3_answers_lost", Direction::In);
 }
 
-fn one_way(name: &str, way: Way) {
+fn one_way(name: &str, way: Direction) {
     run(name, async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.cut_zookeeper_one_way("db1", way);
         let primary = scene.failed_over_from("db1").await;
         scene.cluster.heal("db1");
@@ -41,7 +41,7 @@ fn a3_zookeeper_intermittent() {
         stage.require_namespaces();
         // The lease must survive one-second outages.
         let options = lossless().set("*", "zookeeper.session_timeout", "6s");
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let before = epoch(&scene.cluster).await;
         for _ in 0..4 {
             scene.cluster.cut_zookeeper("db1");
@@ -57,12 +57,12 @@ fn a3_zookeeper_intermittent() {
 /// Only the link between the primary and one replica fails. The other replica acknowledges.
 #[test]
 #[ignore = "needs root"]
-fn primary_and_one_replica_apart() {
+fn primary_partitioned_from_one_replica() {
     run("one_replica_apart", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
-        scene.cluster.cut_mysql("db1", "db2", &Way::BOTH);
+        scene.cluster.cut_mysql("db1", "db2", &Direction::BOTH);
         renewed(&scene.cluster, 20).await;
         scene.writer.wait_for_acknowledged(100).await;
         scene.cluster.heal("db1");
@@ -75,12 +75,12 @@ fn primary_and_one_replica_apart() {
 /// cannot fetch, so the other replica takes over.
 #[test]
 #[ignore = "needs root"]
-fn replicas_apart_and_the_leader_lacks_something() {
+fn replicas_partitioned_and_the_leader_is_behind() {
     run("replicas_apart", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
-        cluster.cut_mysql("db2", "db3", &Way::BOTH);
+        cluster.cut_mysql("db2", "db3", &Direction::BOTH);
         votes_first_with_less(&scene, "db1", "db2", "db3").await;
         cluster.host("db3").resume(Kind::Agent);
         cluster.wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3").await;
@@ -93,21 +93,21 @@ fn replicas_apart_and_the_leader_lacks_something() {
 /// The primary reaches ZooKeeper but no replica. Commits block, which must not cause a failover.
 #[test]
 #[ignore = "needs root"]
-fn primary_and_all_replicas_apart() {
-    apart("all_replicas_apart", &Way::BOTH);
+fn primary_partitioned_from_all_replicas() {
+    apart("all_replicas_apart", &Direction::BOTH);
 }
 
 /// The one-way variant: the replicas receive events, but their acknowledgements are dropped.
 #[test]
 #[ignore = "needs root"]
 fn acknowledgements_lost() {
-    apart("acknowledgements_lost", &[Way::In]);
+    apart("acknowledgements_lost", &[Direction::In]);
 }
 
-fn apart(name: &str, ways: &[Way]) {
+fn apart(name: &str, ways: &[Direction]) {
     run(name, async move |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         for replica in ["db2", "db3"] {
             scene.cluster.cut_mysql("db1", replica, ways);

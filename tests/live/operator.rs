@@ -1,17 +1,17 @@
 //! Tests operator controls: modes, cooldown, pauses, fences and manual promotions.
 
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, two_leases_pass};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, two_leases_pass};
 use support::{
     Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Writer, WriterOptions, next_heartbeat, run, wait_for,
 };
 
-use super::switches::{idle_client, sees_its_end};
+use super::switchovers::{idle_client, sees_its_end};
 
 /// Waits until `status` on `host` exits with 1 and prints all of `parts`.
 pub(super) async fn status_says(cluster: &Cluster, host: &str, parts: &[&str]) {
     wait_for(&format!("status on {host} says {parts:?}"), LIMIT, async || {
-        let status = cluster.verb(host, &["status", "--json"]).await;
+        let status = cluster.subcommand(host, &["status", "--json"]).await;
         match status.code == 1 && parts.iter().all(|part| status.stdout.contains(part)) {
             true => Ok(()),
             false => Err(format!("exit code {}: {}", status.code, status.stdout)),
@@ -45,7 +45,7 @@ pub(super) async fn history(cluster: &Cluster, epoch: u64) -> Value {
 /// Waits until `check` on a host gives this verdict on a rule.
 async fn check_says(cluster: &Cluster, host: &str, rule: &str, verdict: &str) {
     wait_for(&format!("check on {host}: {rule} is {verdict}"), LIMIT, async || {
-        let report = cluster.verb(host, &["check", "--json"]).await.json();
+        let report = cluster.subcommand(host, &["check", "--json"]).await.json();
         let mut findings = report["findings"].as_array().ok_or("no findings")?.iter();
         match findings.find(|finding| finding["rule"] == rule) {
             Some(finding) if finding["verdict"] == verdict => Ok(()),
@@ -57,7 +57,7 @@ async fn check_says(cluster: &Cluster, host: &str, rule: &str, verdict: &str) {
 
 /// Asserts that `handover` fails with the reason `why`, which also stops `handover && reboot`.
 async fn keeps_its_role(cluster: &Cluster, host: &str, why: &str) {
-    let asked = cluster.verb(host, &["handover"]).await.expect_code(5);
+    let asked = cluster.subcommand(host, &["handover"]).await.expect_code(5);
     assert!(asked.stderr.contains(why), "{asked:?}");
 }
 
@@ -75,9 +75,9 @@ async fn io_runs(cluster: &Cluster, host: &str) -> bool {
 /// In `manual` mode a restarted mysqld regains its role. Replacing a lost one takes `promote NAME` and a quorum.
 #[test]
 #[ignore = "needs servers"]
-fn manual_promotes_only_when_told() {
+fn manual_mode_promotes_only_on_request() {
     run("manual", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone().set("*", "failover.mode", "manual")).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("*", "failover.mode", "manual")).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         // A deliberately chosen mode must not cause a permanent warning.
@@ -105,8 +105,8 @@ fn manual_promotes_only_when_told() {
         .await;
         no_locks(cluster).await;
         assert!(io_runs(cluster, "db2").await && io_runs(cluster, "db3").await, "a replica was frozen");
-        cluster.verb("db3", &["promote", "db3", "--dry-run"]).await.expect_code(0);
-        cluster.verb("db3", &["promote", "db3"]).await.expect_code(0);
+        cluster.subcommand("db3", &["promote", "db3", "--dry-run"]).await.expect_code(0);
+        cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(0);
         cluster.wait_for_topology("db3 is named", LIMIT, |topology| topology["primary"] == "db3").await;
         assert_eq!(epoch(cluster).await, before + 1);
         assert_eq!(history(cluster, 2).await["cause"], "promoted_by_hand");
@@ -191,7 +191,7 @@ fn observers_change_nothing() {
 #[ignore = "needs servers"]
 fn cooldown_delays_the_second_failover() {
     run("cooldown", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone().set("*", "failover.cooldown", "20s")).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("*", "failover.cooldown", "20s")).await;
         let cluster = &scene.cluster;
         next_heartbeat(cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
@@ -219,13 +219,13 @@ fn cooldown_delays_the_second_failover() {
 /// `resume` restores automatic failover.
 #[test]
 #[ignore = "needs servers"]
-fn paused_nothing_changes_and_resumed_everything_is_as_before() {
+fn pause_suspends_failover_and_resume_restores_it() {
     run("pause", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         check_says(cluster, "db3", "failover-ready", "pass").await;
-        cluster.verb("db2", &["pause", "--reason", "disk swap"]).await.expect_code(0);
+        cluster.subcommand("db2", &["pause", "--reason", "disk swap"]).await.expect_code(0);
         status_says(cluster, "db3", &["paused since", "disk swap"]).await;
         check_says(cluster, "db3", "failover-ready", "warn").await;
         for member in &cluster.members {
@@ -256,8 +256,8 @@ fn paused_nothing_changes_and_resumed_everything_is_as_before() {
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before, "a role changed during the pause");
 
-        cluster.verb("db3", &["resume"]).await.expect_code(0);
-        cluster.verb("db3", &["resume"]).await.expect_code(0);
+        cluster.subcommand("db3", &["resume"]).await.expect_code(0);
+        cluster.subcommand("db3", &["resume"]).await.expect_code(0);
         next_heartbeat(cluster.host("db1")).await;
         let between = scene.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
@@ -274,10 +274,10 @@ fn paused_nothing_changes_and_resumed_everything_is_as_before() {
 fn interleaving_12_resume_after_a_partition_has_one_writer() {
     run("resume_partition", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
-        cluster.verb("db2", &["pause"]).await.expect_code(0);
+        cluster.subcommand("db2", &["pause"]).await.expect_code(0);
         // `pause` may see the extended lease before the primary does. Cut off then, the primary would use the old one.
         renewed(cluster, 1).await;
         cluster.cut_zookeeper("db1");
@@ -286,14 +286,14 @@ fn interleaving_12_resume_after_a_partition_has_one_writer() {
             Some(master) => Err(master.to_string()),
         })
         .await;
-        let resumed = cluster.verb("db2", &["resume"]).await.expect_code(1);
+        let resumed = cluster.subcommand("db2", &["resume"]).await.expect_code(1);
         assert!(resumed.stderr.contains("failover is blocked"), "{}", resumed.stderr);
         status_says(cluster, "db2", &["has not renewed its lease since"]).await;
         // db1 is still the only writer, although `resume` waited 4 s, longer than a normal lease.
         scene.writer.wait_for_acknowledged(100).await;
         assert_eq!(epoch(cluster).await, before);
         // A manual promotion first proves that db1 is read-only.
-        cluster.verb("db2", &["promote", "db2"]).await.expect_code(0);
+        cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         assert_eq!(scene.failed_over_from("db1").await, "db2");
         cluster.heal("db1");
         at_rest(cluster, "db2").await;
@@ -306,22 +306,22 @@ fn interleaving_12_resume_after_a_partition_has_one_writer() {
 #[ignore = "needs servers"]
 fn a_pause_that_is_not_acknowledged_is_not_in_force() {
     run("pause_unheard", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone().set("*", "zookeeper.session_timeout", "20s")).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("*", "zookeeper.session_timeout", "20s")).await;
         let cluster = &scene.cluster;
         cluster.host("db1").pause(Kind::Agent);
-        let answer = cluster.verb("db2", &["pause"]).await.expect_code(1);
+        let answer = cluster.subcommand("db2", &["pause"]).await.expect_code(1);
         assert!(answer.stderr.contains("NOT paused"), "{}", answer.stderr);
         assert_eq!(cluster.tree.get("control/pause").await.expect("ZooKeeper answers"), None);
         cluster.host("db1").resume(Kind::Agent);
         at_rest(cluster, "db1").await;
         // A failed pause leaves an earlier one in effect.
-        cluster.verb("db2", &["pause", "--reason", "disk swap"]).await.expect_code(0);
+        cluster.subcommand("db2", &["pause", "--reason", "disk swap"]).await.expect_code(0);
         cluster.host("db1").pause(Kind::Agent);
-        let answer = cluster.verb("db3", &["pause"]).await.expect_code(1);
+        let answer = cluster.subcommand("db3", &["pause"]).await.expect_code(1);
         assert!(answer.stderr.contains("earlier pause stays"), "{}", answer.stderr);
         status_says(cluster, "db3", &["paused since", "disk swap"]).await;
         cluster.host("db1").resume(Kind::Agent);
-        cluster.verb("db2", &["resume"]).await.expect_code(0);
+        cluster.subcommand("db2", &["resume"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
         scene.end().await;
     });
@@ -331,13 +331,13 @@ fn a_pause_that_is_not_acknowledged_is_not_in_force() {
 /// until `unfence`.
 #[test]
 #[ignore = "needs servers"]
-fn fenced_by_hand_another_takes_over() {
+fn manual_fence_causes_a_failover() {
     run("fence", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let client = idle_client(cluster.host("db1")).await;
         let lock = cluster.host("db1").hold("LOCK TABLES app.t WRITE").await;
-        let fenced = cluster.verb("db1", &["fence", "--json"]).await.expect_code(0).json();
+        let fenced = cluster.subcommand("db1", &["fence", "--json"]).await.expect_code(0).json();
         drop(lock);
         assert_eq!(fenced["marked"], true, "{fenced}");
         let says = fenced["text"].as_str().unwrap_or_default();
@@ -350,7 +350,7 @@ fn fenced_by_hand_another_takes_over() {
         let primary = scene.failed_over_from("db1").await;
         sees_its_end(client).await;
         status_says(cluster, "db2", &["db1: manually fenced"]).await;
-        cluster.verb("db2", &["promote", "db1"]).await.expect_code(5);
+        cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(5);
         // Killing the agent during the source change would leave an applier that looks manually stopped. The next agent
         // would only start it after 30 s.
         at_rest(cluster, &primary).await;
@@ -364,10 +364,10 @@ fn fenced_by_hand_another_takes_over() {
         })
         .await;
         at_rest(cluster, &primary).await;
-        cluster.verb("db2", &["promote", "db1"]).await.expect_code(5);
-        cluster.verb("db1", &["unfence"]).await.expect_code(0);
+        cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(5);
+        cluster.subcommand("db1", &["unfence"]).await.expect_code(0);
         wait_for("db1 is a candidate again", LIMIT, async || {
-            match cluster.verb("db2", &["promote", "db1", "--dry-run"]).await {
+            match cluster.subcommand("db2", &["promote", "db1", "--dry-run"]).await {
                 done if done.code == 0 => Ok(()),
                 refused => Err(refused.stdout),
             }
@@ -380,28 +380,28 @@ fn fenced_by_hand_another_takes_over() {
 /// `fence` needs neither an agent nor ZooKeeper. It disconnects clients even if nothing blocks read-only.
 #[test]
 #[ignore = "needs servers"]
-fn fence_works_alone() {
+fn fence_works_without_the_agent() {
     run("fence_alone", async |stage| {
         let options = ClusterOptions { hosts: 1, replicate: false, semi_sync: false, ..lossless() };
         let cluster = Cluster::start(&stage, options).await;
         cluster.host("db1").kill(Kind::Zookeeper);
         assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
         let client = idle_client(cluster.host("db1")).await;
-        let fenced = cluster.verb("db1", &["fence"]).await.expect_code(0);
+        let fenced = cluster.subcommand("db1", &["fence"]).await.expect_code(0);
         assert!(
             fenced.stdout.contains("read-only") && fenced.stdout.contains("ZooKeeper is unreachable"),
             "{fenced:?}"
         );
         assert!(!cluster.host("db1").is_writable().await.expect("db1 answers"));
         sees_its_end(client).await;
-        cluster.verb("db1", &["unfence"]).await.expect_code(0);
+        cluster.subcommand("db1", &["unfence"]).await.expect_code(0);
     });
 }
 
 /// With two of three hosts lost, only a forced promotion succeeds. It reports the risk and marks the epoch.
 #[test]
 #[ignore = "needs servers"]
-fn a_disaster_is_answered_by_allow_data_loss_alone() {
+fn disaster_recovery_requires_allow_data_loss() {
     run("data_loss", async |stage| {
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         cluster.start_agents();
@@ -409,7 +409,7 @@ fn a_disaster_is_answered_by_allow_data_loss_alone() {
         let writer = Writer::start(&cluster, WriterOptions::default());
         let probe = ReadOnlyProbe::start(&cluster);
         writer.wait_for_acknowledged(50).await;
-        cluster.verb("db3", &["promote", "db3", "--allow-data-loss"]).await.expect_code(5);
+        cluster.subcommand("db3", &["promote", "db3", "--allow-data-loss"]).await.expect_code(5);
         // ZooKeeper keeps running.
         for host in ["db1", "db2"] {
             cluster.host(host).kill(Kind::Agent);
@@ -420,13 +420,16 @@ fn a_disaster_is_answered_by_allow_data_loss_alone() {
         }
         let gone = ["waiting for votes: 1 of 2", "db1: the agent is not running", "db2: the agent is not running"];
         status_says(&cluster, "db3", &gone).await;
-        let refused = cluster.verb("db3", &["promote", "db3"]).await.expect_code(5);
+        let refused = cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(5);
         assert!(refused.stderr.contains("1 of 2 votes"), "{}", refused.stderr);
-        let plan =
-            cluster.verb("db3", &["promote", "--allow-data-loss", "--dry-run", "--json"]).await.expect_code(0).json();
+        let plan = cluster
+            .subcommand("db3", &["promote", "--allow-data-loss", "--dry-run", "--json"])
+            .await
+            .expect_code(0)
+            .json();
         assert_eq!((&plan["to"], &plan["forced"]), (&"db3".into(), &Value::Bool(true)), "{plan}");
         assert!(plan["second_writer"].is_string(), "{plan}");
-        cluster.verb("db3", &["promote", "--allow-data-loss"]).await.expect_code(0);
+        cluster.subcommand("db3", &["promote", "--allow-data-loss"]).await.expect_code(0);
         let topology = cluster.wait_for_topology("db3 is named", LIMIT, |topology| topology["primary"] == "db3").await;
         assert_eq!(topology["forced"], topology["epoch"], "{topology}");
         assert_eq!(history(&cluster, 2).await["cause"], "forced");
@@ -440,20 +443,20 @@ fn a_disaster_is_answered_by_allow_data_loss_alone() {
 /// operator must force the promotion.
 #[test]
 #[ignore = "needs root"]
-fn a_host_that_is_lost_during_a_pause_is_given_up_by_hand() {
+fn host_lost_during_a_pause_is_replaced_manually() {
     run("lost_while_paused", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
-        cluster.verb("db2", &["pause", "--for", "1h"]).await.expect_code(0);
+        cluster.subcommand("db2", &["pause", "--for", "1h"]).await.expect_code(0);
         next_heartbeat(cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
         cluster.kill_host("db1");
         drop(paused);
         session_ends(cluster, "db1").await;
-        let refused = cluster.verb("db2", &["promote", "db2", "--timeout", "8s"]).await.expect_code(1);
+        let refused = cluster.subcommand("db2", &["promote", "db2", "--timeout", "8s"]).await.expect_code(1);
         assert!(refused.stderr.contains("--allow-data-loss"), "{refused:?}");
-        cluster.verb("db2", &["promote", "db2", "--allow-data-loss"]).await.expect_code(0);
+        cluster.subcommand("db2", &["promote", "db2", "--allow-data-loss"]).await.expect_code(0);
         assert_eq!(scene.failed_over_from("db1").await, "db2");
         scene.end().await;
     });

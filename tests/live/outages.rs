@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use mysql_ha_agent::host::clock::now;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lasting, lossless, nothing_happened, renewed, says};
-use support::{Cluster, ClusterOptions, Kind, Way, run};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lasting, lossless, nothing_happened, renewed, says};
+use support::{Cluster, ClusterOptions, Direction, Kind, run};
 
 use super::guard::{closes, guarded, in_time, lease_of};
 use super::operator::history;
@@ -39,14 +39,14 @@ fn start_ensemble(cluster: &Cluster) {
 }
 
 /// Asserts that a ZooKeeper outage longer than the session timeout fails no write and changes no role.
-async fn is_none_of_mysql(scene: Scene, lost: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
+async fn is_none_of_mysql(scene: TestBed, lost: impl Fn(&Cluster), back: impl Fn(&Cluster)) {
     let before = epoch(&scene.cluster).await;
     lost(&scene.cluster);
     // Twice the lease TTL, and past the 10 s after which the agents slow their reconnects.
     tokio::time::sleep(lasting(T * 2)).await;
     // Writes still succeed without ZooKeeper.
     scene.writer.wait_for_acknowledged(100).await;
-    let check = scene.cluster.verb("db1", &["check", "--json"]).await;
+    let check = scene.cluster.subcommand("db1", &["check", "--json"]).await;
     assert!(check.stdout.contains("lease allows writes"), "{}", check.stdout);
     back(&scene.cluster);
     renewed(&scene.cluster, 10).await;
@@ -80,7 +80,7 @@ fn the_whole_ensemble_frozen() {
 /// without ZooKeeper as soon as it responds.
 #[test]
 #[ignore = "needs root"]
-fn a_moment_without_the_primary_in_an_outage_of_the_ensemble() {
+fn primary_briefly_unreachable_during_a_zookeeper_outage() {
     run("outage_and_a_moment", async |stage| {
         stage.require_namespaces();
         let scene = guarded(&stage, options().standalone()).await;
@@ -89,7 +89,7 @@ fn a_moment_without_the_primary_in_an_outage_of_the_ensemble() {
         // Reach the interval from T − P to T after the last renewal.
         tokio::time::sleep(T * 4 / 10).await;
         for replica in ["db2", "db3"] {
-            scene.cluster.cut_mysql("db1", replica, &[Way::In, Way::Out]);
+            scene.cluster.cut_mysql("db1", replica, &[Direction::In, Direction::Out]);
         }
         // Long enough for two failed connection checks and two missed heartbeats.
         tokio::time::sleep(Duration::from_millis(1500)).await;
@@ -120,7 +120,7 @@ fn the_whole_ensemble_cut_off_from_all() {
 /// mysqld survives and rejoins without errant transactions.
 #[test]
 #[ignore = "needs root"]
-fn a3_the_primary_alone_is_closed_by_the_others() {
+fn a3_isolated_primary_is_fenced_by_the_others() {
     run("a3_closed_by_others", async |stage| {
         stage.require_namespaces();
         let scene = guarded(&stage, options().standalone()).await;
@@ -142,10 +142,10 @@ fn a3_the_primary_alone_is_closed_by_the_others() {
 /// window then adds no delay.
 #[test]
 #[ignore = "needs root"]
-fn a4_a_dead_host_is_frozen_for_early() {
+fn a4_replicas_stop_io_threads_early_for_a_dead_host() {
     run("a4_frozen_early", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, options()).await;
+        let scene = TestBed::start(&stage, options()).await;
         scene.cluster.kill_host("db1");
         scene.failed_over_from("db1").await;
         for replica in ["db2", "db3"] {
@@ -196,9 +196,9 @@ fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
 /// Runs the documented procedure for enabling writes during a long ZooKeeper outage. No write is lost.
 #[test]
 #[ignore = "needs servers"]
-fn writes_by_hand_without_zookeeper() {
+fn manual_writes_without_zookeeper() {
     run("by_hand", async |stage| {
-        let scene = Scene::start(&stage, without_failsafe()).await;
+        let scene = TestBed::start(&stage, without_failsafe()).await;
         let cluster = &scene.cluster;
         let db1 = cluster.host("db1");
         kill_ensemble(cluster);
@@ -223,9 +223,9 @@ fn writes_by_hand_without_zookeeper() {
 /// With `failover.failsafe: false`, as in `async` mode, the primary is read-only when its lease expires.
 #[test]
 #[ignore = "needs servers"]
-fn without_the_failsafe_an_outage_of_the_ensemble_closes_the_primary() {
+fn without_the_failsafe_a_zookeeper_outage_fences_the_primary() {
     run("no_failsafe", async |stage| {
-        let scene = Scene::start(&stage, without_failsafe()).await;
+        let scene = TestBed::start(&stage, without_failsafe()).await;
         let db1 = scene.cluster.host("db1");
         kill_ensemble(&scene.cluster);
         let gone = now();

@@ -1,6 +1,6 @@
 //! Tests network partitions, which need network namespaces, and the loss of a ZooKeeper member.
 
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed};
 use support::{Kind, next_heartbeat, run, wait_for};
 
 /// a3: the primary's agent loses ZooKeeper. Its server is read-only before another is writable, and later rejoins.
@@ -9,7 +9,7 @@ use support::{Kind, next_heartbeat, run, wait_for};
 fn a3_zookeeper_traffic_of_the_primary_dropped() {
     run("a3_zookeeper_dropped", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         scene.cluster.cut_zookeeper("db1");
         let primary = scene.failed_over_from("db1").await;
         scene.cluster.heal("db1");
@@ -25,7 +25,7 @@ fn a3_zookeeper_traffic_of_the_primary_dropped() {
 fn m3_host_cut_off() {
     run("m3_host_cut_off", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless()).await;
+        let scene = TestBed::start(&stage, lossless()).await;
         let primary = db1_dies_with_a_heartbeat(&scene).await;
         at_rest(&scene.cluster, &primary).await;
         scene.end().await;
@@ -39,7 +39,7 @@ fn m3_host_cut_off() {
 fn m3_host_cut_off_whose_server_is_the_only_replica() {
     run("m3_only_replica", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
         scene.cluster.host("db3").kill(Kind::Mysqld);
         let left = |topology: &serde_json::Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
         scene.cluster.wait_for_topology("db3 has left the sync set", LIMIT, left).await;
@@ -53,7 +53,7 @@ fn m3_host_cut_off_whose_server_is_the_only_replica() {
 
 /// Isolates db1 until a failover, and restarts it without `prestart` so that it has an errant heartbeat. Returns the
 /// new primary.
-async fn db1_dies_with_a_heartbeat(scene: &Scene) -> String {
+async fn db1_dies_with_a_heartbeat(scene: &TestBed) -> String {
     let cluster = &scene.cluster;
     let db1 = cluster.host("db1");
     // A client commit in flight would become errant and prevent the rejoin.
@@ -85,7 +85,7 @@ async fn db1_dies_with_a_heartbeat(scene: &Scene) -> String {
 fn silent_zookeeper_member() {
     run("silent_member", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless()).await;
+        let scene = TestBed::start(&stage, lossless()).await;
         let before = epoch(&scene.cluster).await;
         for member in scene.cluster.members_used_by("db1").await {
             scene.cluster.silence_member("db1", &member);
@@ -103,13 +103,14 @@ fn zookeeper_leader_killed() {
     run("leader_killed", async |stage| {
         // As in production, the session must outlast a ZooKeeper election.
         let options = lossless().set("*", "zookeeper.session_timeout", "8s").set("*", "zookeeper.op_timeout", "900ms");
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.zookeeper_leader().await.kill(Kind::Zookeeper);
         // Renewals show that a new leader was elected.
         renewed(&scene.cluster, 3).await;
         // 9 s outlasts the previous lease. `check` spends part of that waiting for the dead member.
-        let (check, ()) = tokio::join!(scene.cluster.verb("db1", &["check", "--json"]), renewed(&scene.cluster, 30));
+        let (check, ()) =
+            tokio::join!(scene.cluster.subcommand("db1", &["check", "--json"]), renewed(&scene.cluster, 30));
         assert!(check.has_finding("zookeeper-members", "warn"), "{check:?}");
         nothing_happened(scene, before).await;
     });

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use hostile::Peer;
 use mysql_async::OptsBuilder;
 use mysql_ha_agent::datasource::{DataSource, StateDataSource, WatchOptions, ZkStateDataSource, ZkWatcher};
-use mysql_ha_agent::mysql::connect::{Connection, Place, Target};
-use mysql_ha_agent::mysql::fault::Fault;
+use mysql_ha_agent::mysql::connect::{Connection, Location, Target};
+use mysql_ha_agent::mysql::error::MysqlError;
 use serde_json::{Value, json};
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed};
 use support::{Cluster, Kind, MYSQL_PORT, run, wait_for};
 use zookeeper_client::{Acls, CreateMode, Error};
 
@@ -22,7 +22,7 @@ async fn wait_until(what: &str, condition: impl Fn() -> bool) {
 
 /// Returns the findings of `check` on db1, by rule.
 async fn check(cluster: &Cluster) -> Value {
-    let report = cluster.verb("db1", &["check", "--json"]).await.json();
+    let report = cluster.subcommand("db1", &["check", "--json"]).await.json();
     let findings = report["findings"].as_array().into_iter().flatten();
     findings.map(|finding| (finding["rule"].as_str().unwrap_or_default(), finding.clone())).collect()
 }
@@ -37,9 +37,13 @@ fn assert_agents_run(cluster: &Cluster) {
 #[tokio::test]
 async fn a_hostile_server_costs_one_connection() {
     for peer in Peer::start_all(Ipv4Addr::LOCALHOST.into()).await {
-        let target = Target::new(Place::tcp(&peer.address).unwrap(), "agent", "agent-secret");
+        let target = Target::new(Location::tcp(&peer.address).unwrap(), "agent", "agent-secret");
         let error = Connection::open(&target, LIMIT).await.unwrap_err();
-        assert!(!matches!(error, Fault::Timeout { .. }) && error.to_string().len() < 1000, "{}: {error}", peer.name);
+        assert!(
+            !matches!(error, MysqlError::Timeout { .. }) && error.to_string().len() < 1000,
+            "{}: {error}",
+            peer.name
+        );
         wait_until("the client has closed the socket", || peer.closed_connections() == 1).await;
     }
 }
@@ -48,7 +52,7 @@ async fn a_hostile_server_costs_one_connection() {
 #[ignore = "needs servers"]
 fn hostile_members_and_records_stop_no_agent() {
     run("hostile_peers", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone().default_timing()).await;
+        let scene = TestBed::start(&stage, lossless().standalone().default_timing()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         let peers = add_hostile_members(cluster).await;
@@ -124,7 +128,7 @@ async fn corrupt_records(cluster: &Cluster) {
             })
             .await;
         }
-        let status = cluster.verb("db2", &["status"]).await;
+        let status = cluster.subcommand("db2", &["status"]).await;
         assert!(status.code <= 1 && status.stdout.len() < 100_000, "exit code {}: {}", status.code, status.stderr);
     }
 }
@@ -133,7 +137,7 @@ async fn corrupt_records(cluster: &Cluster) {
 #[ignore = "needs servers"]
 fn authentication_is_enabled_one_agent_at_a_time() {
     run("rolling_authentication", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone().default_timing()).await;
+        let scene = TestBed::start(&stage, lossless().standalone().default_timing()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         let restart = async |name: &str, password: &str| {
@@ -169,7 +173,7 @@ fn authentication_is_enabled_one_agent_at_a_time() {
             assert_eq!(anonymous.set_data(&path, b"", None).await.unwrap_err(), Error::NoAuth, "{path}");
         }
         assert!(cluster.tree.get("lease").await.is_err());
-        cluster.verb("db3", &["promote", "--dry-run"]).await.expect_code(0);
+        cluster.subcommand("db3", &["promote", "--dry-run"]).await.expect_code(0);
         nothing_happened(scene, before).await;
     });
 }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use support::scene::{LIMIT, Scene, at_rest, lossless, says};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says};
 use support::{Cluster, ClusterOptions, Kind, Writer, WriterOptions, next_heartbeat, run, wait_for};
 
 fn with_options(options: &[&str]) -> ClusterOptions {
@@ -11,7 +11,7 @@ fn with_options(options: &[&str]) -> ClusterOptions {
 
 /// Asserts that `check` on `host` has these findings: verdict and rule, and a part of the message or its hint.
 async fn assert_check(cluster: &Cluster, host: &str, expected: &[(&str, &str, &str)]) {
-    let check = cluster.verb(host, &["check", "--json"]).await;
+    let check = cluster.subcommand(host, &["check", "--json"]).await;
     for &(verdict, rule, text) in expected {
         let reported = check.findings(rule).iter().any(|finding| {
             finding["verdict"] == verdict && format!("{} {}", finding["found"], finding["mend"]).contains(text)
@@ -35,7 +35,7 @@ async fn reconciled(cluster: &Cluster, replica: &str, primary: &str) {
 #[ignore = "needs servers"]
 fn errant_no_ops_are_reconciled_and_block_no_promotion() {
     run("errant_no_ops", async |stage| {
-        let scene = Scene::start(&stage, with_options(&["--binlog-transaction-compression=ON"])).await;
+        let scene = TestBed::start(&stage, with_options(&["--binlog-transaction-compression=ON"])).await;
         let cluster = &scene.cluster;
         let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| cluster.host(name));
         let started = Instant::now();
@@ -48,7 +48,7 @@ fn errant_no_ops_are_reconciled_and_block_no_promotion() {
         for host in [db2, db3] {
             host.execute(&["FLUSH STATUS"]).await;
         }
-        cluster.verb("db1", &["promote", "db2"]).await.expect_code(0);
+        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
 
         for host in [db1, db3] {
@@ -98,13 +98,13 @@ fn old_no_ops_are_reconciled_but_data_changes_stay_errant() {
 fn identical_filters_allow_switchover_and_failover() {
     run("identical_filters", async |stage| {
         let filters = ["--replicate-ignore-db=scratch", "--replicate-wild-ignore-table=app.tmp%"];
-        let scene = Scene::start(&stage, with_options(&filters)).await;
+        let scene = TestBed::start(&stage, with_options(&filters)).await;
         let cluster = &scene.cluster;
         cluster.host("db1").execute(&["CREATE DATABASE scratch"]).await;
         let expected =
             [("warn", "replication-filters", "replicate_ignore_db=scratch"), ("pass", "failover-ready", "filters")];
         assert_check(cluster, "db1", &expected).await;
-        cluster.verb("db1", &["promote", "db2"]).await.expect_code(0);
+        cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         cluster.kill_host("db2");
         scene.failed_over_from("db2").await;
@@ -153,7 +153,7 @@ fn check_names_settings_that_spoil_a_failover() {
 fn failover_succeeds_after_the_agents_password_expired() {
     run("expired_password", async |stage| {
         let options = with_options(&["--default-password-lifetime=90"]).set("*", "degrade.allow_times", 0);
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let cluster = &scene.cluster;
         let age = "UPDATE mysql.user SET password_lifetime = NULL, password_last_changed = NOW() - INTERVAL 100 DAY \
                    WHERE user = 'agent'";

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use support::doc_blocks::block_in;
-use support::scene::{LIMIT, at_rest, lossless, says};
+use support::test_bed::{LIMIT, at_rest, lossless, says};
 use support::{
     Cluster, ClusterOptions, Follow, Host, Kind, ReadOnlyProbe, Writer, WriterOptions, Written, assert_nothing_lost,
     binary, repository, run, wait_for,
@@ -108,7 +108,7 @@ async fn has_accounts(host: &Host, users: &str, count: u8) {
 /// Adopts a replica set under load, runs the routine commands, and ends with a forced promotion.
 #[test]
 #[ignore = "needs servers"]
-fn a_running_replica_set_is_adopted_and_operated_as_the_readme_has_it() {
+fn running_replica_set_is_adopted_and_operated_as_documented() {
     run("readme_running", async |stage| {
         // The semi-sync plugins must be loaded without restarting mysqld.
         let mysqld = vec!["--plugin-load=clone=mysql_clone.so".to_owned()];
@@ -152,7 +152,7 @@ async fn a_calm_day(cluster: &Cluster) {
     as_printed(db3, &looks).await;
     let looks_twice = "timeout 60 mysql-ha-agent status --watch | grep --max-count=2 --count '^cluster '";
     as_printed(db3, &format!("test $({looks_twice}) = 2")).await;
-    two_keys_are_enough(cluster).await;
+    client_needs_only_two_keys(cluster).await;
     as_printed(db3, &block_with(&["promote --dry-run"])).await;
     at_rest(cluster, "db2").await;
     as_printed(db3, &block_with(&["mysql-ha-agent pause"])).await;
@@ -160,16 +160,16 @@ async fn a_calm_day(cluster: &Cluster) {
 }
 
 /// Runs the subcommands that need only ZooKeeper, as from a host without MySQL.
-async fn two_keys_are_enough(cluster: &Cluster) {
+async fn client_needs_only_two_keys(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     let file = db3.folder.join("two-keys.yaml");
     let text = format!("cluster: {}\nzookeeper: {{hosts: {:?}}}\n", cluster.options.name, cluster.ensemble());
     std::fs::write(&file, text).expect("it can be written");
-    let verbs: [&[&str]; 6] =
+    let subcommands: [&[&str]; 6] =
         [&["status"], &["history"], &["promote", "--dry-run"], &["pause"], &["resume"], &["promote", "db3"]];
-    for words in verbs {
-        let mut verb = Command::new(binary());
-        let ended = timeout(LIMIT, verb.args(words).arg("--config").arg(&file).kill_on_drop(true).output()).await;
+    for words in subcommands {
+        let mut subcommand = Command::new(binary());
+        let ended = timeout(LIMIT, subcommand.args(words).arg("--config").arg(&file).kill_on_drop(true).output()).await;
         let output = ended.expect("the verb ends").expect("the program starts");
         assert!(output.status.success(), "{words:?}: {output:?}");
     }
@@ -226,7 +226,7 @@ async fn db3_is_promoted_all_the_same(cluster: &Cluster) {
 /// Builds a lossless cluster from three unconfigured servers, then adds and removes hosts.
 #[test]
 #[ignore = "needs servers"]
-fn bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it() {
+fn bare_servers_are_bootstrapped_and_hosts_change_as_documented() {
     run("readme_bare", async |stage| {
         let options = ClusterOptions { hosts: 4, replicate: false, ..lossless().standalone().default_timing() };
         // The cluster is degraded until the first clone has acknowledged for ten periods: 5 s instead of 20 s.
@@ -238,7 +238,7 @@ fn bare_servers_become_a_cluster_and_hosts_come_and_go_as_the_readme_has_it() {
         for host in &cluster.hosts {
             says(&cluster, &host.name, "no_writable_server").await;
         }
-        let early = cluster.verb("db2", &["rejoin", "--clone"]).await.expect_code(5);
+        let early = cluster.subcommand("db2", &["rejoin", "--clone"]).await.expect_code(5);
         assert!(early.stderr.contains("bootstrap"), "{early:?}");
 
         let block = block_with(&["mysql-ha-agent bootstrap"]);
@@ -303,12 +303,12 @@ async fn db3_is_gone_for_good(cluster: &Cluster) {
     let db3 = cluster.host("db3");
     db3.kill_all();
     as_printed(db3, &block_with(&["prestart --dry-run"])).await;
-    let is_shut_out = |topology: &serde_json::Value| {
+    let is_evicted = |topology: &serde_json::Value| {
         let durability = &topology["durability"];
         let counts = durability["sync"].as_array().is_none_or(|sync| sync.iter().any(|name| name == "db3"));
         !counts && !durability["shut_out"]["db3"].is_null()
     };
-    cluster.wait_for_topology("db3 is shut out", LIMIT, is_shut_out).await;
+    cluster.wait_for_topology("db3 is shut out", LIMIT, is_evicted).await;
     let block = block_with(&["mysql-ha-agent remove db3"]);
     let (on_primary, on_another) = block.split_once('\n').expect("two lines");
     as_printed(cluster.host("db2"), on_primary).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, says};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, says};
 use support::{Cluster, Host, Kind, next_heartbeat, run, wait_for};
 use tokio::task::JoinHandle;
 
@@ -38,7 +38,7 @@ async fn agent(cluster: &Cluster, host: &str) -> Result<Value, String> {
 }
 
 /// Returns the start time of the server's last clone, or an empty string if it had none.
-async fn last_copy(host: &Host) -> String {
+async fn last_clone(host: &Host) -> String {
     let all: Vec<(String,)> =
         host.query("SELECT IFNULL(CAST(BEGIN_TIME AS CHAR), '') FROM performance_schema.clone_status").await;
     all.into_iter().next().map(|row| row.0).unwrap_or_default()
@@ -67,7 +67,7 @@ async fn keeps_a_copy(cluster: &Cluster) {
 }
 
 /// Fails over, restarts db1 with an errant transaction, and returns the new primary.
-async fn db1_is_apart(scene: &Scene) -> String {
+async fn db1_is_apart(scene: &TestBed) -> String {
     let cluster = &scene.cluster;
     let db1 = cluster.host("db1");
     next_heartbeat(db1).await;
@@ -97,33 +97,33 @@ async fn is_as_the_primary(cluster: &Cluster, primary: &str) {
 /// Invalid `rejoin` requests are refused. The old primary is then cloned from a replica and acknowledges again.
 #[test]
 #[ignore = "needs servers"]
-fn a_diverged_old_primary_is_rebuilt_by_hand() {
+fn a_diverged_old_primary_is_rebuilt_manually() {
     run("rejoin_by_hand", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
-        let on_primary = cluster.verb("db1", &["rejoin", "--clone"]).await.expect_code(5);
+        let on_primary = cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(5);
         assert!(on_primary.stderr.contains("this server is the primary"), "{on_primary:?}");
         let primary = db1_is_apart(&scene).await;
         says(cluster, "db1", "diverged").await;
         keeps_a_copy(cluster).await;
         // `--data-complete` does not excuse errant transactions.
         for words in [&["rejoin"][..], &["rejoin", "--data-complete"]] {
-            let plain = cluster.verb("db1", words).await.expect_code(5);
+            let plain = cluster.subcommand("db1", words).await.expect_code(5);
             assert!(plain.stderr.contains("rejoin --clone"), "{plain:?}");
         }
-        cluster.verb("db1", &["rejoin", "--clone", "--data-complete"]).await.expect_code(2);
-        let strange = cluster.verb("db1", &["rejoin", "--clone", "--from", "db9"]).await.expect_code(5);
+        cluster.subcommand("db1", &["rejoin", "--clone", "--data-complete"]).await.expect_code(2);
+        let strange = cluster.subcommand("db1", &["rejoin", "--clone", "--from", "db9"]).await.expect_code(5);
         assert!(strange.stderr.contains("db9 is not another member"), "{strange:?}");
 
         let extra = beyond(cluster, "db1", &primary).await;
         let replica = ["db2", "db3"].into_iter().find(|name| *name != primary).expect("one of two");
         let kept = KeptRunning::start(cluster.host("db1"));
-        let done = cluster.verb("db1", &["rejoin", "--clone"]).await.expect_code(0);
+        let done = cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(0);
         eprintln!("{}{}", done.stderr, done.stdout);
         assert!(done.stderr.contains(&format!("cloning from {replica}")), "not from the replica: {done:?}");
         drop(kept);
         is_as_the_primary(cluster, &primary).await;
-        cluster.verb("db1", &["promote", "db1"]).await.expect_code(0);
+        cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
         scene.writer.wait_for_acknowledged(50).await;
         // An absent server may still hold the discarded GTIDs, and would skip new transactions that reused them.
@@ -142,12 +142,12 @@ fn a_diverged_old_primary_is_rebuilt_by_hand() {
 #[ignore = "needs servers"]
 fn a_diverged_old_primary_is_rebuilt_by_policy() {
     run("rejoin_policy", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone().set("*", "rejoin.policy", "clone")).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("*", "rejoin.policy", "clone")).await;
         let cluster = &scene.cluster;
         let primary = db1_is_apart(&scene).await;
         let kept = KeptRunning::start(cluster.host("db1"));
         is_as_the_primary(cluster, &primary).await;
-        assert_ne!(last_copy(cluster.host("db1")).await, "", "it was not copied");
+        assert_ne!(last_clone(cluster.host("db1")).await, "", "it was not copied");
         drop(kept);
         scene.end().await;
     });
@@ -157,14 +157,14 @@ fn a_diverged_old_primary_is_rebuilt_by_policy() {
 /// killed in turn. Each failed clone is reported and retried, from another donor if possible.
 #[test]
 #[ignore = "needs servers"]
-fn a_copy_that_breaks_is_tried_again() {
+fn broken_clone_is_retried() {
     run("rejoin_breaks", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         let (db2, db3) = (cluster.host("db2"), cluster.host("db3"));
         let kept = KeptRunning::start(db3);
-        let verb = cluster.verb("db3", &["rejoin", "--clone"]);
+        let subcommand = cluster.subcommand("db3", &["rejoin", "--clone"]);
         let faults = async {
             let copies = async |from: &str| {
                 wait_for(&format!("db3 copies from {from}"), LIMIT, async || {
@@ -213,7 +213,7 @@ fn a_copy_that_breaks_is_tried_again() {
             broke(2).await;
             cluster.start_mysqld("db2").await;
         };
-        let (done, ()) = tokio::join!(verb, faults);
+        let (done, ()) = tokio::join!(subcommand, faults);
         let done = done.expect_code(0);
         eprintln!("{}{}", done.stderr, done.stdout);
         drop(kept);
@@ -228,18 +228,18 @@ fn a_copy_that_breaks_is_tried_again() {
 #[ignore = "needs servers"]
 fn manual_waits_for_rejoin() {
     run("rejoin_manual", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone().set("*", "rejoin.policy", "manual")).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("*", "rejoin.policy", "manual")).await;
         let cluster = &scene.cluster;
         let db3 = cluster.host("db3");
         db3.kill(Kind::Mysqld);
         cluster.start_mysqld("db3").await;
         says(cluster, "db3", "waiting_for_rejoin").await;
-        let done = cluster.verb("db3", &["rejoin"]).await.expect_code(0);
+        let done = cluster.subcommand("db3", &["rejoin"]).await.expect_code(0);
         assert!(done.stdout.contains("replicating from db1"), "{done:?}");
         at_rest(cluster, "db1").await;
-        assert_eq!(last_copy(db3).await, "", "it was copied");
+        assert_eq!(last_clone(db3).await, "", "it was copied");
         // After a switchover, the old primary needs no `rejoin`.
-        cluster.verb("db2", &["promote", "db2"]).await.expect_code(0);
+        cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         scene.end().await;
     });

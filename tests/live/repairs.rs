@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, lossless};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
 use support::{Cluster, run, wait_for};
 
 use super::operator::status_says;
@@ -19,7 +19,7 @@ async fn repairs(cluster: &Cluster, host: &str) -> Vec<String> {
 }
 
 /// Waits until `host` replicates from `source` and a repair incident contains `part`.
-async fn mended(cluster: &Cluster, host: &str, source: &str, part: &str) {
+async fn repaired(cluster: &Cluster, host: &str, source: &str, part: &str) {
     let threads = "SELECT CONCAT((SELECT SERVICE_STATE FROM performance_schema.replication_connection_status WHERE CHANNEL_NAME=''), \
          (SELECT SERVICE_STATE FROM performance_schema.replication_applier_status WHERE CHANNEL_NAME=''), \
          (SELECT HOST FROM performance_schema.replication_connection_configuration WHERE CHANNEL_NAME=''))";
@@ -37,9 +37,9 @@ async fn mended(cluster: &Cluster, host: &str, source: &str, part: &str) {
 
 #[test]
 #[ignore = "needs servers"]
-fn a_stopped_thread_is_started_and_a_wrong_source_is_put_right() {
+fn stopped_thread_and_wrong_source_are_repaired() {
     run("repairs", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let right: String = cluster
             .host("db2")
@@ -52,17 +52,17 @@ fn a_stopped_thread_is_started_and_a_wrong_source_is_put_right() {
         // blocks commits.
         let applier = async {
             cluster.host("db2").execute(&["STOP REPLICA"]).await;
-            mended(cluster, "db2", &right, "the applier stopped (without an error)").await;
+            repaired(cluster, "db2", &right, "the applier stopped (without an error)").await;
         };
         let receiver = async {
             let db3 = cluster.host("db3");
             // If both threads were stopped, only the applier would be reported.
             db3.execute(&["STOP REPLICA IO_THREAD"]).await;
-            mended(cluster, "db3", &right, "the IO thread stopped").await;
+            repaired(cluster, "db3", &right, "the IO thread stopped").await;
             // Change the source to a host outside the cluster, keeping the relay log.
             let wrong = "CHANGE REPLICATION SOURCE TO SOURCE_HOST='192.0.2.1'";
             db3.execute(&["STOP REPLICA IO_THREAD", wrong, "START REPLICA"]).await;
-            mended(cluster, "db3", &right, "instead of").await;
+            repaired(cluster, "db3", &right, "instead of").await;
         };
         tokio::join!(applier, receiver);
         at_rest(cluster, "db1").await;
@@ -72,9 +72,9 @@ fn a_stopped_thread_is_started_and_a_wrong_source_is_put_right() {
 
 #[test]
 #[ignore = "needs servers"]
-fn a_primary_that_is_read_only_by_hand_stays_so_and_another_can_be_promoted() {
+fn manually_read_only_primary_stays_so_and_another_can_be_promoted() {
     run("read_only_by_hand", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         cluster.host("db1").execute(&["SET GLOBAL super_read_only=ON"]).await;
         let named = |topology: &Value| topology["primary"].is_null() && topology["reason"] == "read_only_by_hand";
@@ -82,7 +82,7 @@ fn a_primary_that_is_read_only_by_hand_stays_so_and_another_can_be_promoted() {
         // This text comes from the agent's record, which is written separately from `topology`.
         status_says(cluster, "db3", &["primary was manually set read-only"]).await;
         assert_eq!(cluster.host("db1").value::<u64>("SELECT @@global.super_read_only").await, 1);
-        cluster.verb("db3", &["promote", "db2"]).await.expect_code(0);
+        cluster.subcommand("db3", &["promote", "db2"]).await.expect_code(0);
         let promoted = |topology: &Value| topology["primary"] == "db2";
         cluster.wait_for_topology("db2 is the primary", LIMIT, promoted).await;
         cluster.comes_back("db1", "db2", LIMIT).await;

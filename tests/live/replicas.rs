@@ -1,12 +1,12 @@
 //! Replicas that are behind, broken or gone when the primary is lost.
 
 use serde_json::json;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, renewed, says};
-use support::{Cluster, ClusterOptions, Kind, Stage, Way, next_heartbeat, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, says};
+use support::{Cluster, ClusterOptions, Direction, Kind, Sandbox, next_heartbeat, run, wait_for};
 
 use super::accounts::kill_agents_connections;
+use super::eligibility::both_tell;
 use super::readme::execute_printed;
-use super::unfit::both_tell;
 
 /// Makes db3 degrade after 5 s instead of 20 s, for tests that leave it as a primary without replicas.
 fn db3_degrades_soon() -> ClusterOptions {
@@ -19,7 +19,7 @@ fn db3_degrades_soon() -> ClusterOptions {
 #[ignore = "needs servers"]
 fn a_replica_that_stopped_long_ago_is_not_promoted() {
     run("stopped_long_ago", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         cluster.host("db3").kill(Kind::Mysqld);
@@ -31,7 +31,7 @@ fn a_replica_that_stopped_long_ago_is_not_promoted() {
         drop(paused);
         cluster.start_mysqld("db3").await;
         says(cluster, "db3", "no_quorum").await;
-        let status = cluster.verb("db3", &["status", "--json"]).await;
+        let status = cluster.subcommand("db3", &["status", "--json"]).await;
         assert!(status.code == 1 && status.stdout.contains("waiting for votes"), "{}", status.stdout);
         assert!(!cluster.host("db3").is_writable().await.expect("db3 answers"), "it takes writes");
         assert_eq!(epoch(cluster).await, before, "it was promoted");
@@ -46,13 +46,13 @@ fn a_replica_that_stopped_long_ago_is_not_promoted() {
 /// db2 has the highest binlog file number and sorts first by name, but has received less. Only GTID sets may count.
 #[test]
 #[ignore = "needs root"]
-fn a_larger_file_number_wins_nothing() {
+fn higher_binlog_number_gives_no_advantage() {
     run("file_numbers", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         cluster.host("db2").execute(&["FLUSH BINARY LOGS"; 40]).await;
-        cluster.cut_mysql("db1", "db2", &Way::BOTH);
+        cluster.cut_mysql("db1", "db2", &Direction::BOTH);
         scene.writer.wait_for_acknowledged(100).await;
         renewed(cluster, 3).await;
         let file = "SELECT LOCAL->>'$.binary_log_file' FROM performance_schema.log_status";
@@ -74,7 +74,7 @@ fn a_larger_file_number_wins_nothing() {
 #[ignore = "needs servers"]
 fn the_new_primary_is_killed_at_once() {
     run("new_primary_killed", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         cluster.host("db1").kill(Kind::Mysqld);
         let topology = cluster
@@ -109,7 +109,7 @@ fn the_new_primary_is_killed_at_once() {
 #[ignore = "needs servers"]
 fn a_replica_whose_applier_was_stopped() {
     run("applier_stopped", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let cluster = &scene.cluster;
         cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD"]).await;
         // From here on, db2's relay log has the only replicated copy of acknowledged writes.
@@ -128,7 +128,7 @@ fn a_replica_whose_applier_was_stopped() {
 
 /// Starts a cluster in which db2 lacks a row. Updating it stops db2's applier with error 1032, while the IO thread
 /// keeps acknowledging.
-async fn db2_lacks_a_row(stage: &Stage) -> Scene {
+async fn db2_lacks_a_row(stage: &Sandbox) -> TestBed {
     let cluster = Cluster::start(stage, db3_degrades_soon().set("db2", "failover.priority", 200)).await;
     let made = ["CREATE TABLE app.missing (id INT PRIMARY KEY, n INT)", "INSERT INTO app.missing VALUES (1, 1)"];
     cluster.host("db1").execute(&made).await;
@@ -138,7 +138,7 @@ async fn db2_lacks_a_row(stage: &Stage) -> Scene {
     })
     .await;
     without_replicating(&cluster, "db2", "DELETE FROM app.missing").await;
-    Scene::of(cluster).await
+    TestBed::of(cluster).await
 }
 
 /// Runs `statement` on a replica without writing to its binlog.
@@ -193,7 +193,7 @@ async fn has_all_of(cluster: &Cluster, replica: &str, primary: &str) {
 }
 
 /// Kills db1 after only db2 has received `change` and the client's later writes.
-async fn db2_alone_receives(scene: &Scene, change: &str) {
+async fn db2_alone_receives(scene: &TestBed, change: &str) {
     let cluster = &scene.cluster;
     cluster.host("db3").pause(Kind::Agent);
     cluster.host("db3").execute(&["STOP REPLICA IO_THREAD"]).await;
@@ -209,14 +209,14 @@ async fn db2_alone_receives(scene: &Scene, change: &str) {
 /// completes once the missing row is restored.
 #[test]
 #[ignore = "needs servers"]
-fn what_a_broken_applier_alone_has_received_is_waited_for() {
+fn waits_for_a_broken_applier_with_the_only_copy() {
     run("applier_alone", async |stage| {
         let scene = db2_lacks_a_row(&stage).await;
         let cluster = &scene.cluster;
         let before = epoch(cluster).await;
         db2_alone_receives(&scene, "UPDATE app.missing SET n = 2").await;
         names_the_table(cluster, "db3").await;
-        let status = cluster.verb("db3", &["status"]).await;
+        let status = cluster.subcommand("db3", &["status"]).await;
         assert!(status.code == 1 && status.stdout.contains("app.missing"), "{}", status.stdout);
         assert_eq!(epoch(cluster).await, before, "somebody was promoted without it");
         // The agent would fence the server while `super_read_only` is off.
@@ -232,9 +232,9 @@ fn what_a_broken_applier_alone_has_received_is_waited_for() {
 /// Writes held only behind a one-hour replication delay are applied at once, and another replica is promoted.
 #[test]
 #[ignore = "needs servers"]
-fn what_a_delayed_replica_alone_has_received_is_not_waited_for() {
+fn delayed_replica_with_the_only_copy_does_not_delay_the_failover() {
     run("delayed_alone", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let change = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600";
         scene.cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD", change, "START REPLICA SQL_THREAD"]).await;
         db2_alone_receives(&scene, "CREATE TABLE app.late (id INT PRIMARY KEY)").await;
@@ -257,11 +257,11 @@ async fn change_privileges(cluster: &Cluster, host: &str, statement: &str) {
 /// db3's agent is paused in between, so that the test can inspect that state.
 #[test]
 #[ignore = "needs servers"]
-fn a_failover_that_cannot_finish_is_undone_and_the_next_candidate_goes_on() {
+fn stuck_failover_is_undone_and_the_next_candidate_continues() {
     run("cannot_open", async |stage| {
         // db3's session must outlast the pause, because db2 only yields if another candidate exists.
         let options = lossless().standalone().set("db3", "zookeeper.session_timeout", "30s");
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let cluster = &scene.cluster;
         next_heartbeat(cluster.host("db1")).await;
         let paused = scene.writer.pause_between_writes().await;
@@ -278,7 +278,7 @@ fn a_failover_that_cannot_finish_is_undone_and_the_next_candidate_goes_on() {
         cluster.wait_for_topology("db2 has claimed with its vote", LIMIT, |topology| topology["epoch"] == 2).await;
         cluster.host("db3").pause(Kind::Agent);
         cluster.wait_for_topology("db2 gives the role up", LIMIT, |topology| topology["reason"] == "cannot_open").await;
-        let status = cluster.verb("db3", &["status", "--json"]).await;
+        let status = cluster.subcommand("db3", &["status", "--json"]).await;
         assert!(status.code == 1 && status.stdout.contains("no server is writable (cannot_open)"), "{status:?}");
         // Grant first: db2 needs the privilege to enable semi-sync and acknowledge db3's first commit.
         change_privileges(cluster, "db2", "GRANT SYSTEM_VARIABLES_ADMIN ON *.* TO mysql_ha_agent").await;
@@ -309,9 +309,9 @@ async fn purge_binary_logs(cluster: &Cluster, host: &str) {
 /// to a complete server. Found by chaos testing.
 #[test]
 #[ignore = "needs servers"]
-fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
+fn interleaving_07_interrupted_clone_does_not_mislead_the_election() {
     run("broken_copy", async |stage| {
-        let scene = Scene::start(&stage, db3_degrades_soon()).await;
+        let scene = TestBed::start(&stage, db3_degrades_soon()).await;
         let cluster = &scene.cluster;
         let db2 = cluster.host("db2");
         let stopped = db2.stop(Kind::Agent).await;
@@ -330,8 +330,8 @@ fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
             if told { Ok(agent) } else { Err(agent.to_string()) }
         })
         .await;
-        let life = agent["server"]["incarnation"].as_str().unwrap_or_default();
-        assert!(life.ends_with("+1"), "its data was replaced, and it passes for the same life: {life}");
+        let incarnation = agent["server"]["incarnation"].as_str().unwrap_or_default();
+        assert!(incarnation.ends_with("+1"), "its data was replaced, and it passes for the same life: {incarnation}");
         cluster
             .wait_for_topology("db2 has left the sync set", LIMIT, |t| t["durability"]["sync"] == json!(["db3"]))
             .await;
@@ -366,12 +366,12 @@ fn interleaving_07_a_replica_whose_copy_was_broken_off_leads_nobody_astray() {
 /// those transactions is full, which is reported and has no other effect.
 #[test]
 #[ignore = "needs root"]
-fn a_replica_with_transactions_of_its_own_leaves_the_sync_set() {
+fn replica_with_errant_transactions_leaves_the_sync_set() {
     run("own_transactions", async |stage| {
         stage.require_namespaces();
         let cluster = Cluster::start(&stage, db3_degrades_soon()).await;
         cluster.mount_state_disk("db2");
-        let scene = Scene::of(cluster).await;
+        let scene = TestBed::of(cluster).await;
         let cluster = &scene.cluster;
         cluster.fill_state_disk("db2");
         // Simulate a script that restores read-only between two probes. A probe could otherwise fence before the write.
@@ -392,7 +392,7 @@ fn a_replica_with_transactions_of_its_own_leaves_the_sync_set() {
         cluster
             .wait_for_topology("db2 has left the sync set", LIMIT, |t| t["durability"]["sync"] == json!(["db3"]))
             .await;
-        let check = cluster.verb("db2", &["--json", "check"]).await.json();
+        let check = cluster.subcommand("db2", &["--json", "check"]).await.json();
         let all = check["findings"].as_array().expect("a list");
         let told = all.iter().find(|finding| finding["rule"] == "own-transactions").expect("the rule is there");
         assert_eq!(told["verdict"], "warn", "{told}");
@@ -418,7 +418,7 @@ fn a_replica_with_transactions_of_its_own_leaves_the_sync_set() {
 /// GTIDs on the primary makes it a normal member.
 #[test]
 #[ignore = "needs servers"]
-fn a_replica_that_was_written_to_before_the_agents_came_is_named() {
+fn errant_transactions_from_before_adoption_are_reported() {
     run("written_before", async |stage| {
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         let (open, close) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
@@ -435,7 +435,7 @@ fn a_replica_that_was_written_to_before_the_agents_came_is_named() {
         both_tell(&cluster, "db2", number).await;
         execute_printed(cluster.host("db1"), "GTID_NEXT", &[("UUID:NUMBER", number)]).await;
         at_rest(&cluster, "db1").await;
-        cluster.verb("db2", &["promote", "db2"]).await.expect_code(0);
+        cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         at_rest(&cluster, "db2").await;
     });
 }

@@ -1,7 +1,7 @@
 //! Agents that stop and start again.
 
-use mysql_ha_agent::zookeeper::archive::KEPT_INCIDENTS;
-use support::scene::{LIMIT, Scene, at_rest, epoch, lossless, nothing_happened, renewed, two_leases_pass};
+use mysql_ha_agent::zookeeper::archive::MAX_INCIDENTS;
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, two_leases_pass};
 use support::{Cluster, Kind, run, wait_for};
 use zookeeper_client::{Acls, CreateMode};
 
@@ -11,7 +11,7 @@ use zookeeper_client::{Acls, CreateMode};
 fn a1_agent_killed_and_back_in_time() {
     run("agent_restarted", async |stage| {
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let before = epoch(&scene.cluster).await;
         let old = instance(&scene.cluster).await;
         scene.cluster.host("db1").kill(Kind::Agent);
@@ -35,7 +35,7 @@ fn a1_agent_killed_and_back_in_time() {
 fn agent_stopped_and_started_in_time() {
     run("agent_stopped", async |stage| {
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let before = epoch(&scene.cluster).await;
         many_incidents(&scene.cluster).await;
         let status = scene.cluster.host("db1").stop(Kind::Agent).await;
@@ -45,7 +45,7 @@ fn agent_stopped_and_started_in_time() {
         wait_for("the oldest incidents are removed", LIMIT, async || {
             let there = scene.cluster.tree.children("incidents").await?.len();
             // Allow for incidents written after the pruning.
-            if there < KEPT_INCIDENTS + 30 { Ok(()) } else { Err(format!("{there} are there")) }
+            if there < MAX_INCIDENTS + 30 { Ok(()) } else { Err(format!("{there} are there")) }
         })
         .await;
         assert_eq!(epoch(&scene.cluster).await, before, "a role changed");
@@ -61,7 +61,7 @@ async fn many_incidents(cluster: &Cluster) {
     wait_for("they are written", LIMIT, async || {
         let client = cluster.tree.client().await?;
         // Pipeline the requests.
-        let calls: Vec<_> = (0..KEPT_INCIDENTS + 30).map(|_| client.create(&path, b"{}", &options)).collect();
+        let calls: Vec<_> = (0..MAX_INCIDENTS + 30).map(|_| client.create(&path, b"{}", &options)).collect();
         for call in calls {
             call.await.map_err(|error| error.to_string())?;
         }
@@ -76,7 +76,7 @@ async fn many_incidents(cluster: &Cluster) {
 fn agents_restarted_one_by_one_while_a_replica_is_down() {
     run("agents_one_by_one", async |stage| {
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.host("db3").kill(Kind::Mysqld);
         for host in ["db3", "db2", "db1"] {
@@ -109,9 +109,9 @@ async fn instance_of(cluster: &Cluster, node: &str) -> String {
 /// `state_dir`, or a wrong password.
 #[test]
 #[ignore = "needs servers"]
-fn the_primarys_agent_is_restarted_with_another_file() {
+fn primary_agent_restarts_with_another_configuration() {
     run("another_file", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let before = epoch(&scene.cluster).await;
         let db1 = scene.cluster.host("db1");
         let moved = db1.folder.join("state-elsewhere").display().to_string();
@@ -137,10 +137,10 @@ fn the_primarys_agent_is_restarted_with_another_file() {
 /// fence is available here.
 #[test]
 #[ignore = "needs root"]
-fn an_agent_that_is_not_let_in_fences_at_the_leases_end() {
+fn agent_with_a_refused_login_fences_at_lease_expiry() {
     run("not_let_in", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone()).await;
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
         let db1 = scene.cluster.host("db1");
         db1.configure("mysql.password", "wrong");
         db1.stop(Kind::Agent).await;
@@ -178,19 +178,19 @@ fn a_primary_that_is_stopped_hands_over_first() {
         // others take 1.3 s).
         let options = lossless().standalone().set("db1", "heartbeat.interval", "1500ms");
         // Let db1 recover after one of these slow probes instead of three.
-        let scene = Scene::start(&stage, options.set("db1", "heartbeat.recover_after", 1)).await;
+        let scene = TestBed::start(&stage, options.set("db1", "heartbeat.recover_after", 1)).await;
         let db1 = scene.cluster.host("db1");
         // `prestop` waits one second longer than the configured intervals. Raise them for it alone, so that a brief
         // stall does not abort the switchover.
         db1.configure("heartbeat.interval", "3s");
-        let said = scene.cluster.verb("db1", &["prestop"]).await.expect_code(0).stdout;
+        let said = scene.cluster.subcommand("db1", &["prestop"]).await.expect_code(0).stdout;
         let topology =
             scene.cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("there is a topology");
         let primary = topology["primary"].as_str().expect("there is a primary").to_owned();
         assert!(primary != "db1" && said.starts_with(&format!("{primary} is the primary now\n")), "{said}: {topology}");
         assert!(db1.stop(Kind::Mysqld).await.success(), "it was killed");
         scene.returns("db1", &primary).await;
-        let history = scene.cluster.verb("db1", &["history", "--json"]).await.expect_code(0).stdout;
+        let history = scene.cluster.subcommand("db1", &["history", "--json"]).await.expect_code(0).stdout;
         assert!(history.contains("prestop by") && !history.contains("mysql_down"), "{history}");
         scene.end().await;
     });
@@ -200,11 +200,11 @@ fn a_primary_that_is_stopped_hands_over_first() {
 /// immediate, and the server rejoins without `unfence`.
 #[test]
 #[ignore = "needs servers"]
-fn interleaving_08_a_busy_primary_is_stopped_in_an_orderly_way() {
+fn interleaving_08_busy_primary_shuts_down_cleanly() {
     run("orderly_stop", async |stage| {
-        let scene = Scene::start(&stage, lossless().standalone().set("*", "heartbeat.exit_grace", "1ms")).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("*", "heartbeat.exit_grace", "1ms")).await;
         let db1 = scene.cluster.host("db1");
-        let said = scene.cluster.verb("db1", &["prestop"]).await.expect_code(0);
+        let said = scene.cluster.subcommand("db1", &["prestop"]).await.expect_code(0);
         assert!(said.stdout.contains("mysqld can be stopped"), "{said:?}");
         // Simulate the second fencing step. The agent holds the lease but must not enable writes again, or the shutdown
         // could return OK for unacknowledged commits.

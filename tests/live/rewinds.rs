@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use mysql_async::prelude::Queryable;
 use rustix::process::Signal;
-use support::scene::{LIMIT, Scene, at_rest, lossless};
-use support::{Cluster, ClusterOptions, Host, Kind, Way, Writer, WriterOptions, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
+use support::{Cluster, ClusterOptions, Direction, Host, Kind, Writer, WriterOptions, run, wait_for};
 
 /// Ids that the writing client does not use.
 const OWN: u64 = 1 << 60;
 
 /// Kills `primary` while commits await acknowledgements, and returns the new primary.
-pub(super) async fn dies_with_commits_in_flight(scene: &Scene, primary: &str) -> String {
+pub(super) async fn dies_with_commits_in_flight(scene: &TestBed, primary: &str) -> String {
     commits_wait(scene, primary).await;
     scene.cluster.host(primary).kill(Kind::Mysqld);
     let next = scene.failed_over_from(primary).await;
@@ -27,7 +27,7 @@ fn last_seen(host: &Host) -> Result<serde_json::Value, String> {
 }
 
 /// Cuts `primary` off from its replicas and leaves commits waiting for acknowledgements.
-pub(super) async fn commits_wait(scene: &Scene, primary: &str) {
+pub(super) async fn commits_wait(scene: &TestBed, primary: &str) {
     let cluster = &scene.cluster;
     let host = cluster.host(primary);
     wait_for("its agent has noted that it writes in lossless", LIMIT, async || {
@@ -39,7 +39,7 @@ pub(super) async fn commits_wait(scene: &Scene, primary: &str) {
     })
     .await;
     for other in cluster.hosts.iter().filter(|other| other.name != primary) {
-        cluster.cut_mysql(primary, &other.name, &Way::BOTH);
+        cluster.cut_mysql(primary, &other.name, &Direction::BOTH);
     }
     for id in 0..3 {
         let mut session = host.connect(false).await.expect("it lets us in");
@@ -84,24 +84,24 @@ async fn taken_back(cluster: &Cluster, host: &str) {
 /// crashes in the same way but starts without `prestart`. It has errant transactions, stays out and is reported.
 #[test]
 #[ignore = "needs root"]
-fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
+fn interleaving_11_in_flight_commits_are_rewound_after_a_promotion() {
     run("rewind", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
         let cluster = &scene.cluster;
-        let running = cluster.verb("db1", &["prestart"]).await.expect_code(5);
+        let running = cluster.subcommand("db1", &["prestart"]).await.expect_code(5);
         assert!(running.stderr.contains("mysqld is running"), "{running:?}");
 
         let primary = dies_with_commits_in_flight(&scene, "db1").await;
         // An unreachable new primary is reported as such, not as a general timeout.
-        cluster.cut_mysql("db1", &primary, &Way::BOTH);
-        let silent = cluster.verb("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(4).json();
+        cluster.cut_mysql("db1", &primary, &Direction::BOTH);
+        let silent = cluster.subcommand("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(4).json();
         assert!(silent["cut"] == false && silent["row"] == "C7", "{silent}");
         cluster.heal("db1");
-        let would = cluster.verb("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(0).json();
+        let would = cluster.subcommand("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(0).json();
         assert!(would["cut"] == true && would["copy"].is_null(), "{would}");
         let begun = std::time::Instant::now();
-        let done = cluster.verb("db1", &["--json", "prestart"]).await.expect_code(0).json();
+        let done = cluster.subcommand("db1", &["--json", "prestart"]).await.expect_code(0).json();
         eprintln!("prestart took {:?}: {done}", begun.elapsed());
         let mut warnings = done["warnings"].as_array().into_iter().flatten();
         let not_yet_told = warnings.all(|warning| warning.to_string().contains("cannot record the rewind incident"));
@@ -120,7 +120,7 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
         })
         .await;
         cluster.host("db1").kill(Kind::Mysqld);
-        let replica = cluster.verb("db1", &["--json", "prestart"]).await.expect_code(0).json();
+        let replica = cluster.subcommand("db1", &["--json", "prestart"]).await.expect_code(0).json();
         assert!(replica["cut"] == false && replica["row"] == "L7", "{replica}");
         cluster.start_mysqld("db1").await;
         at_rest(cluster, &primary).await;
@@ -140,7 +140,7 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
         let extra = beyond(cluster, &primary, &next).await;
         // Logging is asynchronous.
         wait_for(&format!("status and the log of its agent name {extra}"), LIMIT, async || {
-            let status = cluster.verb(&next, &["status"]).await.stdout;
+            let status = cluster.subcommand(&next, &["status"]).await.stdout;
             let log = cluster.host(&primary).log_tail(Kind::Agent, usize::MAX);
             if status.contains(&extra) && log.contains(&extra) { Ok(()) } else { Err(format!("{status}\n{log}")) }
         })
@@ -170,7 +170,7 @@ fn interleaving_11_in_flight_commits_are_taken_back_after_a_promotion() {
 fn two_old_primaries_return_at_once() {
     run("two_return", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
+        let scene = TestBed::start(&stage, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
         let cluster = &scene.cluster;
         let second = dies_with_commits_in_flight(&scene, "db1").await;
         // The sync set may so far contain only one of the two remaining replicas.
@@ -196,7 +196,7 @@ fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
         stage.require_namespaces();
         // Longer than one run of `prestart`.
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         let cluster = &scene.cluster;
         commits_wait(&scene, "db1").await;
         for kind in [Kind::Agent, Kind::Mysqld] {
@@ -219,10 +219,10 @@ fn an_old_primary_that_lost_its_agent_too_waits_for_the_takeover() {
 /// A shutdown without `prestop` returns OK to waiting commits. They must not be rewound if mysqld is then killed.
 #[test]
 #[ignore = "needs root"]
-fn interleaving_11_an_orderly_end_that_was_cut_short_takes_nothing_back() {
+fn interleaving_11_interrupted_clean_shutdown_rewinds_nothing() {
     run("end_cut_short", async |stage| {
         stage.require_namespaces();
-        let scene = Scene::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
+        let scene = TestBed::start(&stage, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
         let cluster = &scene.cluster;
         let db1 = cluster.host("db1");
         commits_wait(&scene, "db1").await;
@@ -252,9 +252,9 @@ fn kills() -> usize {
 /// rejoins automatically each time, without a clone.
 #[test]
 #[ignore = "needs servers"]
-fn killed_again_and_again_under_a_busy_writer_it_is_back_by_itself() {
+fn repeatedly_killed_busy_primary_rejoins_automatically() {
     run("kills", async |stage| {
-        let mut scene = Scene::start(&stage, lossless().standalone()).await;
+        let mut scene = TestBed::start(&stage, lossless().standalone()).await;
         let busy = WriterOptions { workers: 16, rate: Some(500), ..WriterOptions::default() };
         let writer = Writer::start(&scene.cluster, busy);
         let (mut primary, mut back) = ("db1".to_owned(), Vec::new());

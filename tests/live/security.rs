@@ -3,8 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
-use support::scene::{LIMIT, Scene, at_rest, lossless};
-use support::{Cluster, ClusterOptions, Kind, Stage, ask, binary, next_heartbeat, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
+use support::{Cluster, ClusterOptions, Kind, Sandbox, ask, binary, next_heartbeat, run, wait_for};
 
 use super::rejoin::KeptRunning;
 
@@ -18,7 +18,7 @@ fn with_password(options: ClusterOptions) -> ClusterOptions {
 }
 
 /// Fails over from db1, restarts it and switches back.
-async fn there_and_back(scene: &Scene) {
+async fn there_and_back(scene: &TestBed) {
     next_heartbeat(scene.cluster.host("db1")).await;
     let paused = scene.writer.pause_between_writes().await;
     scene.cluster.host("db1").kill(Kind::Mysqld);
@@ -26,12 +26,12 @@ async fn there_and_back(scene: &Scene) {
     let primary = scene.failed_over_from("db1").await;
     scene.cluster.start_mysqld("db1").await;
     at_rest(&scene.cluster, &primary).await;
-    scene.cluster.verb("db3", &["promote", "db1"]).await.expect_code(0);
+    scene.cluster.subcommand("db3", &["promote", "db1"]).await.expect_code(0);
     at_rest(&scene.cluster, "db1").await;
 }
 
 async fn checked(cluster: &Cluster, host: &str) -> Value {
-    cluster.verb(host, &["check", "--json"]).await.json()
+    cluster.subcommand(host, &["check", "--json"]).await.json()
 }
 
 /// Returns the `check` report once it includes the `zookeeper-rights` rule.
@@ -63,12 +63,12 @@ async fn assert_all_is_encrypted(cluster: &Cluster) {
     }
 }
 
-/// `secrets_stand_nowhere` covers cloning over TLS.
+/// `secrets_are_never_exposed` covers cloning over TLS.
 #[test]
 #[ignore = "needs servers"]
-fn failover_and_planned_switch_over_tls() {
+fn failover_and_switchover_over_tls() {
     run("over_tls", async |stage| {
-        let scene = Scene::start(&stage, secure()).await;
+        let scene = TestBed::start(&stage, secure()).await;
         there_and_back(&scene).await;
         assert_all_is_encrypted(&scene.cluster).await;
         for host in &scene.cluster.hosts {
@@ -104,7 +104,7 @@ fn failover_and_planned_switch_over_tls() {
 const SECRETS: [&str; 3] = ["agent-secret", "repl-secret", "zookeeper-secret"];
 
 /// Supplies the passwords inline on db1, in files on db2 and in environment variables on db3.
-fn in_three_forms(stage: &Stage) -> ClusterOptions {
+fn in_three_forms(stage: &Sandbox) -> ClusterOptions {
     let keys = ["mysql.password", "mysql.replication.password", "zookeeper.auth.password"];
     let mut options = secure().standalone().set("*", "log.level", "trace");
     for (key, secret) in keys.iter().zip(SECRETS) {
@@ -143,7 +143,7 @@ async fn rebuilt(cluster: &Cluster, host: &str) -> String {
         server.try_query::<(String,)>(sql).await?.pop().map(|(info,)| info).ok_or_else(|| "not yet".to_owned())
     });
     let kept = KeptRunning::start(server);
-    let (done, shown) = tokio::join!(cluster.verb(host, &["rejoin", "--clone"]), shown);
+    let (done, shown) = tokio::join!(cluster.subcommand(host, &["rejoin", "--clone"]), shown);
     done.expect_code(0);
     drop(kept);
     at_rest(cluster, "db1").await;
@@ -161,9 +161,9 @@ fn command_lines() -> String {
 
 #[test]
 #[ignore = "needs servers"]
-fn secrets_stand_nowhere() {
+fn secrets_are_never_exposed() {
     run("secrets", async |stage| {
-        let scene = Scene::start(&stage, in_three_forms(&stage)).await;
+        let scene = TestBed::start(&stage, in_three_forms(&stage)).await;
         let cluster = &scene.cluster;
         cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         there_and_back(&scene).await;
@@ -185,7 +185,7 @@ fn secrets_stand_nowhere() {
                 &["history", "--json"],
                 &["promote", "--dry-run"],
             ] {
-                let said = cluster.verb(name, words).await;
+                let said = cluster.subcommand(name, words).await;
                 assert!([0, 1].contains(&said.code), "{name} {words:?}: {said:?}");
                 nothing_secret(&format!("{words:?} on {name}"), &format!("{}\n{}", said.stdout, said.stderr));
             }
@@ -225,9 +225,9 @@ fn secrets_stand_nowhere() {
 /// grant write access.
 #[test]
 #[ignore = "needs servers"]
-fn a_wrong_password_for_zookeeper_is_named() {
+fn wrong_zookeeper_password_is_reported() {
     run("zookeeper_password", async |stage| {
-        let scene = Scene::start(&stage, with_password(lossless().standalone())).await;
+        let scene = TestBed::start(&stage, with_password(lossless().standalone())).await;
         let db3 = scene.cluster.host("db3");
         let starts_with = async |password: &str| {
             db3.configure("zookeeper.auth.password", password);

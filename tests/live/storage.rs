@@ -1,10 +1,10 @@
 //! Disks that fill up, and disks that hang.
 
-use support::scene::{Scene, epoch, lossless, renewed};
+use support::test_bed::{TestBed, epoch, lossless, renewed};
 use support::{Cluster, ClusterOptions, Kind, Unread, run};
 
 use super::accounts::publishes_against;
-use super::unfit::both_warn;
+use super::eligibility::both_warn;
 
 /// m1: the primary's data disk fills up. The server is fenced, by SIGKILL if necessary, and replaced. It rejoins once
 /// space is freed.
@@ -14,7 +14,7 @@ fn m1_disk_full() {
     run("m1_disk_full", async |stage| {
         stage.require_namespaces();
         let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
-        let scene = Scene::start(&stage, options).await;
+        let scene = TestBed::start(&stage, options).await;
         scene.cluster.fill_disk("db1");
         let primary = scene.failed_over_from("db1").await;
         scene.cluster.empty_disk("db1");
@@ -32,7 +32,7 @@ fn m1_disk_hangs() {
         stage.require_namespaces();
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         put_on_one_disk(&cluster, "db1").await;
-        let scene = Scene::of(cluster).await;
+        let scene = TestBed::of(cluster).await;
         let frozen = scene.cluster.freeze_state_disk("db1");
         let primary = scene.failed_over_from("db1").await;
         assert!(scene.cluster.host("db1").is_running(Kind::Mysqld), "it was gone before its disk answered");
@@ -71,7 +71,7 @@ fn a_nearly_full_disk_leaves_the_role_to_another() {
     run("disk_nearly_full", async |stage| {
         stage.require_namespaces();
         let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
-        let scene = Scene::start(&stage, options.set("db2", "failover.priority", 200)).await;
+        let scene = TestBed::start(&stage, options.set("db2", "failover.priority", 200)).await;
         scene.cluster.nearly_fill_disk("db2", 50);
         publishes_against(&scene.cluster, "db2", "is nearly full").await;
         both_warn(&scene.cluster, "db2", "is nearly full").await;
@@ -90,7 +90,7 @@ fn state_dir_full() {
         stage.require_namespaces();
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         cluster.hosts.iter().for_each(|host| cluster.mount_state_disk(&host.name));
-        let scene = Scene::of(cluster).await;
+        let scene = TestBed::of(cluster).await;
         let before = epoch(&scene.cluster).await;
         scene.cluster.hosts.iter().for_each(|host| scene.cluster.fill_state_disk(&host.name));
         let db1 = scene.cluster.host("db1");
@@ -119,7 +119,7 @@ fn state_dir_hangs() {
         stage.require_namespaces();
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         cluster.hosts.iter().for_each(|host| cluster.mount_state_file_system(&host.name));
-        let scene = Scene::of(cluster).await;
+        let scene = TestBed::of(cluster).await;
         let frozen: Vec<_> =
             scene.cluster.hosts.iter().map(|host| scene.cluster.freeze_state_disk(&host.name)).collect();
         renewed(&scene.cluster, 20).await;
@@ -141,7 +141,7 @@ fn nobody_reads_the_log() {
         stage.require_namespaces();
         let cluster = Cluster::start(&stage, lossless().standalone()).await;
         let _unread: Vec<Unread> = cluster.hosts.iter().map(|host| Unread::at(&host.log(Kind::Agent))).collect();
-        let scene = Scene::of(cluster).await;
+        let scene = TestBed::of(cluster).await;
         // 4.5 s outlasts the 3 s lease.
         renewed(&scene.cluster, 15).await;
         scene.cluster.cut_zookeeper("db1");

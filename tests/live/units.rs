@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use support::scene::{LIMIT, Scene, at_rest, lossless};
-use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, Stage, Systemd, next_heartbeat, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
+use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, Sandbox, Systemd, next_heartbeat, run, wait_for};
 
 use super::rewinds::{commits_wait, nothing_beyond};
 
@@ -15,7 +15,7 @@ const LIMIT_OF_STARTS: u32 = 2;
 const START_LIMIT: &str = "[Unit]\nStartLimitIntervalSec=4\nStartLimitBurst=2\n";
 
 /// A cluster in which systemd runs the mysqld of db1, with these drop-ins.
-async fn under_systemd(stage: &Stage, options: ClusterOptions, drop_ins: &[&str]) -> (Scene, Systemd) {
+async fn under_systemd(stage: &Sandbox, options: ClusterOptions, drop_ins: &[&str]) -> (TestBed, Systemd) {
     let (mut options, folder) = (options, stage.folder().join("systemd"));
     let path = std::env::var("PATH").unwrap_or_default();
     options.environment.push(("PATH".into(), format!("{}:{path}", folder.display())));
@@ -32,7 +32,7 @@ async fn under_systemd(stage: &Stage, options: ClusterOptions, drop_ins: &[&str]
     }
     systemd.ctl(&["start", Systemd::UNIT]);
     wait_for("mysqld of db1 answers", LIMIT, async || db1.is_writable().await).await;
-    (Scene::of(cluster).await, systemd)
+    (TestBed::of(cluster).await, systemd)
 }
 
 async fn repaired(cluster: &Cluster, host: &str) -> Vec<String> {
@@ -44,7 +44,7 @@ async fn repaired(cluster: &Cluster, host: &str) -> Vec<String> {
 /// `check` must report the missing `prestart` drop-in, and that a TCP connection does not identify the process that a
 /// fence may have to kill.
 async fn check_names_what_is_missing(cluster: &Cluster) {
-    let check = cluster.verb("db1", &["check", "--json"]).await;
+    let check = cluster.subcommand("db1", &["check", "--json"]).await;
     let expected = [("mysqld-process", "pass"), ("advertise", "pass"), ("prestop", "pass"), ("prestart", "warn")];
     for (rule, verdict) in expected {
         assert!(check.has_finding(rule, verdict), "{rule} is not {verdict}: {check:?}");
@@ -53,14 +53,14 @@ async fn check_names_what_is_missing(cluster: &Cluster) {
     db2.configure("mysql.socket", serde_json::Value::Null);
     db2.configure("mysql.host", db2.address.to_string());
     db2.configure("mysql.port", MYSQL_PORT);
-    let check = cluster.verb("db2", &["check", "--json"]).await;
+    let check = cluster.subcommand("db2", &["check", "--json"]).await;
     assert!(check.has_finding("mysqld-process", "fail"), "{check:?}");
 }
 
 /// With `mysql.service_unit`, the agent restarts a mysqld that a fence killed, but not one killed externally.
 #[test]
 #[ignore = "needs root"]
-fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
+fn only_a_mysqld_killed_by_a_fence_is_restarted() {
     run("service_unit", async |stage| {
         Systemd::require();
         let options = lossless().standalone().set("db1", "mysql.service_unit", Systemd::UNIT);
@@ -99,7 +99,7 @@ fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
         systemd.ctl(&["start", Systemd::UNIT]);
         at_rest(cluster, &primary).await;
         // After a clone, mysqld restarts itself or, without a supervisor, exits. The agent then starts the unit.
-        cluster.verb("db1", &["rejoin", "--clone"]).await.expect_code(0);
+        cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(0);
         at_rest(cluster, &primary).await;
         scene.end().await;
     });
@@ -110,7 +110,7 @@ fn a_mysqld_that_a_fence_killed_is_started_and_no_other() {
 /// `prestart` then rewinds it and it rejoins.
 #[test]
 #[ignore = "needs root"]
-fn a_fenced_primary_that_nobody_can_be_asked_about_is_kept_down_until_it_can() {
+fn fenced_primary_stays_down_until_the_cluster_state_is_known() {
     run("kept_down", async |stage| {
         stage.require_namespaces();
         Systemd::require();

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use support::scene::{LIMIT, Scene, lossless, renewed};
-use support::{Cluster, ClusterOptions, Host, Kind, Way, ask, run, wait_for};
+use support::test_bed::{LIMIT, TestBed, lossless, renewed};
+use support::{Cluster, ClusterOptions, Direction, Host, Kind, ask, run, wait_for};
 
 const ACK_COUNT: &str = "SELECT @@global.rpl_semi_sync_source_wait_for_replica_count";
 
@@ -28,7 +28,7 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
         for host in &unmanaged {
             host.execute(&["STOP REPLICA", "SET GLOBAL rpl_semi_sync_replica_enabled = ON"]).await;
         }
-        let scene = Scene::of(cluster).await;
+        let scene = TestBed::of(cluster).await;
         let (cluster, db1, db4, db5) = (&scene.cluster, scene.cluster.host("db1"), &unmanaged[0], &unmanaged[1]);
         db4.execute(&["START REPLICA IO_THREAD"]).await;
         ack_count_becomes(db1, 2, "db4 connects").await;
@@ -37,7 +37,7 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
         renewed(cluster, 2).await;
         let uuid: String = db4.value("SELECT @@server_uuid").await;
         for command in ["status", "check"] {
-            let output = cluster.verb("db2", &[command]).await.stdout;
+            let output = cluster.subcommand("db2", &[command]).await.stdout;
             assert!(output.contains("unmanaged semi-sync replica") && output.contains(&uuid), "{output}");
         }
         let metrics = ask(db1, "/metrics").await.unwrap().body;
@@ -61,7 +61,7 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
 
         // db4 reconnects as the only replica that the primary can reach.
         for member in ["db2", "db3"] {
-            cluster.cut_mysql("db1", member, &[Way::In, Way::Out]);
+            cluster.cut_mysql("db1", member, &[Direction::In, Direction::Out]);
         }
         db4.execute(&["START REPLICA IO_THREAD"]).await;
         tokio::time::sleep(Duration::from_secs(4)).await;

@@ -1,6 +1,6 @@
 //! Each test disables one rule and expects a violated guarantee. `--nocapture` prints the counterexample.
 
-use crate::promises::{HEALS, NOTHING_LOST, ONE_WRITER};
+use crate::invariants::{HEALS, NOTHING_LOST, ONE_WRITER};
 use crate::rules::{Delay, Faults, Rule, Scope, Slow};
 use crate::search::needs;
 use crate::whole::NO_FAULTS;
@@ -62,7 +62,7 @@ fn one_claim_for_one_version() {
 
 #[test]
 #[ignore = "slow"]
-fn interleaving_01_a_dethroned_primary_renews() {
+fn interleaving_01_deposed_primary_renews() {
     needs(Rule::RenewOwnVersion, ONE_WRITER, Scope::small());
 }
 
@@ -127,7 +127,7 @@ fn power() -> Scope {
 /// A member votes with only the transactions that survived a power failure.
 #[test]
 #[ignore = "slow"]
-fn interleaving_07_a_vote_from_another_life() {
+fn interleaving_07_vote_from_another_incarnation() {
     needs(Rule::KnownLife, NOTHING_LOST, power());
 }
 
@@ -152,7 +152,7 @@ fn interleaving_14_checked_paused_opened() {
 
 #[test]
 #[ignore = "slow"]
-fn interleaving_19_undo_takes_master_first() {
+fn interleaving_19_undo_reclaims_master_first() {
     needs(Rule::UndoTakesMaster, ONE_WRITER, switches());
 }
 
@@ -194,6 +194,6 @@ fn interleaving_18_enabling_on_a_stale_read() {
 /// sync set must keep that member.
 #[test]
 #[ignore = "slow"]
-fn the_new_s_keeps_who_may_acknowledge_already() {
+fn new_sync_set_keeps_members_that_may_already_acknowledge() {
     needs(Rule::NewSetKeepsMembers, NOTHING_LOST, Scope { epochs: 3, ..sync_changes() });
 }

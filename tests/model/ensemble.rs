@@ -3,7 +3,7 @@
 use crate::role::last_writer;
 use crate::rules::{Delay, Rule, Scope, Slow};
 use crate::time;
-use crate::world::{Held, Kind, Lease, Lock, Mode, Request, Server, World, bit};
+use crate::world::{Kind, Lease, LocalLease, Lock, Mode, Request, Server, World, bit};
 
 /// Sends a transaction based on ZooKeeper's current state.
 pub(crate) fn send(scope: &Scope, next: &mut World, server: Server, kind: Kind) {
@@ -165,8 +165,8 @@ fn answer_now(scope: &Scope, next: &mut World, server: Server) {
         }
         // `Renewal::Lost`. With the failsafe, the agent checks `topology` before it gives up the lease.
         (Kind::Renew { .. }, false) if !scope.failsafe => lose(host),
-        (Kind::Claim { epoch, opened, .. }, true) => host.held = Some(Held { epoch, opened, left }),
-        (Kind::TakeBack { epoch }, true) => host.held = Some(Held { epoch, opened: true, left }),
+        (Kind::Claim { epoch, opened, .. }, true) => host.held = Some(LocalLease { epoch, opened, left }),
+        (Kind::TakeBack { epoch }, true) => host.held = Some(LocalLease { epoch, opened: true, left }),
         _ => {}
     }
 }

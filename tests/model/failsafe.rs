@@ -22,7 +22,7 @@
 //!    expired session or a rejected renewal in the same epoch does not end it. The primary then reclaims `master` in
 //!    one transaction, if it is still `Case::last_writer`: check the versions of `topology` and `lease`, rewrite both,
 //!    and create `master`. Without the version check, two servers become writable
-//!    ([`master_is_taken_back_on_the_version_of_topology`]). Rewriting `topology` invalidates pending votes
+//!    ([`reclaiming_master_checks_the_topology_version`]). Rewriting `topology` invalidates pending votes
 //!    (`docs/hazards.md#3-stale-votes`); the model does not disable that rule separately. No votes are needed, and the
 //!    epoch is unchanged. After a lost reply, the result is read back as for any lease write.
 //! 4. Without a lease it publishes nothing else: no members, no primary, no change of S or k. Otherwise the search
@@ -48,17 +48,17 @@
 //! *Winner.*
 //!
 //! 11. Its quorum counts only members of the *recorded* S, at the version that its claim checks
-//!     ([`the_quorum_meets_every_k_members`]). Quorum intersection covers a member of S that did not vote, but not a
-//!     server that acknowledges from outside S ([`only_members_of_the_recorded_s_acknowledge`]). S must therefore be
+//!     ([`quorum_intersects_all_acknowledgers`]). Quorum intersection covers a member of S that did not vote, but not a
+//!     server that acknowledges from outside S ([`only_the_recorded_sync_set_acknowledges`]). S must therefore be
 //!     maintained as in `sync_set.rs`, or contain all other members.
 //! 12. It enables writes at `max(end of the old lease, time its quorum was complete + P)` on its own clock
-//!     ([`the_winner_waits_p`]). Each vote may report the time since its IO thread last stopped, on the voter's clock.
-//!     The second term is then `max over the counted members of S (vote first seen − stopped for) + P`. With an early
-//!     stop this is no later than the first term, so the failsafe does not delay a failover.
+//!     ([`winner_waits_the_failsafe_window`]). Each vote may report the time since its IO thread last stopped, on the
+//!     voter's clock. The second term is then `max over the counted members of S (vote first seen − stopped for) + P`.
+//!     With an early stop this is no later than the first term, so the failsafe does not delay a failover.
 //! 13. It need not wait P if `lease` is *released* or the last writer's vote is counted. That server is read-only, and
 //!     no other can have a window, so mysqld crashes and switchovers are not delayed. The winner's own successful
 //!     remote fence also replaces the wait, if it *began after the old lease expired*
-//!     ([`a_fence_over_the_network_counts_after_the_lease_alone`]). Before that, the old agent could enable writes
+//!     ([`remote_fence_counts_only_after_the_lease`]). Before that, the old agent could enable writes
 //!     again and keep using its window.
 //! 14. This argument does not cover a promotion without a quorum (`--allow-data-loss`). That must fence the old
 //!     primary, or report that it cannot rule out a second writer.
@@ -71,10 +71,10 @@
 //! - A healthy primary's replicas must not stop early: `renew_interval + 3 × op_timeout + drift(T) ≤ T − P`. The
 //!   defaults give P ≤ 10 − 4.8 = 5.2 s.
 //! - P ≤ T, so that a primary without ZooKeeper and replicas is read-only within the session timeout
-//!   ([`without_ensemble_and_replicas_it_is_read_only_within_t`]).
+//!   ([`without_ensemble_and_replicas_it_is_read_only_within_the_ttl`]).
 //! - All agents must use the same P, so `lease` records it as `proof_ms`.
 //!
-//! The agents use `core::timing::proof_length` (5 s by default), which also allows a full timeout for reading the
+//! The agents use `core::timing::failsafe_window` (5 s by default), which also allows a full timeout for reading the
 //! server's state before each heartbeat. If no P fits, the failsafe is off and `check` reports it. The agents do not
 //! need the second constraint: they stop early only if the primary's host is unreachable and nothing is received.
 //!
@@ -86,7 +86,7 @@
 //! earlier must check replication progress (`Growth`). If an election stopped a quorum before the outage, the primary
 //! still becomes read-only after P.
 
-use crate::promises::ONE_WRITER;
+use crate::invariants::ONE_WRITER;
 use crate::role::holds as holds_role;
 use crate::rules::{Delay, Faults, Rule, Scope, Slow};
 use crate::search::{bounds, holds, needs};
@@ -112,7 +112,7 @@ fn tick(scope: &Scope, world: &World) -> World {
 /// ZooKeeper returns with all sessions expired (`docs/protocol.md#failsafe`).
 #[test]
 #[ignore = "slow"]
-fn an_outage_of_zookeeper_is_none_of_mysql() {
+fn zookeeper_outage_does_not_stop_writes() {
     let scope = Scope { symmetry: false, writes: 1, faults: 1, ..failsafe() };
     let mut world = World::new(scope.lease, scope.faults);
     for _ in 0..60 {
@@ -135,7 +135,7 @@ fn an_outage_of_zookeeper_is_none_of_mysql() {
 /// Holds because the failsafe window is no longer than the lease TTL.
 #[test]
 #[ignore = "slow"]
-fn without_ensemble_and_replicas_it_is_read_only_within_t() {
+fn without_ensemble_and_replicas_it_is_read_only_within_the_ttl() {
     let scope = Scope { symmetry: false, ..failsafe() };
     let mut world = World::new(scope.lease, scope.faults);
     for (server, what) in [(0, What::HeartbeatSent), (1, What::HeartbeatReceived), (0, What::HeartbeatDone)] {
@@ -182,7 +182,7 @@ fn servers_that_crash_and_restart() {
 
 #[test]
 #[ignore = "slow"]
-fn hosts_that_stand_still() {
+fn paused_hosts() {
     holds(&Scope { early_freeze: true, kinds: Faults { pause: true, ..NO_FAULTS }, ..failsafe() });
 }
 
@@ -200,25 +200,25 @@ fn votes_that_land_late() {
 
 #[test]
 #[ignore = "slow"]
-fn master_taken_back_late() {
+fn master_reclaimed_late() {
     holds(&Scope { delay: Delay::Only(Slow::TakeBacks), ..failsafe() });
 }
 
 #[test]
 #[ignore = "slow"]
-fn members_that_leave_and_join_s() {
+fn members_leave_and_join_the_sync_set() {
     holds(&Scope { sync_changes: true, faults: 0, ..failsafe() });
 }
 
 #[test]
 #[ignore = "slow"]
-fn the_winner_waits_p() {
+fn winner_waits_the_failsafe_window() {
     needs(Rule::WaitProof, ONE_WRITER, failsafe());
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_fence_over_the_network_counts_after_the_lease_alone() {
+fn remote_fence_counts_only_after_the_lease() {
     needs(Rule::FenceAfterLease, ONE_WRITER, failsafe());
 }
 
@@ -230,14 +230,14 @@ fn a_heartbeat_counts_from_its_sending() {
 
 #[test]
 #[ignore = "slow"]
-fn master_is_taken_back_on_the_version_of_topology() {
+fn reclaiming_master_checks_the_topology_version() {
     needs(Rule::TakeBackVersion, ONE_WRITER, Scope { delay: Delay::Only(Slow::TakeBacks), ..failsafe() });
 }
 
 /// A member outside the quorum acknowledges the heartbeats.
 #[test]
 #[ignore = "slow"]
-fn the_quorum_meets_every_k_members() {
+fn quorum_intersects_all_acknowledgers() {
     needs(Rule::Quorum, ONE_WRITER, Scope { faults: 0, ..failsafe() });
 }
 
@@ -268,6 +268,6 @@ fn a_vote_from_before_the_primary_was_back() {
 /// A member outside the recorded sync set acknowledges the heartbeats.
 #[test]
 #[ignore = "slow"]
-fn only_members_of_the_recorded_s_acknowledge() {
+fn only_the_recorded_sync_set_acknowledges() {
     needs(Rule::RecordBeforeEnabling, ONE_WRITER, Scope { sync_changes: true, ..failsafe() });
 }

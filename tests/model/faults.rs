@@ -51,7 +51,7 @@ pub(crate) fn thaw(_: &Scope, world: &World, server: Server) -> Option<World> {
     if !host.frozen {
         return None;
     }
-    let late = host.takes_writes() && !time::may_write(host);
+    let late = host.accepts_writes() && !time::may_write(host);
     let mut next = world.clone();
     let host = next.host_mut(server);
     host.frozen = false;

@@ -2,7 +2,7 @@
 //! enabled. It then disables one rule at a time and finds the shortest path to a violated guarantee.
 //!
 //! The model does not run the agent's code. Its functions name the rule or function in `src/core` that they represent.
-//! The state is in `world.rs`, the steps in `step.rs`, the rules in `rules.rs` and the guarantees in `promises.rs`.
+//! The state is in `world.rs`, the steps in `step.rs`, the rules in `rules.rs` and the guarantees in `invariants.rs`.
 //!
 //! - `whole.rs`: exhaustive searches with all rules enabled.
 //! - `each_rule.rs`: searches with one rule disabled. `--nocapture` prints the counterexamples.
@@ -47,13 +47,13 @@
 #![allow(clippy::unwrap_used)]
 
 mod each_rule;
+mod election;
 mod ensemble;
 mod failsafe;
 mod faults;
+mod invariants;
 mod mysql;
-mod promises;
 mod proof;
-mod race;
 mod role;
 mod rules;
 mod search;

@@ -53,7 +53,7 @@ pub(crate) fn acknowledged(scope: &Scope, world: &World, server: Server) -> Opti
     };
     let done = (0..scope.writes).filter(|write| host.waiting & bit(*write) != 0 && enough(*write));
     let done = done.fold(0, |all, write| all | bit(write));
-    if done == 0 || !host.takes_writes() {
+    if done == 0 || !host.accepts_writes() {
         return None;
     }
     let mut next = world.clone();

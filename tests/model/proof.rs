@@ -1,7 +1,7 @@
 //! Failsafe steps: acknowledged heartbeats act as a lease. See `failsafe.rs` for the safety argument.
 
+use crate::election::{stop_io, vacancy};
 use crate::ensemble::send;
-use crate::race::{stop_io, vacancy};
 use crate::role::{in_sync, last_writer};
 use crate::rules::{Rule, Scope};
 use crate::time;

@@ -19,7 +19,7 @@ pub(crate) fn last_writer(scope: &Scope, tree: &Tree) -> Server {
     if opened { tree.lease.name } else { tree.last_writer }
 }
 
-/// Models `Renewals::run`. A waiting winner also renews, and sets `opened` once its wait is over (rule P7).
+/// Models `RenewalTask::run`. A waiting winner also renews, and sets `opened` once its wait is over (rule P7).
 pub(crate) fn renew(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let held = host.held.as_ref()?;

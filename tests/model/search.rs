@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use stateright::{Checker, HasDiscoveries, Model};
 
-use crate::promises::{HEALS, calm_run};
+use crate::invariants::{HEALS, calm_run};
 use crate::rules::{Rule, Scope};
 use crate::step::Step;
 use crate::world::{Host, Mode, Server, World, bit};
@@ -75,23 +75,23 @@ pub(crate) fn search(scope: &Scope) -> Found {
 /// Asserts that the search is exhaustive and that every guarantee holds.
 pub(crate) fn holds(scope: &Scope) {
     let found = search(scope);
-    for (promise, way) in &found.broken {
-        println!("BROKEN: {promise}\n{way}");
+    for (invariant, way) in &found.broken {
+        println!("BROKEN: {invariant}\n{way}");
     }
-    let broken: Vec<_> = found.broken.iter().map(|(promise, _)| *promise).collect();
+    let broken: Vec<_> = found.broken.iter().map(|(invariant, _)| *invariant).collect();
     assert!(broken.is_empty(), "broken after {} states: {broken:?} (see the steps above)", found.states);
     assert!(found.complete, "given up after {} states: more than this test may take", found.states);
     assert!(found.unreached.is_empty(), "the search is too small to say anything: never {:?}", found.unreached);
 }
 
 /// Asserts that disabling the rule violates the given guarantee.
-pub(crate) fn needs(rule: Rule, promise: &str, scope: Scope) {
+pub(crate) fn needs(rule: Rule, invariant: &str, scope: Scope) {
     let found = search(&scope.without(rule));
-    for (promise, way) in &found.broken {
-        println!("without {rule:?}: {promise} is broken:\n{way}");
+    for (invariant, way) in &found.broken {
+        println!("without {rule:?}: {invariant} is broken:\n{way}");
     }
     assert!(
-        found.broken.iter().any(|(broken, _)| *broken == promise),
+        found.broken.iter().any(|(broken, _)| *broken == invariant),
         "without {rule:?} nothing was found in {} states: the model does not show what the rule is for",
         found.states
     );

@@ -7,10 +7,10 @@ use std::fmt;
 
 use stateright::{Model, Property};
 
-use crate::promises;
+use crate::invariants;
 use crate::rules::Scope;
 use crate::world::{Server, World, servers};
-use crate::{ensemble, faults, mysql, proof, race, role, symmetry, sync_set, time, unmanaged};
+use crate::{election, ensemble, faults, mysql, proof, role, symmetry, sync_set, time, unmanaged};
 
 /// A state transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,7 +77,7 @@ pub(crate) enum What {
     GiveUp,
 }
 
-/// Ordered by priority in a fault-free run (see `promises::heals`).
+/// Ordered by priority in a fault-free run (see `invariants::heals`).
 pub(crate) const ALL: &[What] = &[
     What::Thaw,
     What::Restart,
@@ -181,17 +181,17 @@ impl Scope {
             What::Undo => role::undo(self, world, server),
             What::Yield => role::give_way(self, world, server),
             What::DropStray => role::drop_stray(self, world, server),
-            What::NameNobody => race::name_nobody(self, world, server),
-            What::Freeze => race::freeze(self, world, server),
+            What::NameNobody => election::name_nobody(self, world, server),
+            What::Freeze => election::freeze(self, world, server),
             What::EarlyFreeze => proof::early_freeze(self, world, server),
-            What::Vote => race::vote(self, world, server),
-            What::Prepare => race::prepare(self, world, server),
-            What::Claim => race::claim(self, world, server),
-            What::Withdraw => race::withdraw(self, world, server),
-            What::Follow => race::follow(self, world, server),
+            What::Vote => election::vote(self, world, server),
+            What::Prepare => election::prepare(self, world, server),
+            What::Claim => election::claim(self, world, server),
+            What::Withdraw => election::withdraw(self, world, server),
+            What::Follow => election::follow(self, world, server),
             What::Add => sync_set::add(self, world, server),
             What::Remove => sync_set::remove(self, world, server),
-            What::CountAnew => race::count_anew(self, world, server),
+            What::CountAnew => election::count_anew(self, world, server),
             What::Intend => sync_set::intend(self, world, server),
             What::ReadTopology => sync_set::read_topology(self, world, server),
             What::Enable => sync_set::enable(self, world, server),
@@ -235,7 +235,7 @@ impl Model for Scope {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        promises::all(self)
+        invariants::all(self)
     }
 }
 

@@ -1,8 +1,8 @@
 //! Members leave and join the sync set while the primary is writable (`docs/hazards.md#5-quorum-change`,
 //! `docs/hazards.md#18-stale-membership`).
 
+use crate::election::vacancy;
 use crate::ensemble::send;
-use crate::race::vacancy;
 use crate::role::{holds, in_sync};
 use crate::rules::{Rule, Scope};
 use crate::world::{Kind, Mode, Server, World, bit, servers};

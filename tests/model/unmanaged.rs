@@ -1,6 +1,6 @@
 //! A semi-sync replica that acknowledges commits but never votes (`core::unmanaged`).
 
-use crate::promises::{NOTHING_LOST, ONE_WRITER};
+use crate::invariants::{NOTHING_LOST, ONE_WRITER};
 use crate::role::in_sync;
 use crate::rules::{Rule, Scope};
 use crate::search::{holds, needs};
@@ -48,7 +48,7 @@ pub(crate) const STEPS: &[What] = &[
 
 pub(crate) fn step(scope: &Scope, world: &World, server: Server, event: Event) -> Option<World> {
     let host = world.host(server);
-    let mut replica = host.unmanaged.filter(|_| host.takes_writes())?;
+    let mut replica = host.unmanaged.filter(|_| host.accepts_writes())?;
     let has_all = |member: &Server| {
         *member != server && in_sync(world, *member) && host.waiting & !world.host(*member).received() == 0
     };

@@ -1,6 +1,6 @@
 //! Exhaustive searches with all rules enabled. Every guarantee must hold.
 
-use crate::promises::NOTHING_LOST;
+use crate::invariants::NOTHING_LOST;
 use crate::rules::{Delay, Faults, Rule, Scope, Slow};
 use crate::search::{bounds, holds};
 
@@ -44,13 +44,13 @@ fn relay_logs_that_are_lost_with_the_power() {
 
 #[test]
 #[ignore = "slow"]
-fn hosts_that_stand_still_and_go_on() {
+fn hosts_pause_and_resume() {
     holds(&Scope { kinds: Faults { pause: true, ..NO_FAULTS }, ..Scope::small() });
 }
 
 #[test]
 #[ignore = "slow"]
-fn planned_switches_and_their_end() {
+fn switchovers_and_their_outcomes() {
     holds(&Scope { switches: true, heals: true, kinds: NO_FAULTS, ..Scope::small() });
 }
 
@@ -86,7 +86,7 @@ fn renewals_that_land_late() {
 
 #[test]
 #[ignore = "slow"]
-fn members_that_leave_and_join_s() {
+fn members_leave_and_join_the_sync_set() {
     let small = Scope { sync_changes: true, kinds: NO_FAULTS, ..Scope::small() };
     let full = Scope { delay: Delay::Only(Slow::Removals), ..small.clone() };
     holds(&bounds(small, full));

@@ -128,7 +128,7 @@ pub(crate) struct Host {
     /// Ticks since the agent stopped the IO thread for an election, if it did.
     pub(crate) frozen_for: Option<u8>,
     /// The agent's lease as it knows it.
-    pub(crate) held: Option<Held>,
+    pub(crate) held: Option<LocalLease>,
     /// Ticks until the previous primary can no longer be writable.
     pub(crate) wait: u8,
     /// The part of `wait` that covers the old lease. The rest covers the failsafe window.
@@ -157,7 +157,7 @@ pub(crate) enum Mode {
 
 /// A lease as its holder knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Held {
+pub(crate) struct LocalLease {
     pub(crate) epoch: u8,
     /// The record is known to say `opened`.
     pub(crate) opened: bool,
@@ -227,7 +227,7 @@ impl World {
             source: None,
             io: false,
             semi: false,
-            held: Some(Held { epoch: 1, opened: true, left: lease }),
+            held: Some(LocalLease { epoch: 1, opened: true, left: lease }),
             ..replica.clone()
         };
         World {
@@ -300,7 +300,7 @@ impl Host {
     }
 
     /// Clients' commits can return OK here.
-    pub(crate) fn takes_writes(&self) -> bool {
+    pub(crate) fn accepts_writes(&self) -> bool {
         self.up && self.mode != Mode::ReadOnly
     }
 

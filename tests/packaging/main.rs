@@ -185,7 +185,7 @@ fn configure(machine: &Machine, file: &str, name: &str, zookeeper: u16, mysql: &
 fn becomes_primary(machine: &Machine, zookeeper: u16, mysql: &Mysqld) {
     configure(machine, "/etc/mysql-ha-agent/agent.yaml", "db1", zookeeper, mysql, "");
     machine.shell("systemctl enable --now mysql-ha-guard mysql-ha-agent mysql-ha-handover");
-    takes_writes(machine, || drop(machine.try_shell("mysql-ha-agent bootstrap")));
+    accepts_writes(machine, || drop(machine.try_shell("mysql-ha-agent bootstrap")));
     // Group members can query ZooKeeper without root. Other users cannot read the configuration.
     let as_nobody = |group: &str| {
         machine.try_shell(&format!("setpriv --reuid nobody --regid {group} --clear-groups mysql-ha-agent history")).0
@@ -194,7 +194,7 @@ fn becomes_primary(machine: &Machine, zookeeper: u16, mysql: &Mysqld) {
 }
 
 /// Waits until `status` shows a writable primary. Calls `meanwhile` between polls.
-fn takes_writes(machine: &Machine, meanwhile: impl Fn()) {
+fn accepts_writes(machine: &Machine, meanwhile: impl Fn()) {
     wait_for("db1 takes writes", || match machine.try_shell("mysql-ha-agent status") {
         (_, said) if said.contains("READ_WRITE") && said.contains("primary of epoch") => Ok(()),
         (_, said) => {
@@ -229,7 +229,7 @@ async fn upgraded(machine: &Machine, manager: &Manager, port: u16) {
     // Compare whole lines, because an old PID may be a prefix of a new one.
     assert!(before.lines().all(|pid| after.lines().all(|now| now != pid)), "not restarted: {before} {after}");
     assert_eq!(std::fs::read_to_string(&file).unwrap(), config, "the configuration was replaced");
-    takes_writes(machine, || ());
+    accepts_writes(machine, || ());
     assert_eq!(epoch(machine), epoch_before);
 
     std::fs::write(&file, format!("{config}no_such_key: 1\n")).unwrap();
@@ -257,7 +257,7 @@ fn left_alone_in_an_outage(machine: &Machine, manager: &Manager, zookeeper: &zoo
         "{said}"
     );
     assert_eq!(agents_pid(machine), before);
-    takes_writes(machine, || ());
+    accepts_writes(machine, || ());
 }
 
 /// The sandbox must let the guard kill a mysqld of another user, and let the agent start its unit again.
@@ -391,7 +391,7 @@ fn speaks_to_the_journal(machine: &Machine) {
     machine.shell(&format!("{AGENT}; for time in $(seq 600); do kill -HUP $agent; sleep 0.02; done"));
     machine.shell("systemctl kill --signal CONT systemd-journald");
     assert_eq!((pids(machine), epoch(machine)), (before.clone(), epoch_before.clone()));
-    takes_writes(machine, || ());
+    accepts_writes(machine, || ());
 
     let units = "systemd-journald.socket systemd-journald-dev-log.socket systemd-journald-audit.socket systemd-journald.service";
     machine.shell(&format!("systemctl stop {units}"));

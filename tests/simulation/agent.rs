@@ -5,16 +5,16 @@ use std::time::Duration;
 use mysql_ha_agent::core::controller::Controller;
 use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::core::fencing::guard::Lease;
-use mysql_ha_agent::core::health::detector::{Config, Judge, Next, Outcome};
+use mysql_ha_agent::core::health::detector::{Config, FailureDetector, Next, Outcome};
 use mysql_ha_agent::core::lease::{Keeper, Schedule, writable_until};
 use mysql_ha_agent::core::report::agent_record::agent_record;
 use mysql_ha_agent::model::action::{Action, MysqlAction, Path, Purpose, Record, Write};
 use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::node_config::{Own, Policy};
+use mysql_ha_agent::model::node_config::{NodeConfig, Policy};
 use mysql_ha_agent::model::server::{Heartbeat, Process, Server};
-use mysql_ha_agent::model::snapshot::{Ensemble, Session};
+use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_agent::model::time::{Moment, Wall};
-use mysql_ha_agent::model::view::{Held, View};
+use mysql_ha_agent::model::view::{LocalLease, View};
 
 use super::client::Call;
 use super::ensemble::GRANTED;
@@ -55,11 +55,11 @@ pub(crate) struct Agent {
     pub(crate) frozen: bool,
     /// When the agent last started or resumed.
     pub(crate) since_work: u64,
-    pub(crate) own: Own,
+    pub(crate) own: NodeConfig,
     pub(crate) controller: Controller,
-    judge: Judge,
+    detector: FailureDetector,
     pub(crate) server: Server,
-    pub(crate) ensemble: Ensemble,
+    pub(crate) snapshot: ClusterSnapshot,
     pub(crate) session: Option<i64>,
     pub(crate) connected: bool,
     pub(crate) heard: u64,
@@ -71,13 +71,13 @@ pub(crate) struct Agent {
     pub(crate) schedule: Schedule,
     pub(crate) queued_renewal: Option<QueuedRenewal>,
     /// The lease as the core and the fencing task see it.
-    pub(crate) held: Option<Held>,
-    pub(crate) inherited: Option<Held>,
+    pub(crate) held: Option<LocalLease>,
+    pub(crate) inherited: Option<LocalLease>,
     pub(crate) calls: Vec<Call>,
     /// A ZooKeeper write that is waiting for the lease mutex or is in flight.
-    pub(crate) lane: Option<Write>,
-    pub(crate) lane_sent: bool,
-    pub(crate) lane_rests_until: u64,
+    pub(crate) executor: Option<Write>,
+    pub(crate) executor_sent: bool,
+    pub(crate) executor_rests_until: u64,
     pub(crate) notes: Vec<Write>,
     pub(crate) doing: Option<Doing>,
     probe: Option<Waiting>,
@@ -95,7 +95,7 @@ pub(crate) struct Agent {
 impl Agent {
     pub(crate) fn new(id: usize, instance: u32, boot: u32, plan: &Plan, now: u64) -> Self {
         let ms = Duration::from_millis;
-        let own = Own {
+        let own = NodeConfig {
             cluster: "orders".into(),
             name: format!("db{}", id + 1),
             address: address(id),
@@ -133,14 +133,14 @@ impl Agent {
             since_work: now,
             own,
             controller: Controller::default(),
-            judge: Judge::new(Config {
+            detector: FailureDetector::new(Config {
                 retries: 2,
                 recover_after: 2,
                 exit_grace: Duration::ZERO,
                 stall_timeout: Duration::from_secs(30),
             }),
             server: Server::default(),
-            ensemble: Ensemble::default(),
+            snapshot: ClusterSnapshot::default(),
             session: None,
             connected: false,
             heard: now,
@@ -154,9 +154,9 @@ impl Agent {
             held: None,
             inherited: None,
             calls: vec![],
-            lane: None,
-            lane_sent: false,
-            lane_rests_until: 0,
+            executor: None,
+            executor_sent: false,
+            executor_rests_until: 0,
             notes: vec![],
             doing: None,
             probe: None,
@@ -228,27 +228,27 @@ impl World {
         if agent.held.is_some() {
             agent.inherited = None;
         }
-        agent.server.fenced_by_hand = self.hosts[i].fenced_by_hand;
+        agent.server.manually_fenced = self.hosts[i].manually_fenced;
         // Move these out and back. Cloning them took a third of the simulation's time.
         let view = View {
             own: agent.own.clone(),
-            ensemble: std::mem::take(&mut agent.ensemble),
+            snapshot: std::mem::take(&mut agent.snapshot),
             server: std::mem::take(&mut agent.server),
             held: agent.held.clone().or_else(|| agent.inherited.clone()),
             wall: Wall::default(),
         };
         let decision = agent.controller.step(&view, now);
         let managed =
-            view.ensemble.topology.record().is_some_and(|topology| topology.members.contains_key(&view.own.name));
+            view.snapshot.topology.record().is_some_and(|topology| topology.members.contains_key(&view.own.name));
         self.hosts[i].managed |= managed;
         let last = agent.decision.as_ref();
         let changed =
-            last.is_none_or(|last| last.row != decision.row || last.outcome.reason != decision.outcome.reason);
+            last.is_none_or(|last| last.rule != decision.rule || last.outcome.reason != decision.outcome.reason);
         if decision.needs_renewal(last, view.held.as_ref()) {
             agent.schedule.request();
         }
-        (agent.ensemble, agent.server) = (view.ensemble, view.server);
-        let (row, outcome) = (decision.row, decision.outcome.clone());
+        (agent.snapshot, agent.server) = (view.snapshot, view.server);
+        let (row, outcome) = (decision.rule, decision.outcome.clone());
         agent.decision = Some(decision);
         if changed {
             self.say(i, format!("{row} {} {}", outcome.reason, outcome.detail));
@@ -282,9 +282,9 @@ impl World {
             Action::Write(write) if matches!(write.purpose, Purpose::Incident | Purpose::History) => {
                 agent.notes.push(write);
             }
-            Action::Write(write) if agent.lane.is_none() => {
-                agent.lane = Some(write);
-                agent.lane_sent = false;
+            Action::Write(write) if agent.executor.is_none() => {
+                agent.executor = Some(write);
+                agent.executor_sent = false;
             }
             Action::Write(_) => {}
         }
@@ -293,13 +293,13 @@ impl World {
     fn watch_server(&mut self, i: usize) {
         let (t, now) = (self.t, self.now(i));
         let up = self.servers[i].up;
-        let known_exited = matches!(self.agents[i].judge.process(), Process::Exited { .. });
+        let known_exited = matches!(self.agents[i].detector.process(), Process::Exited { .. });
         if !up && !known_exited {
             self.agents[i].probe = None;
-            self.judged(i, Outcome::Exited);
-        } else if up && !matches!(self.agents[i].judge.process(), Process::Alive | Process::Started) {
+            self.observed(i, Outcome::Exited);
+        } else if up && !matches!(self.agents[i].detector.process(), Process::Alive | Process::Started) {
             self.agents[i].next_probe = t;
-            self.judged(i, Outcome::NewProcess);
+            self.observed(i, Outcome::NewProcess);
         }
         if !up {
             return;
@@ -359,8 +359,8 @@ impl World {
         if self.servers[i].answers() {
             self.read_facts(i);
         }
-        self.judged(i, outcome);
-        let pause = match self.agents[i].judge.next() {
+        self.observed(i, outcome);
+        let pause = match self.agents[i].detector.next() {
             Next::Interval => PROBE,
             Next::Retry => PROBE_RETRY,
         };
@@ -368,14 +368,14 @@ impl World {
         self.agents[i].next_probe = self.t + pause;
     }
 
-    fn judged(&mut self, i: usize, outcome: Outcome) {
+    fn observed(&mut self, i: usize, outcome: Outcome) {
         let now = self.now(i);
         let agent = &mut self.agents[i];
-        agent.judge.observe(outcome, now);
-        agent.judge.tick(now);
-        agent.server.health = agent.judge.health().clone();
-        agent.server.recovering = agent.judge.is_recovering();
-        agent.server.process = agent.judge.process();
+        agent.detector.observe(outcome, now);
+        agent.detector.tick(now);
+        agent.server.health = agent.detector.health().clone();
+        agent.server.recovering = agent.detector.is_recovering();
+        agent.server.process = agent.detector.process();
         agent.dirty = true;
     }
 
@@ -387,8 +387,9 @@ impl World {
         if let Some((_, at)) = &mut server.facts {
             *at = (*at).min(now - std::time::Duration::from_nanos(1));
         }
-        let word = self.hosts[i].told.word.clone().filter(|_| facts.super_read_only && server.fenced.is_none());
-        server.take_reading(facts, now, word.as_ref(), now);
+        let fence_report =
+            self.hosts[i].told.fence_report.clone().filter(|_| facts.super_read_only && server.fenced.is_none());
+        server.take_reading(facts, now, fence_report.as_ref(), now);
         self.hosts[i].fenced = self.agents[i].server.fenced;
         self.agents[i].dirty = true;
     }

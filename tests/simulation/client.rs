@@ -72,8 +72,8 @@ impl World {
                 agent.calls.retain(|call| call.caller.is_some());
                 agent.schedule.on_session(id);
                 (agent.session, agent.connected, agent.since) = (Some(id), true, now);
-                agent.ensemble.session = agent.session_state();
-                agent.ensemble.complete = false;
+                agent.snapshot.session = agent.session_state();
+                agent.snapshot.complete = false;
                 agent.refresh_at = Some(t + 20);
                 agent.dirty = true;
             }
@@ -93,8 +93,8 @@ impl World {
         } else if self.agents[i].connected && t - self.agents[i].heard >= OP_TIMEOUT {
             let agent = &mut self.agents[i];
             (agent.connected, agent.since) = (false, now);
-            agent.ensemble.session = agent.session_state();
-            agent.ensemble.complete = false;
+            agent.snapshot.session = agent.session_state();
+            agent.snapshot.complete = false;
             agent.dirty = true;
         }
         if !up || !self.agents[i].connected {
@@ -113,10 +113,10 @@ impl World {
         let cut = self.without_zookeeper(i);
         let agent = &mut self.agents[i];
         if !agent.connected || cut {
-            agent.ensemble.complete = false;
+            agent.snapshot.complete = false;
             return;
         }
-        agent.ensemble = self.zk.view(std::mem::take(&mut agent.ensemble), agent.session_state(), now);
+        agent.snapshot = self.zk.view(std::mem::take(&mut agent.snapshot), agent.session_state(), now);
         agent.seen_revision = self.zk.revision;
         agent.refresh_at = None;
         agent.dirty = true;
@@ -125,7 +125,7 @@ impl World {
     /// Refreshes the snapshot. `sync` and the following reads are answered only after all earlier requests.
     pub(crate) fn refresh_after_pending_calls(&mut self, i: usize) {
         if self.agents[i].calls.iter().any(|call| call.reply.is_none()) {
-            self.agents[i].ensemble.complete = false;
+            self.agents[i].snapshot.complete = false;
             self.agents[i].refresh_at = Some(self.t + OP_TIMEOUT * 3);
         } else {
             self.refresh(i);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::lease::{LeaseNode, Outcome, ReadResult, Refusal};
 use mysql_ha_agent::model::action::{Op, Path, Record};
-use mysql_ha_agent::model::snapshot::{Ensemble, Node, Seen, Session};
+use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Node, Session, Versioned};
 use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::model::timing::sent_by;
 
@@ -114,9 +114,9 @@ impl Zookeeper {
     }
 
     /// Returns an agent's snapshot at `now`. Nodes unchanged since `before` keep their `first_seen` time.
-    pub(crate) fn view(&self, mut before: Ensemble, session: Session, now: Moment) -> Ensemble {
+    pub(crate) fn view(&self, mut before: ClusterSnapshot, session: Session, now: Moment) -> ClusterSnapshot {
         let back = !before.complete;
-        let mut view = Ensemble { session, complete: true, ..Ensemble::default() };
+        let mut view = ClusterSnapshot { session, complete: true, ..ClusterSnapshot::default() };
         for (path, node) in &self.nodes {
             match (path, &node.record) {
                 (Path::Topology, Record::Topology(r)) => view.topology = here(node, r, take(&mut before.topology), now),
@@ -127,7 +127,7 @@ impl Zookeeper {
                     if lease.first_seen == now {
                         lease.first_seen = sent_by(before.as_ref(), r, back, now);
                     }
-                    view.lease = Node::Here(lease);
+                    view.lease = Node::Present(lease);
                 }
                 (Path::Switchover, Record::Switchover(r)) => {
                     view.switchover = here(node, r, take(&mut before.switchover), now);
@@ -152,8 +152,8 @@ fn at(nodes: &BTreeMap<Path, Rc<ZNode>>, path: &Path, version: i32) -> Result<Rc
     if version != -1 && node.version != version { Err(Refusal::BadVersion) } else { Ok(node.clone()) }
 }
 
-fn seen<R: Clone>(node: &ZNode, record: &R, before: Option<Seen<R>>, now: Moment) -> Seen<R> {
-    before.filter(|seen| (seen.version, seen.created) == (node.version, node.created)).unwrap_or_else(|| Seen {
+fn seen<R: Clone>(node: &ZNode, record: &R, before: Option<Versioned<R>>, now: Moment) -> Versioned<R> {
+    before.filter(|seen| (seen.version, seen.created) == (node.version, node.created)).unwrap_or_else(|| Versioned {
         record: record.clone(),
         version: node.version,
         owner: node.owner,
@@ -162,13 +162,13 @@ fn seen<R: Clone>(node: &ZNode, record: &R, before: Option<Seen<R>>, now: Moment
     })
 }
 
-fn here<R: Clone>(node: &ZNode, record: &R, before: Option<Seen<R>>, now: Moment) -> Node<R> {
-    Node::Here(seen(node, record, before, now))
+fn here<R: Clone>(node: &ZNode, record: &R, before: Option<Versioned<R>>, now: Moment) -> Node<R> {
+    Node::Present(seen(node, record, before, now))
 }
 
-fn take<R>(node: &mut Node<R>) -> Option<Seen<R>> {
+fn take<R>(node: &mut Node<R>) -> Option<Versioned<R>> {
     match std::mem::take(node) {
-        Node::Here(seen) => Some(seen),
+        Node::Present(seen) => Some(seen),
         _ => None,
     }
 }

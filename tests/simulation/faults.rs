@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::controller::Controller;
-use mysql_ha_agent::core::fencing::tracking::Told;
-use mysql_ha_agent::model::view::Held;
+use mysql_ha_agent::core::fencing::tracking::GuardReport;
+use mysql_ha_agent::model::view::LocalLease;
 
 use super::agent::Agent;
 use super::guard::Guard;
@@ -55,7 +55,7 @@ impl World {
         let soon = self.t + 10;
         for host in &mut self.hosts {
             host.back.hurry(soon);
-            host.fenced_by_hand = false;
+            host.manually_fenced = false;
         }
         self.apart = self.apart.map(|(a, b, _)| (a, b, soon));
         self.servers.iter_mut().for_each(|server| (server.slow, server.stalled) = (false, false));
@@ -219,7 +219,7 @@ impl World {
         self.guards[i].alive = false;
         let host = &mut self.hosts[i];
         host.up = false;
-        (host.lease_file, host.told) = (None, Told::default());
+        (host.lease_file, host.told) = (None, GuardReport::default());
         host.back.host = Some(until);
         (host.back.agent, host.back.guard, host.back.mysqld) = (None, None, None);
         if let Some(power) = &mut self.power {
@@ -293,7 +293,7 @@ impl World {
         agent.controller = Controller::restore(self.agents[i].controller.persisted());
         let until = host.lease_file.as_ref().and_then(|lease| lease.until).filter(|until| *until > now);
         agent.inherited =
-            until.map(|until| Held { epoch: 0, until, opened: true, inherited: true, proof: Duration::ZERO });
+            until.map(|until| LocalLease { epoch: 0, until, opened: true, inherited: true, proof: Duration::ZERO });
         self.agents[i] = agent;
         self.read_file(i);
     }

@@ -7,7 +7,7 @@ use super::agent::BUDGET;
 use super::world::World;
 
 /// A fencing escalation in progress.
-pub(crate) struct Climb {
+pub(crate) struct Escalation {
     started: u64,
     within: u64,
     /// How long the read-only statement takes if nothing blocks it.
@@ -16,7 +16,7 @@ pub(crate) struct Climb {
     offline: bool,
 }
 
-pub(crate) enum Climbed {
+pub(crate) enum EscalationResult {
     NotYet,
     /// Read-only, or dead.
     Done,
@@ -25,25 +25,25 @@ pub(crate) enum Climbed {
 /// An agent's fence in progress.
 pub(crate) struct Fencing {
     reason: Reason,
-    climb: Climb,
+    climb: Escalation,
     /// The lease deadline when the fence began. A renewal cancels a fence that was caused by lease expiry.
     until: Option<Moment>,
 }
 
 impl World {
     /// Starts an escalation with a budget of `within` milliseconds.
-    pub(crate) fn begin_climb(&mut self, i: usize, within: u64) -> Climb {
+    pub(crate) fn begin_escalation(&mut self, i: usize, within: u64) -> Escalation {
         let takes = self.more.between(10, 100);
         self.servers[i].closing = self.servers[i].answers() && !self.servers[i].super_read_only;
-        Climb { started: self.t, within, takes, offline: false }
+        Escalation { started: self.t, within, takes, offline: false }
     }
 
     /// Advances an escalation.
-    pub(crate) fn climb(&mut self, i: usize, climb: &mut Climb) -> Climbed {
+    pub(crate) fn climb(&mut self, i: usize, climb: &mut Escalation) -> EscalationResult {
         let age = self.t - climb.started;
         let server = &mut self.servers[i];
         if !server.up {
-            return Climbed::Done;
+            return EscalationResult::Done;
         }
         if server.answers() {
             let closes = server.waiting.is_empty() && age >= climb.takes;
@@ -53,15 +53,15 @@ impl World {
             }
             if closes {
                 (server.super_read_only, server.closing) = (true, false);
-                return Climbed::Done;
+                return EscalationResult::Done;
             }
         }
         if age < climb.within * 7 / 10 {
-            return Climbed::NotYet;
+            return EscalationResult::NotYet;
         }
         self.say(i, "fence: SIGKILL".into());
         self.kill_mysqld(i);
-        Climbed::Done
+        EscalationResult::Done
     }
 
     pub(crate) fn start_fence(&mut self, i: usize, reason: Reason) {
@@ -70,7 +70,7 @@ impl World {
         }
         self.say(i, format!("FENCE {reason}"));
         let until = self.agents[i].deadline();
-        let climb = self.begin_climb(i, BUDGET);
+        let climb = self.begin_escalation(i, BUDGET);
         let now = self.now(i);
         self.agents[i].server.fence_begins_for(reason, now);
         self.agents[i].fencing = Some(Fencing { reason, climb, until });
@@ -90,8 +90,8 @@ impl World {
                 return;
             }
             match self.climb(i, &mut fencing.climb) {
-                Climbed::NotYet => self.agents[i].fencing = Some(fencing),
-                Climbed::Done => self.fenced(i, fencing.reason),
+                EscalationResult::NotYet => self.agents[i].fencing = Some(fencing),
+                EscalationResult::Done => self.fenced(i, fencing.reason),
             }
             return;
         }

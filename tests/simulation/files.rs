@@ -1,7 +1,7 @@
 //! Simulates uneven rollouts of changes to `failover.durability` and `failover.sync_replicas`.
 
 use mysql_ha_agent::model::records::DurabilityMode;
-use support::rng::Chance;
+use support::rng::Rng;
 
 use super::plan::{Plan, below};
 use super::world::World;
@@ -9,20 +9,20 @@ use super::world::World;
 /// Each host's configured durability settings, and the schedule of edits.
 pub(crate) struct Files {
     /// A separate generator, so that runs without edits are unaffected.
-    chance: Chance,
+    chance: Rng,
     /// The time of the next edit, if any.
     next: Option<u64>,
-    terms: Vec<(DurabilityMode, u32)>,
+    durability_settings: Vec<(DurabilityMode, u32)>,
     /// When to kill the primary and one other host, often in the middle of a change.
     strike: Option<u64>,
 }
 
 impl Files {
     pub(crate) fn new(seed: u64, plan: &Plan) -> Self {
-        let mut chance = Chance::new(seed ^ 0xF11E);
+        let mut chance = Rng::new(seed ^ 0xF11E);
         let edits = chance.percent(40) && plan.more_faults;
         let next = edits.then(|| chance.between(4_000, 12_000));
-        Self { chance, next, terms: vec![(plan.durability, plan.k); plan.hosts], strike: None }
+        Self { chance, next, durability_settings: vec![(plan.durability, plan.k); plan.hosts], strike: None }
     }
 }
 
@@ -30,7 +30,7 @@ impl World {
     /// Loads the agent's durability settings from its file.
     pub(crate) fn read_file(&mut self, i: usize) {
         let own = &mut self.agents[i].own;
-        (own.durability, own.sync_replicas) = self.files.terms[i];
+        (own.durability, own.sync_replicas) = self.files.durability_settings[i];
     }
 
     /// Edits the files at random times. Some agents reload at once, others at their next start. With `last`, all do.
@@ -57,13 +57,16 @@ impl World {
         for (i, reads) in reloaded.iter().copied().enumerate() {
             // Some hosts may keep an old file.
             if all || reads {
-                self.files.terms[i] = (mode, k);
+                self.files.durability_settings[i] = (mode, k);
             }
             if reads {
                 self.read_file(i);
             }
         }
-        self.say(0, format!("--- the files say {mode} with {k}: {:?}, read by {reloaded:?}", self.files.terms));
+        self.say(
+            0,
+            format!("--- the files say {mode} with {k}: {:?}, read by {reloaded:?}", self.files.durability_settings),
+        );
     }
 
     fn strike(&mut self) {

@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::fencing::guard::{Action, Answer, Ended, Marker, Memory, Sight, Verdict, step};
-use mysql_ha_agent::core::fencing::tracking::{LeaseId, Told};
+use mysql_ha_agent::core::fencing::guard::{
+    Action, Answer, FenceResult, GuardInputs, GuardState, Marker, Verdict, step,
+};
+use mysql_ha_agent::core::fencing::tracking::{GuardReport, LeaseId};
 use mysql_ha_agent::model::reason::Reason;
 
 use super::agent::BUDGET;
-use super::fence::{Climb, Climbed};
+use super::fence::{Escalation, EscalationResult};
 use super::mysqld::uuid;
 use super::world::World;
 
@@ -22,21 +24,21 @@ pub(crate) struct Guard {
     pub(crate) frozen: bool,
     /// When the guard last started or resumed.
     pub(crate) since: u64,
-    memory: Memory,
-    climb: Option<(Climb, Option<LeaseId>)>,
+    memory: GuardState,
+    climb: Option<(Escalation, Option<LeaseId>)>,
     /// The server was already read-only or down when the fence began.
     nothing_to_do: bool,
     /// When the pending query was sent.
     asking: Option<u64>,
     next: u64,
     kept: u64,
-    row: &'static str,
+    rule: &'static str,
 }
 
 impl Guard {
     /// `told` is the fence report left by the previous guard.
-    pub(crate) fn new(alive: bool, told: Told, now: u64) -> Self {
-        let memory = Memory { told, ..Memory::default() };
+    pub(crate) fn new(alive: bool, told: GuardReport, now: u64) -> Self {
+        let memory = GuardState { told, ..GuardState::default() };
         Self {
             alive,
             frozen: false,
@@ -47,7 +49,7 @@ impl Guard {
             asking: None,
             next: now,
             kept: 0,
-            row: "",
+            rule: "",
         }
     }
 
@@ -69,9 +71,9 @@ impl World {
             return;
         }
         let Some(verdict) = self.verdict(i) else { return };
-        if verdict.row != self.guards[i].row {
-            self.guards[i].row = verdict.row;
-            self.say(i, format!("guard: {} {}", verdict.row, verdict.says));
+        if verdict.rule != self.guards[i].rule {
+            self.guards[i].rule = verdict.rule;
+            self.say(i, format!("guard: {} {}", verdict.rule, verdict.says));
         }
         let now = self.now(i);
         match verdict.action {
@@ -81,7 +83,7 @@ impl World {
                 self.tell(i);
                 let server = &self.servers[i];
                 self.guards[i].nothing_to_do = !server.up || (server.super_read_only && !server.closing);
-                let climb = self.begin_climb(i, u64::try_from(within.as_millis()).unwrap());
+                let climb = self.begin_escalation(i, u64::try_from(within.as_millis()).unwrap());
                 self.guards[i].climb = Some((climb, lease));
             }
             Action::Rest(start) => {
@@ -101,21 +103,21 @@ impl World {
             self.say(i, "guard: a lease holds again: fences no more".into());
             self.servers[i].closing = false;
             let lease = self.guards[i].climb.take().and_then(|(_, lease)| lease);
-            self.fence_ended(i, Ended::Withdrawn, lease);
+            self.fence_ended(i, FenceResult::Withdrawn, lease);
             return;
         }
         let (mut climb, lease) = self.guards[i].climb.take().expect("one is under way");
         match self.climb(i, &mut climb) {
-            Climbed::NotYet => self.guards[i].climb = Some((climb, lease)),
-            Climbed::Done => {
-                let ended = if self.guards[i].nothing_to_do { Ended::NothingToDo } else { Ended::Closed };
+            EscalationResult::NotYet => self.guards[i].climb = Some((climb, lease)),
+            EscalationResult::Done => {
+                let ended = if self.guards[i].nothing_to_do { FenceResult::NothingToDo } else { FenceResult::Closed };
                 self.fence_ended(i, ended, lease);
                 self.guards[i].next = self.t + AGAIN;
             }
         }
     }
 
-    fn fence_ended(&mut self, i: usize, ended: Ended, lease: Option<LeaseId>) {
+    fn fence_ended(&mut self, i: usize, ended: FenceResult, lease: Option<LeaseId>) {
         // The agent runs first in a tick, so its reading at the same timestamp must count as earlier.
         let now = self.now(i) + Duration::from_nanos(1);
         self.guards[i].memory.fence_ended(ended, lease, now);
@@ -131,20 +133,20 @@ impl World {
     fn verdict(&mut self, i: usize) -> Option<Verdict> {
         let now = self.now(i);
         let marker = if self.hosts[i].managed { Marker::Of(uuid(i)) } else { Marker::Absent };
-        let mut sight = Sight {
+        let mut inputs = GuardInputs {
             lease: self.hosts[i].lease_file.clone(),
             marker: Marker::Unknown,
             answer: None,
             observe: false,
             budget: Duration::from_millis(BUDGET),
         };
-        let first = step(&mut self.guards[i].memory.clone(), &sight, now);
+        let first = step(&mut self.guards[i].memory.clone(), &inputs, now);
         if self.guards[i].asking.is_none() && matches!(first.action, Action::Rest(_)) {
             return Some(first);
         }
-        sight.marker = marker;
+        inputs.marker = marker;
         if self.guards[i].asking.is_none() {
-            let verdict = step(&mut self.guards[i].memory, &sight, now);
+            let verdict = step(&mut self.guards[i].memory, &inputs, now);
             if verdict.action != Action::Ask {
                 return Some(verdict);
             }
@@ -154,8 +156,8 @@ impl World {
             return None;
         }
         self.guards[i].asking = None;
-        sight.answer = Some(self.asked(i));
-        let verdict = step(&mut self.guards[i].memory, &sight, now);
+        inputs.answer = Some(self.asked(i));
+        let verdict = step(&mut self.guards[i].memory, &inputs, now);
         self.tell(i);
         Some(verdict)
     }
@@ -164,7 +166,7 @@ impl World {
         let server = &self.servers[i];
         match (server.up, server.frozen) {
             (false, _) => Answer::Down,
-            (true, true) => Answer::Silent("no answer".into()),
+            (true, true) => Answer::Unresponsive("no answer".into()),
             // As in the real fence, a server whose read-only statement is blocked counts as writable.
             _ if server.super_read_only => Answer::ReadOnly { uuid: uuid(i) },
             _ => Answer::Writable { uuid: uuid(i) },
@@ -177,7 +179,7 @@ impl World {
             return;
         }
         self.guards[i].kept = self.t;
-        let sight = Sight {
+        let inputs = GuardInputs {
             lease: self.hosts[i].lease_file.clone(),
             marker: Marker::Unknown,
             answer: Some(self.asked(i)),
@@ -185,7 +187,7 @@ impl World {
             budget: Duration::from_millis(BUDGET),
         };
         let now = self.now(i);
-        let _ = step(&mut self.guards[i].memory, &sight, now);
+        let _ = step(&mut self.guards[i].memory, &inputs, now);
         self.tell(i);
     }
 }

@@ -1,9 +1,9 @@
 //! Host state that outlives the agent, the guard and mysqld.
 
 use mysql_ha_agent::core::fencing::guard;
-use mysql_ha_agent::core::fencing::tracking::Told;
+use mysql_ha_agent::core::fencing::tracking::GuardReport;
 use mysql_ha_agent::model::reason::Reason;
-use support::rng::Chance;
+use support::rng::Rng;
 
 /// The time at which each failed component recovers.
 #[derive(Default)]
@@ -51,11 +51,11 @@ pub(crate) struct Host {
     /// Persisted in `state_dir`: a fence has begun.
     pub(crate) fence_begun: bool,
     /// The marker left by the `fence` subcommand.
-    pub(crate) fenced_by_hand: bool,
+    pub(crate) manually_fenced: bool,
     /// The lease file in `/run`. `None` if it has not been written since boot.
     pub(crate) lease_file: Option<guard::Lease>,
     /// The guard's fence report in `/run`.
-    pub(crate) told: Told,
+    pub(crate) told: GuardReport,
     pub(crate) instances: u32,
     pub(crate) back: Back,
     /// When mysqld last resumed.
@@ -63,7 +63,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    pub(crate) fn new(chance: &mut Chance) -> Self {
+    pub(crate) fn new(chance: &mut Rng) -> Self {
         Self {
             up: true,
             zookeeper_cut: false,
@@ -76,9 +76,9 @@ impl Host {
             managed: false,
             fenced: None,
             fence_begun: false,
-            fenced_by_hand: false,
+            manually_fenced: false,
             lease_file: None,
-            told: Told::default(),
+            told: GuardReport::default(),
             instances: 1,
             back: Back::default(),
             thawed: 0,

@@ -105,15 +105,15 @@ impl World {
     /// Sends the controller's queued write. One that writes the lease waits for the lease mutex.
     pub(crate) fn start_write(&mut self, i: usize) {
         let (t, now) = (self.t, self.now(i));
-        if self.agents[i].lane_rests_until > 0 {
-            if t >= self.agents[i].lane_rests_until {
-                self.agents[i].lane_rests_until = 0;
-                self.free_lane(i);
+        if self.agents[i].executor_rests_until > 0 {
+            if t >= self.agents[i].executor_rests_until {
+                self.agents[i].executor_rests_until = 0;
+                self.free_executor(i);
             }
             return;
         }
         let agent = &self.agents[i];
-        let Some(write) = agent.lane.as_ref().filter(|_| !agent.lane_sent) else { return };
+        let Some(write) = agent.executor.as_ref().filter(|_| !agent.executor_sent) else { return };
         let needs_mutex = writes_lease(&write.ops);
         if needs_mutex && agent.running.is_some() {
             return;
@@ -122,7 +122,7 @@ impl World {
         let Some(connection) = self.connection(i) else {
             return self.wrote(i, &Outcome::NotDone { why: "not connected".into() });
         };
-        self.agents[i].lane_sent = true;
+        self.agents[i].executor_sent = true;
         if needs_mutex {
             let step = Commit::start(&mut self.agents[i].keeper, connection, ops, now);
             self.drive_commit(i, connection.session, step);
@@ -133,23 +133,23 @@ impl World {
 
     /// Ends the controller's write, as `ZookeeperLane` does.
     pub(crate) fn wrote(&mut self, i: usize, outcome: &Outcome) {
-        let purpose = self.agents[i].lane.as_ref().map(|write| write.purpose);
+        let purpose = self.agents[i].executor.as_ref().map(|write| write.purpose);
         let result = if matches!(outcome, Outcome::Done { .. }) { "done".to_owned() } else { format!("{outcome:?}") };
         self.say(i, format!("zookeeper {purpose:?}: {result}"));
         match outcome {
             Outcome::NotDone { .. } => {
-                self.agents[i].lane_rests_until = self.t + 50;
+                self.agents[i].executor_rests_until = self.t + 50;
                 return;
             }
             Outcome::Unknown { .. } => self.refresh_after_pending_calls(i),
             Outcome::Done { .. } | Outcome::Rejected { .. } => self.refresh(i),
         }
-        self.free_lane(i);
+        self.free_executor(i);
     }
 
-    fn free_lane(&mut self, i: usize) {
+    fn free_executor(&mut self, i: usize) {
         let agent = &mut self.agents[i];
-        (agent.lane, agent.lane_sent, agent.dirty) = (None, false, true);
+        (agent.executor, agent.executor_sent, agent.dirty) = (None, false, true);
     }
 
     /// Passes a reply in `session` to the running operation.

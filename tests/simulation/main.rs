@@ -2,7 +2,7 @@
 //!
 //! The seed selects the configuration (`plan.rs`): three or five hosts, the ack count, the durability and failover
 //! modes, and whether guards run. It also selects the faults (`faults.rs`) and operator commands, including `promote
-//! --allow-data-loss`. The invariants are in `promises.rs`.
+//! --allow-data-loss`. The invariants are in `invariants.rs`.
 //!
 //! By default each test runs a small sample. `SIM_SEEDS=standard` runs 3,700 seeds in total.
 //!
@@ -16,34 +16,34 @@
 mod agent;
 mod client;
 mod ensemble;
+mod executor;
 mod faults;
 mod fence;
 mod files;
 mod guard;
-mod hands;
 mod host;
+mod invariants;
 mod lease;
 mod mysqld;
 mod operator;
 mod outage;
 mod plan;
 mod power;
-mod promises;
-mod rooms;
 mod scenarios;
 mod script;
 mod world;
+mod zones;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use world::{Story, World};
+use world::{FaultScenario, World};
 
 // The number of seeds per test with `SIM_SEEDS=standard`.
 const SEEDS: u64 = 2_000;
 const POWER: u64 = 500;
 const CALM: u64 = 300;
-const ROOMS: u64 = 300;
+const ZONES: u64 = 300;
 const ABSENT: u64 = 600;
 
 /// Divides the standard counts when `SIM_SEEDS` is not set, to keep an unoptimised `cargo test` short.
@@ -55,7 +55,7 @@ const MIN_SAMPLE: u64 = 20;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Run {
     seed: u64,
-    story: Story,
+    story: FaultScenario,
 }
 
 impl Run {
@@ -68,10 +68,10 @@ impl Run {
         match outcome {
             Ok(()) => {
                 let happened = match self.story {
-                    Story::Calm => world.outages.count,
-                    Story::Rooms => world.rooms.kept,
-                    Story::Absent => world.shut_out * 4,
-                    Story::Mixed | Story::Power => world.promotions,
+                    FaultScenario::Calm => world.outages.count,
+                    FaultScenario::Rooms => world.zones.kept,
+                    FaultScenario::Absent => world.evicted * 4,
+                    FaultScenario::Mixed | FaultScenario::Power => world.promotions,
                 };
                 Ok((happened, trace))
             }
@@ -89,7 +89,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// Runs `SIM_SEED` if set, otherwise a range of seeds.
-fn run_all(story: Story, standard: u64) {
+fn run_all(story: FaultScenario, standard: u64) {
     if let Some(seed) = number("SIM_SEED") {
         match (Run { seed, story }).run() {
             Ok((count, trace)) => println!("{trace}\n{count} promotions or outages, nothing wrong"),
@@ -135,34 +135,34 @@ fn all_hold(all: &[Run]) {
 }
 
 #[test]
-fn promises_hold_under_faults() {
-    run_all(Story::Mixed, SEEDS);
+fn invariants_hold_under_faults() {
+    run_all(FaultScenario::Mixed, SEEDS);
 }
 
 /// A long-absent member leaves the sync set, by an account lock if its agent cannot confirm. It must not acknowledge
 /// while evicted, whenever it returns.
 #[test]
-fn interleaving_06_who_is_away_for_long_is_shut_out_and_let_in_again() {
-    run_all(Story::Absent, ABSENT);
+fn interleaving_06_absent_member_is_evicted_and_readmitted() {
+    run_all(FaultScenario::Absent, ABSENT);
 }
 
 /// ZooKeeper outages last from moments to several lease TTLs. The primary stays writable, no write waits, and no role
 /// changes (`docs/protocol.md#failsafe`).
 #[test]
-fn an_outage_of_zookeeper_is_none_of_mysql() {
-    run_all(Story::Calm, CALM);
+fn zookeeper_outage_does_not_stop_writes() {
+    run_all(FaultScenario::Calm, CALM);
 }
 
 /// Zones fail, mostly the primary's. Another zone takes over automatically, and no acknowledged write is lost
 /// (`docs/protocol.md#zones`).
 #[test]
-fn a_lost_room_is_taken_over_from_another() {
-    run_all(Story::Rooms, ROOMS);
+fn another_zone_takes_over_from_a_lost_zone() {
+    run_all(FaultScenario::Rooms, ZONES);
 }
 
 /// A vote does not count if its incarnation may have lost acknowledged transactions
 /// (`docs/hazards.md#7-relay-log-loss`). The cluster recovers automatically, even if every host lost power.
 #[test]
 fn interleaving_07_hosts_lose_what_was_not_synced() {
-    run_all(Story::Power, POWER);
+    run_all(FaultScenario::Power, POWER);
 }

@@ -70,7 +70,7 @@ pub(crate) struct Replication {
     /// No transaction arrives before this time: a large one is in transit.
     pub(crate) first_arrival: u64,
     /// The source incarnation that accepted this connection. The connection survives short stalls and partitions.
-    pub(crate) let_in: Option<u32>,
+    pub(crate) readmit: Option<u32>,
     /// The account used to connect.
     pub(crate) user: String,
 }
@@ -88,7 +88,7 @@ pub(crate) struct Mysqld {
     pub(crate) id: usize,
     pub(crate) up: bool,
     pub(crate) frozen: bool,
-    pub(crate) life: u32,
+    pub(crate) incarnation: u32,
     pub(crate) super_read_only: bool,
     pub(crate) offline: bool,
     /// A `SET GLOBAL super_read_only=ON` waits for commits and keeps new ones waiting.
@@ -123,14 +123,14 @@ impl Mysqld {
             acknowledges: acknowledgements > 0,
             position: 0,
             first_arrival: 0,
-            let_in: Some(1),
+            readmit: Some(1),
             user: user.clone(),
         });
         Self {
             id,
             up: true,
             frozen: false,
-            life: 1,
+            incarnation: 1,
             super_read_only: id > 0,
             offline: false,
             closing: false,
@@ -252,7 +252,7 @@ impl Mysqld {
     /// Starts read-only, with replication stopped. Crash recovery commits everything in the binary log.
     pub(crate) fn start(&mut self) {
         self.up = true;
-        self.life += 1;
+        self.incarnation += 1;
         self.super_read_only = true;
         self.offline = false;
         self.closing = false;
@@ -263,7 +263,7 @@ impl Mysqld {
             self.execute(tx);
         }
         if let Some(channel) = &mut self.channel {
-            (channel.io, channel.sql, channel.connected, channel.let_in) = (false, false, false, None);
+            (channel.io, channel.sql, channel.connected, channel.readmit) = (false, false, false, None);
         }
     }
 
@@ -288,7 +288,7 @@ impl Mysqld {
             acknowledges,
             position,
             first_arrival: 0,
-            let_in: None,
+            readmit: None,
             user: user.to_owned(),
         });
     }
@@ -336,7 +336,7 @@ impl Mysqld {
             heartbeat_not_logged: None,
             global_filters: vec![],
             replicas: vec![],
-            incarnation: format!("boot{boot}/{}", self.life),
+            incarnation: format!("boot{boot}/{}", self.incarnation),
             relay_log_recovery: false,
             synced_commits: true,
             files: None,

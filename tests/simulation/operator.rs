@@ -22,11 +22,11 @@ impl World {
             }
             2 => {
                 // Only the marker is simulated. The real subcommand also fences the server.
-                self.hosts[any].fenced_by_hand = true;
+                self.hosts[any].manually_fenced = true;
                 "fenced by hand"
             }
             3 => {
-                self.hosts.iter_mut().for_each(|host| host.fenced_by_hand = false);
+                self.hosts.iter_mut().for_each(|host| host.manually_fenced = false);
                 "unfenced, all"
             }
             _ => {

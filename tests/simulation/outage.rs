@@ -7,7 +7,7 @@
 //! partition ends, even if a replica had considered the primary dead.
 
 use mysql_ha_agent::model::records::DurabilityMode;
-use support::rng::Chance;
+use support::rng::Rng;
 
 use super::world::World;
 
@@ -24,13 +24,13 @@ const FOUND_AGAIN: u64 = 1_500;
 
 /// The outage schedule and the current outage.
 pub(crate) struct Outages {
-    chance: Chance,
+    chance: Rng,
     next: u64,
     until: Option<u64>,
-    stands_still: bool,
+    is_stalled: bool,
     /// The start and end of the primary's brief partition.
     moment: Option<(u64, u64)>,
-    moments: Chance,
+    moments: Rng,
     /// When each agent reconnects to ZooKeeper.
     back: Vec<u64>,
     /// Remote fences fail with "access denied", so only the failsafe window prevents a second writer.
@@ -42,15 +42,15 @@ pub(crate) struct Outages {
 impl Outages {
     /// Uses separate generators, so that a seed's other faults are unaffected.
     pub(crate) fn new(seed: u64, often: bool, hosts: usize) -> Self {
-        let mut chance = Chance::new(seed ^ 0x5EED);
+        let mut chance = Rng::new(seed ^ 0x5EED);
         let next = match often || chance.percent(40) {
             true => chance.between(5_000, 15_000),
             false => u64::MAX,
         };
         let account_refused = chance.percent(30);
-        let moments = Chance::new(seed ^ 0x40_3E27);
+        let moments = Rng::new(seed ^ 0x40_3E27);
         let back = vec![0; hosts];
-        Self { chance, account_refused, next, until: None, stands_still: false, moment: None, moments, back, count: 0 }
+        Self { chance, account_refused, next, until: None, is_stalled: false, moment: None, moments, back, count: 0 }
     }
 
     pub(crate) fn lasts(&self) -> bool {
@@ -58,8 +58,8 @@ impl Outages {
     }
 
     /// Returns whether the ensemble is stalled. No session expires meanwhile.
-    pub(crate) fn stands_still(&self) -> bool {
-        self.lasts() && self.stands_still
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.lasts() && self.is_stalled
     }
 }
 
@@ -72,7 +72,7 @@ impl World {
             outages.until = None;
             outages.next = t + outages.chance.between(4_000, 12_000);
             outages.back.iter_mut().for_each(|back| *back = t + outages.chance.between(0, FOUND_AGAIN));
-            if outages.stands_still {
+            if outages.is_stalled {
                 self.zk.sessions.values_mut().for_each(|heard| *heard = t);
             }
             // If the outage was cut short, cancel a partition that has not begun.
@@ -81,12 +81,12 @@ impl World {
         } else if outages.until.is_none() && t >= outages.next && t < last {
             let length = outages.chance.between(200, 9_000);
             outages.until = Some(t + length);
-            outages.stands_still = outages.chance.percent(50);
+            outages.is_stalled = outages.chance.percent(50);
             outages.count += 1;
             let begins = t + outages.moments.between(0, length);
             let ends = begins + outages.moments.between(50, 700).min(MOMENT);
             outages.moment = outages.moments.percent(50).then_some((begins, ends));
-            let how = if outages.stands_still { "stands still" } else { "cannot be reached" };
+            let how = if outages.is_stalled { "stands still" } else { "cannot be reached" };
             self.say(0, format!("--- the whole ensemble {how} for {length} ms"));
         }
     }

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use mysql_ha_agent::model::records::{DurabilityMode, Mode};
-use support::rng::Chance;
+use support::rng::Rng;
 
-use super::rooms::ZONES;
+use super::zones::ZONES;
 
 /// An index below `end`.
-pub(crate) fn below(chance: &mut Chance, end: usize) -> usize {
+pub(crate) fn below(chance: &mut Rng, end: usize) -> usize {
     usize::try_from(chance.between(0, u64::try_from(end).unwrap())).unwrap()
 }
 
@@ -49,7 +49,7 @@ pub(crate) enum Accounts {
 
 impl Plan {
     /// Three hosts with only the basic faults, usually in `lossless` mode.
-    pub(crate) fn plain(chance: &mut Chance) -> Self {
+    pub(crate) fn plain(chance: &mut Rng) -> Self {
         Self::three_hosts(if chance.percent(85) { DurabilityMode::Lossless } else { DurabilityMode::Async })
     }
 
@@ -73,7 +73,7 @@ impl Plan {
     }
 
     /// `lossless` mode, with outages long enough to cause evictions.
-    pub(crate) fn absences(chance: &mut Chance) -> Self {
+    pub(crate) fn absences(chance: &mut Rng) -> Self {
         let accounts = if chance.percent(90) { Accounts::Own } else { Accounts::Shared };
         let more_faults = chance.percent(40);
         let mixed = Self::mixed(chance);
@@ -90,7 +90,7 @@ impl Plan {
     }
 
     /// Five hosts in three zones, with or without other faults.
-    pub(crate) fn rooms(chance: &mut Chance) -> Self {
+    pub(crate) fn zones(chance: &mut Rng) -> Self {
         let [guards, more_faults, quiet] = [70, 50, 50].map(|percent| chance.percent(percent));
         let (hosts, zones) = (ZONES.len(), ZONES.to_vec());
         let modes = vec![Mode::Automatic; hosts];
@@ -98,7 +98,7 @@ impl Plan {
     }
 
     /// A random combination of settings.
-    pub(crate) fn mixed(chance: &mut Chance) -> Self {
+    pub(crate) fn mixed(chance: &mut Rng) -> Self {
         let durability = if chance.percent(80) { DurabilityMode::Lossless } else { DurabilityMode::Async };
         let hosts = if chance.percent(25) { 5 } else { 3 };
         let k = 1 + u32::from(chance.percent(if hosts == 5 { 50 } else { 15 }));
@@ -130,7 +130,7 @@ impl Plan {
     }
 
     /// Like `mixed`, but always `lossless` and without forced promotions.
-    pub(crate) fn lossless(chance: &mut Chance) -> Self {
+    pub(crate) fn lossless(chance: &mut Rng) -> Self {
         Self { durability: DurabilityMode::Lossless, force: false, ..Self::mixed(chance) }
     }
 

@@ -1,20 +1,20 @@
 //! One host or all hosts lose power, and with it the end of their relay logs, which MySQL does not sync before it
 //! acknowledges (`docs/hazards.md#7-relay-log-loss`).
 
-use support::rng::Chance;
+use support::rng::Rng;
 
 use super::plan::below;
 use super::world::World;
 
 /// The schedule of power failures.
 pub(crate) struct Power {
-    chance: Chance,
+    chance: Rng,
     next: u64,
 }
 
 impl Power {
     pub(crate) fn new(seed: u64) -> Self {
-        let mut chance = Chance::new(seed ^ 0x0FF5_EED0_0FF5);
+        let mut chance = Rng::new(seed ^ 0x0FF5_EED0_0FF5);
         let next = chance.between(5_000, 8_000);
         Self { chance, next }
     }

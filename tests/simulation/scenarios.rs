@@ -230,7 +230,7 @@ fn replicas_resume_when_zookeeper_returns_during_a_brief_partition() {
         w.run_until("the replicas have stopped their IO threads", replicas_have_stopped);
         w.reconnect(DB2);
         w.reconnect(DB3);
-        w.run_until("the replicas have reconnected", |w| [DB2, DB3].iter().all(|i| w.agents[*i].ensemble.is_usable()));
+        w.run_until("the replicas have reconnected", |w| [DB2, DB3].iter().all(|i| w.agents[*i].snapshot.is_usable()));
         assert!(replicas_have_stopped(w));
         w.hosts[DB1].network_cut = false;
         w.run_until("the replicas have resumed", |w| w.source(DB2) == Some(DB1) && w.source(DB3) == Some(DB1));

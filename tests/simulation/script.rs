@@ -17,7 +17,7 @@ const TIMEOUT: u64 = 20_000;
 const NEVER: u64 = u64::MAX;
 
 /// Runs `script` on a healthy cluster whose primary is db1. Then ends all faults and requires the cluster to recover.
-/// The invariants in `promises.rs` are checked after every tick.
+/// The invariants in `invariants.rs` are checked after every tick.
 pub(crate) fn run(plan: impl Fn() -> Plan, script: impl Fn(&mut World)) {
     for seed in 0..SEEDS {
         let mut world = World::scripted(seed, plan());
@@ -89,7 +89,7 @@ impl World {
     pub(crate) fn run_until_claim_is_sent(&mut self) -> usize {
         let claimant = |world: &World| {
             let claims = |write: &Write| write.purpose == Purpose::Claim;
-            world.agents.iter().position(|agent| agent.lane_sent && agent.lane.as_ref().is_some_and(claims))
+            world.agents.iter().position(|agent| agent.executor_sent && agent.executor.as_ref().is_some_and(claims))
         };
         self.run_until("a claim is sent", |world| claimant(world).is_some());
         claimant(self).unwrap()

@@ -3,23 +3,23 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mysql_ha_agent::core::fencing::tracking::Told;
+use mysql_ha_agent::core::fencing::tracking::GuardReport;
 use mysql_ha_agent::model::action::{Path, Record};
 use mysql_ha_agent::model::records::{Lease, Topology};
 use mysql_ha_agent::model::time::Moment;
-use support::rng::Chance;
+use support::rng::Rng;
 
 use super::agent::Agent;
 use super::ensemble::Zookeeper;
 use super::files::Files;
 use super::guard::Guard;
 use super::host::Host;
+use super::invariants::History;
 use super::mysqld::{Mysqld, Tx};
 use super::outage::Outages;
 use super::plan::{Plan, below};
 use super::power::Power;
-use super::promises::Seen;
-use super::rooms::Rooms;
+use super::zones::ZoneFailures;
 
 /// One tick, milliseconds.
 const TICK: u64 = 10;
@@ -32,7 +32,7 @@ const LINES: usize = 200;
 
 /// A fault scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Story {
+pub(crate) enum FaultScenario {
     /// All general faults, with random settings.
     Mixed,
     /// ZooKeeper outages, some with a brief partition of the primary.
@@ -41,22 +41,22 @@ pub(crate) enum Story {
     Rooms,
     /// Like `Mixed`, plus power failures that lose unsynced data.
     Power,
-    /// Like [`Story::Mixed`], plus long outages of hosts or agents.
+    /// Like [`FaultScenario::Mixed`], plus long outages of hosts or agents.
     Absent,
 }
 
 pub(crate) struct World {
     pub(crate) t: u64,
-    pub(crate) chance: Chance,
+    pub(crate) chance: Rng,
     /// A second generator, for the settings, the fences and the less common faults.
-    pub(crate) more: Chance,
+    pub(crate) more: Rng,
     pub(crate) plan: Plan,
     pub(crate) files: Files,
     pub(crate) zk: Zookeeper,
     pub(crate) outages: Outages,
-    pub(crate) rooms: Rooms,
+    pub(crate) zones: ZoneFailures,
     pub(crate) power: Option<Power>,
-    /// Whether the scenario is `Story::Calm`.
+    /// Whether the scenario is `FaultScenario::Calm`.
     pub(crate) calm: bool,
     /// Nothing can be fetched from this server.
     pub(crate) purged: Option<usize>,
@@ -72,13 +72,13 @@ pub(crate) struct World {
     pub(crate) next_other_fault: u64,
     pub(crate) next_absence: u64,
     /// The number of evictions.
-    pub(crate) shut_out: u64,
+    pub(crate) evicted: u64,
     /// Two hosts that are partitioned from each other, and when that ends.
     pub(crate) apart: Option<(usize, usize, u64)>,
     pub(crate) operations: u32,
     /// When the operator next checks whether a manual promotion is needed.
     pub(crate) operator_looks: u64,
-    pub(crate) seen: Seen,
+    pub(crate) seen: History,
     healed_since: Option<u64>,
     pub(crate) trace: Vec<String>,
     /// Counted to detect a vacuous run.
@@ -87,21 +87,21 @@ pub(crate) struct World {
 
 /// For a quarter of the seeds, picks a server without old binary logs, as after a clone. Fetches from it fail.
 fn purged(seed: u64, hosts: usize) -> Option<usize> {
-    let mut chance = Chance::new(seed ^ 0x0BAD_109C);
+    let mut chance = Rng::new(seed ^ 0x0BAD_109C);
     let host = usize::try_from(chance.between(0, u64::try_from(hosts).unwrap())).unwrap();
     chance.percent(25).then_some(host)
 }
 
 impl World {
-    pub(crate) fn new(seed: u64, story: Story) -> Self {
-        let mut chance = Chance::new(seed);
-        let mut more = Chance::new(seed ^ 0x5EED_0F07_4E12);
+    pub(crate) fn new(seed: u64, story: FaultScenario) -> Self {
+        let mut chance = Rng::new(seed);
+        let mut more = Rng::new(seed ^ 0x5EED_0F07_4E12);
         let mut plan = match story {
-            Story::Calm => Plan::plain(&mut chance),
-            Story::Mixed => Plan::mixed(&mut more),
-            Story::Rooms => Plan::rooms(&mut more),
-            Story::Power => Plan::lossless(&mut more),
-            Story::Absent => Plan::absences(&mut more),
+            FaultScenario::Calm => Plan::plain(&mut chance),
+            FaultScenario::Mixed => Plan::mixed(&mut more),
+            FaultScenario::Rooms => Plan::zones(&mut more),
+            FaultScenario::Power => Plan::lossless(&mut more),
+            FaultScenario::Absent => Plan::absences(&mut more),
         };
         let hosts: Vec<Host> = (0..plan.hosts).map(|_| Host::new(&mut chance)).collect();
         plan.cooldown = Duration::from_secs(if chance.percent(20) { 4 } else { 0 });
@@ -110,38 +110,38 @@ impl World {
 
     /// Creates a world for a script. The seed selects only latencies, clock drift and client writes.
     pub(crate) fn scripted(seed: u64, plan: Plan) -> Self {
-        let mut chance = Chance::new(seed);
+        let mut chance = Rng::new(seed);
         let hosts = (0..plan.hosts).map(|_| Host::new(&mut chance)).collect();
-        let mut world = Self::assemble(seed, Story::Mixed, plan, hosts, chance, Chance::new(!seed));
+        let mut world = Self::assemble(seed, FaultScenario::Mixed, plan, hosts, chance, Rng::new(!seed));
         (world.purged, world.fetch_time, world.outages.account_refused) = (None, 0, false);
         world
     }
 
-    fn assemble(seed: u64, story: Story, plan: Plan, hosts: Vec<Host>, mut chance: Chance, mut more: Chance) -> Self {
+    fn assemble(seed: u64, story: FaultScenario, plan: Plan, hosts: Vec<Host>, mut chance: Rng, mut more: Rng) -> Self {
         let ids = 0..plan.hosts;
         let mut world = Self {
             t: 0,
             files: Files::new(seed, &plan),
             zk: Zookeeper::default(),
-            outages: Outages::new(seed, story == Story::Calm, plan.hosts),
-            rooms: Rooms::new(seed, story == Story::Rooms),
+            outages: Outages::new(seed, story == FaultScenario::Calm, plan.hosts),
+            zones: ZoneFailures::new(seed, story == FaultScenario::Rooms),
             purged: purged(seed, plan.hosts),
             fetch_time: if seed.is_multiple_of(3) { 3000 } else { 0 },
-            power: (story == Story::Power).then(|| Power::new(seed)),
-            calm: story == Story::Calm,
+            power: (story == FaultScenario::Power).then(|| Power::new(seed)),
+            calm: story == FaultScenario::Calm,
             servers: ids.clone().map(|id| Mysqld::new(id, plan.acknowledgements(), plan.account(id))).collect(),
             agents: ids.clone().map(|id| Agent::new(id, 1, 1, &plan, 0)).collect(),
-            guards: ids.map(|_| Guard::new(plan.guards, Told::default(), 0)).collect(),
+            guards: ids.map(|_| Guard::new(plan.guards, GuardReport::default(), 0)).collect(),
             hosts,
             faults: false,
             next_fault: chance.between(5_000, 8_000),
             next_other_fault: more.between(5_000, 8_000),
             next_absence: 4_000,
-            shut_out: 0,
+            evicted: 0,
             apart: None,
             operations: 0,
             operator_looks: 0,
-            seen: Seen::default(),
+            seen: History::default(),
             healed_since: None,
             trace: vec![],
             promotions: 0,
@@ -187,8 +187,8 @@ impl World {
             if self.calm {
                 self.moments();
             }
-            self.rooms();
-            if !self.outages.stands_still() {
+            self.zones();
+            if !self.outages.is_stalled() {
                 self.zk.expire(self.t);
             }
             self.trouble();
@@ -271,7 +271,7 @@ impl World {
             let Some(channel) = &self.servers[i].channel else { continue };
             let (source, io) = (channel.source, channel.io);
             let open = io && self.servers[i].answers() && self.servers[source].answers() && self.reaches(i, source);
-            if !open || !self.is_let_in(i, source) {
+            if !open || !self.is_readmitted(i, source) {
                 self.servers[i].channel.as_mut().unwrap().connected = false;
                 continue;
             }
@@ -306,15 +306,15 @@ impl World {
     }
 
     /// Returns whether the source accepts the replica. An account lock rejects only new connections.
-    fn is_let_in(&mut self, i: usize, source: usize) -> bool {
-        let life = self.servers[source].life;
+    fn is_readmitted(&mut self, i: usize, source: usize) -> bool {
+        let incarnation = self.servers[source].incarnation;
         let user = &self.servers[i].channel.as_ref().unwrap().user;
         let refused = self.servers[source].locked.contains_key(user);
         let channel = self.servers[i].channel.as_mut().unwrap();
-        if channel.let_in != Some(life) {
-            channel.let_in = (!refused).then_some(life);
+        if channel.readmit != Some(incarnation) {
+            channel.readmit = (!refused).then_some(incarnation);
         }
-        channel.let_in.is_some()
+        channel.readmit.is_some()
     }
 
     pub(crate) fn topology(&self) -> Option<&Topology> {

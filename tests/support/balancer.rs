@@ -5,8 +5,8 @@ use std::net::Ipv4Addr;
 use super::cluster::Cluster;
 use super::network::MYSQL_PORT;
 use super::program::Program;
+use super::sandbox::repository;
 use super::sql;
-use super::stage::repository;
 
 /// The port for writes.
 const WRITES: u16 = 3307;

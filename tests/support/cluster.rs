@@ -15,10 +15,10 @@ use super::host::{DATA, Host, Kind, Launch};
 use super::mysqld_options::QUICK;
 use super::network::{MYSQL_PORT, ZOOKEEPER_PORT};
 use super::options::ClusterOptions;
-use super::process::Bond;
-use super::stage::{LEFT_RUNNING, Stage};
+use super::process::OrphanPolicy;
+use super::sandbox::{LEFT_RUNNING, Sandbox};
+use super::subcommands::binary;
 use super::tree::Tree;
-use super::verbs::binary;
 
 /// The timeout for a server to start or a replica to connect on a busy machine.
 const START: Duration = Duration::from_secs(60);
@@ -37,12 +37,12 @@ pub struct Cluster {
     pub members: Vec<Arc<Host>>,
     /// A reader of the tree in ZooKeeper.
     pub tree: Arc<Tree>,
-    pub(super) stage: Stage,
+    pub(super) stage: Sandbox,
 }
 
 impl Cluster {
     /// Starts ZooKeeper and MySQL, and sets up replication from db1 as configured. Does not start the agents.
-    pub async fn start(stage: &Stage, options: ClusterOptions) -> Self {
+    pub async fn start(stage: &Sandbox, options: ClusterOptions) -> Self {
         let number = stage.next_cluster();
         stage.network().add_bridge(number);
         let own = 1..=options.hosts;
@@ -333,7 +333,7 @@ const REPLICA_STATE: &str = "SELECT c.HOST, i.SERVICE_STATE, a.SERVICE_STATE, CO
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if self.stage.bond() == Bond::Free && !std::thread::panicking() {
+        if self.stage.bond() == OrphanPolicy::Free && !std::thread::panicking() {
             let pids: Vec<String> = self
                 .hosts
                 .iter()
@@ -363,7 +363,7 @@ impl Drop for Cluster {
 
 /// Creates a host's directory, files and namespace, without starting its servers.
 fn make_host(
-    stage: &Stage,
+    stage: &Sandbox,
     options: &ClusterOptions,
     authority: &Authority,
     cluster: u8,
@@ -390,13 +390,13 @@ fn make_host(
     write("zookeeper/myid", number.to_string());
     let zoo_cfg = write("zoo.cfg", options.zoo_cfg(ensemble, address, &folder));
     let agent_yaml = write("agent.yaml", options.agent_yaml(&name, ensemble, address, &folder, &socket));
-    let verb = |verb: &str| (binary(), vec![verb.into(), "--config".into(), agent_yaml.clone()]);
+    let subcommand = |subcommand: &str| (binary(), vec![subcommand.into(), "--config".into(), agent_yaml.clone()]);
     Host {
         launches: [
             (stage.servers("bin/zookeeper"), vec![zoo_cfg]),
             mysqld(stage, options, number, address, &folder, &socket),
-            verb("run"),
-            verb("guard"),
+            subcommand("run"),
+            subcommand("guard"),
         ],
         processes: Mutex::default(),
         namespace: stage.network().add_host(stage.bond(), cluster, number),
@@ -412,7 +412,7 @@ fn make_host(
 
 /// Returns mysqld's command line. Read-only is omitted, because it would override the setting that the agent persists.
 fn mysqld(
-    stage: &Stage,
+    stage: &Sandbox,
     options: &ClusterOptions,
     number: u8,
     address: Ipv4Addr,

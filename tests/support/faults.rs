@@ -8,7 +8,7 @@ use std::path::Path;
 use super::cluster::Cluster;
 use super::host::{Host, Kind};
 use super::network::FrozenDisk;
-use super::network::{End, MYSQL_PORT, Namespace, Way, ZOOKEEPER_PORT};
+use super::network::{Direction, End, MYSQL_PORT, Namespace, ZOOKEEPER_PORT};
 
 impl Cluster {
     fn namespace(&self, host: &str) -> &Namespace {
@@ -30,12 +30,12 @@ impl Cluster {
     }
 
     /// Drops one direction of this host's ZooKeeper client traffic: requests (`Out`) or replies (`In`).
-    pub fn cut_zookeeper_one_way(&self, host: &str, way: Way) {
+    pub fn cut_zookeeper_one_way(&self, host: &str, way: Direction) {
         self.namespace(host).drop_packets(way, None, End::Theirs, ZOOKEEPER_PORT);
     }
 
     /// Drops MySQL traffic between `host` and `peer` in the given directions, whichever side connected.
-    pub fn cut_mysql(&self, host: &str, peer: &str, ways: &[Way]) {
+    pub fn cut_mysql(&self, host: &str, peer: &str, ways: &[Direction]) {
         let address = self.host(peer).address;
         for way in ways {
             for end in [End::Ours, End::Theirs] {

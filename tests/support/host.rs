@@ -10,7 +10,7 @@ use mysql_async::prelude::FromRow;
 use rustix::process::Signal;
 
 use super::network::{Namespace, ZOOKEEPER_PORT};
-use super::process::{Bond, Process, command};
+use super::process::{OrphanPolicy, Process, command};
 use super::sql;
 
 /// What runs on a host.
@@ -53,7 +53,7 @@ pub struct Host {
     pub address: Ipv4Addr,
     pub folder: PathBuf,
     pub(super) socket: PathBuf,
-    pub(super) bond: Bond,
+    pub(super) bond: OrphanPolicy,
     /// None with loopback addresses.
     pub(super) namespace: Option<Namespace>,
     /// Indexed by [`Kind`].
@@ -277,7 +277,7 @@ impl Host {
                            SELECT SERVICE_STATE, LAST_ERROR_MESSAGE, LAST_HEARTBEAT_TIMESTAMP, LAST_QUEUED_TRANSACTION, QUEUEING_TRANSACTION \
                            FROM performance_schema.replication_connection_status; \
                            SELECT @@global.gtid_executed";
-        let client = super::stage::repository().join("target/servers/bin/mysql");
+        let client = super::sandbox::repository().join("target/servers/bin/mysql");
         let output = std::process::Command::new("timeout")
             .args(["--signal=KILL", "3"])
             .arg(client)

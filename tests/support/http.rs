@@ -13,14 +13,14 @@ const PORT: u16 = 8008;
 
 /// An HTTP response.
 #[derive(Debug, Clone)]
-pub struct Said {
+pub struct Response {
     /// The status code.
     pub code: u16,
     /// The body.
     pub body: String,
 }
 
-impl Said {
+impl Response {
     /// The body as JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|error| panic!("no JSON ({error}): {}", self.body))
@@ -43,17 +43,17 @@ pub async fn open_connection(host: &Host) -> Result<TcpStream, String> {
 }
 
 /// Sends a GET request to the host's agent, with a 2 s timeout.
-pub async fn ask(host: &Host, target: &str) -> Result<Said, String> {
+pub async fn ask(host: &Host, target: &str) -> Result<Response, String> {
     ask_at((host.address, PORT), target).await.map_err(|error| format!("{}: {error}", host.name))
 }
 
 /// Like `ask`, for any address.
-pub(super) async fn ask_at(address: impl ToSocketAddrs, target: &str) -> Result<Said, String> {
+pub(super) async fn ask_at(address: impl ToSocketAddrs, target: &str) -> Result<Response, String> {
     let exchange = async {
         let mut stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
         let request = format!("GET {target} HTTP/1.1\r\nHost: test\r\n\r\n");
         stream.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
-        Said::read(stream).await
+        Response::read(stream).await
     };
     let answer = tokio::time::timeout(Duration::from_secs(2), exchange).await;
     answer.unwrap_or_else(|_| Err("no answer within 2 s".into()))

@@ -1,7 +1,7 @@
 //! Code shared by the test suites, benchmarks and examples.
 //!
 //! The crate root exports the cluster harness. Each host runs a real mysqld, a ZooKeeper member and the agent under
-//! test. All processes end with the test. [`scene`] adds a writing client and the checks that end every live test.
+//! test. All processes end with the test. [`test_bed`] adds a writing client and the checks that end every live test.
 //!
 //! As root, each host is a network namespace on a bridge. Otherwise, or with `MYSQL_HA_NET=loopback`, each host is a
 //! loopback address and the network cannot be partitioned. The harness observes the agent only through files,
@@ -20,7 +20,6 @@ mod faults;
 mod host;
 mod http;
 pub mod interrupt;
-mod line;
 pub mod manual_topology;
 pub mod mysqld;
 mod mysqld_options;
@@ -33,35 +32,36 @@ mod process;
 mod program;
 pub mod rng;
 mod router;
-pub mod scene;
+mod sandbox;
 mod sql;
-mod stage;
 pub mod statistics;
+mod subcommands;
 mod systemd;
+pub mod test_bed;
 mod tree;
 mod unit;
 mod unread;
-mod verbs;
 mod version;
 pub mod world;
 mod writer;
+mod writer_connection;
 pub mod zookeeper;
 
 pub use balancer::Balancer;
 pub use checks::{assert_nothing_lost, missing, next_heartbeat, wait_for};
 pub use cluster::Cluster;
 pub use host::{ALONE_PORT, Host, Kind};
-pub use http::{Said, ask, open_connection};
-pub use network::{FrozenDisk, MYSQL_PORT, Way, ZOOKEEPER_PORT};
+pub use http::{Response, ask, open_connection};
+pub use network::{Direction, FrozenDisk, MYSQL_PORT, ZOOKEEPER_PORT};
 pub use options::ClusterOptions;
 pub use ports::free;
 pub use probe::{Probed, ReadOnlyProbe, Span};
 pub use process::resident_kb;
 pub use program::Program;
 pub use router::Router;
-pub use stage::{Stage, repository, run, run_kept, run_on_disk};
+pub use sandbox::{Sandbox, repository, run, run_kept, run_on_disk};
+pub use subcommands::{CommandOutput, binary};
 pub use systemd::Systemd;
 pub use tree::Tree;
 pub use unread::Unread;
-pub use verbs::{VerbOutput, binary};
 pub use writer::{Follow, Gap, Outcome, Paused, Write, Writer, WriterOptions, Written};

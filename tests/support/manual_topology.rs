@@ -8,12 +8,12 @@ use mysql_ha_agent::datasource::{ActiveDsSelector, GroupDataSource, WatchOptions
 use serde_json::json;
 use zookeeper_client::{Acls, CreateMode, Error};
 
-use crate::{Cluster, ClusterOptions, Stage, wait_for};
+use crate::{Cluster, ClusterOptions, Sandbox, wait_for};
 
 /// The test timeout.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
-pub struct Hand {
+pub struct ManualTopology {
     pub cluster: Cluster,
     epoch: AtomicU64,
 }
@@ -33,13 +33,13 @@ pub fn ensemble(cluster: &Cluster) -> String {
     cluster.ensemble().join(",")
 }
 
-impl Hand {
-    pub async fn start(stage: &Stage) -> Self {
+impl ManualTopology {
+    pub async fn start(stage: &Sandbox) -> Self {
         Self::with(stage, Vec::new()).await
     }
 
     /// Starts both servers with the extra options in `mysqld`.
-    pub async fn with(stage: &Stage, mysqld: Vec<String>) -> Self {
+    pub async fn with(stage: &Sandbox, mysqld: Vec<String>) -> Self {
         let options = ClusterOptions { hosts: 2, semi_sync: false, mysqld, ..ClusterOptions::default() };
         let cluster = Cluster::start(stage, options).await;
         let client = cluster.tree.client().await.expect("ZooKeeper can be reached");

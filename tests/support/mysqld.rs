@@ -5,7 +5,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use mysql_ha_agent::mysql::connect::{Connection, Place, Row, Target};
+use mysql_ha_agent::mysql::connect::{Connection, Location, Row, Target};
 
 use crate::{mysqld_options, ports, process};
 
@@ -103,7 +103,7 @@ impl Server {
     pub fn signal(&self, name: &str) {
         let sent = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
         assert!(sent.unwrap().success());
-        while name == "STOP" && !process::stands_still(self.child.id()) {
+        while name == "STOP" && !process::is_stalled(self.child.id()) {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -133,15 +133,15 @@ impl Server {
     }
 
     pub fn agent(&self) -> Target {
-        Target::new(Place::Socket(self.socket()), "agent", "agent-secret")
+        Target::new(Location::Socket(self.socket()), "agent", "agent-secret")
     }
 
     pub fn root(&self) -> Target {
-        Target::new(Place::Socket(self.socket()), "root", "")
+        Target::new(Location::Socket(self.socket()), "root", "")
     }
 
     pub fn app(&self) -> Target {
-        Target::new(Place::Socket(self.socket()), "app", "app-secret")
+        Target::new(Location::Socket(self.socket()), "app", "app-secret")
     }
 
     /// Connects as root, with retries. A fence also kills administrator logins in progress. The next login may then get

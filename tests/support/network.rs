@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::process::{Bond, Process, command};
+use super::process::{OrphanPolicy, Process, command};
 
 /// The kind of network that connects the hosts.
 pub(crate) enum Network {
@@ -30,7 +30,7 @@ pub(crate) const ZOOKEEPER_SECURE_PORT: u16 = 12281;
 
 impl Network {
     /// Uses namespaces if possible, otherwise loopback addresses. `MYSQL_HA_NET=loopback` forces the latter.
-    pub(crate) fn new(bond: Bond) -> Self {
+    pub(crate) fn new(bond: OrphanPolicy) -> Self {
         let asked = std::env::var("MYSQL_HA_NET").is_ok_and(|value| value == "loopback");
         let able = rustix::process::geteuid().is_root()
             && std::process::Command::new("unshare")
@@ -91,7 +91,7 @@ impl Network {
     }
 
     /// Creates a host's namespace and connects it to the bridge.
-    pub(crate) fn add_host(&self, bond: Bond, cluster: u8, number: u8) -> Option<Namespace> {
+    pub(crate) fn add_host(&self, bond: OrphanPolicy, cluster: u8, number: u8) -> Option<Namespace> {
         let Self::Namespaces(hub) = self else { return None };
         let holder = holder(bond);
         let cable = format!("c{cluster}h{number}");
@@ -110,7 +110,7 @@ impl Network {
 /// A host's network and mount namespaces. Its mounts disappear with it.
 pub(crate) struct Namespace {
     holder: Process,
-    bond: Bond,
+    bond: OrphanPolicy,
     hub: u32,
     cable: String,
 }
@@ -133,16 +133,16 @@ impl Namespace {
     }
 
     /// Drops packets in direction `way` for connections to `port` on `end`. A `peer` of `None` matches all peers.
-    pub(crate) fn drop_packets(&self, way: Way, peer: Option<Ipv4Addr>, end: End, port: u16) {
+    pub(crate) fn drop_packets(&self, way: Direction, peer: Option<Ipv4Addr>, end: End, port: u16) {
         let (peer, port) = (peer.map(|peer| peer.to_string()), port.to_string());
         let (chain, side) = match way {
-            Way::Out => ("OUTPUT", "-d"),
-            Way::In => ("INPUT", "-s"),
+            Direction::Out => ("OUTPUT", "-d"),
+            Direction::In => ("INPUT", "-s"),
         };
         // The listener's port is the destination of requests and the source of replies.
         let ports = match (way, end) {
-            (Way::Out, End::Theirs) | (Way::In, End::Ours) => "--dport",
-            (Way::In, End::Theirs) | (Way::Out, End::Ours) => "--sport",
+            (Direction::Out, End::Theirs) | (Direction::In, End::Ours) => "--dport",
+            (Direction::In, End::Theirs) | (Direction::Out, End::Ours) => "--sport",
         };
         let mut words = vec!["iptables", "-w", "-A", chain, "-p", "tcp", ports, &port, "-j", "DROP"];
         if let Some(peer) = &peer {
@@ -153,7 +153,7 @@ impl Namespace {
 
     /// Drops what the host sends to `port` (of `peer`, or of everyone) and what comes back from there.
     pub(crate) fn drop_traffic_to(&self, peer: Option<Ipv4Addr>, port: u16) {
-        for way in Way::BOTH {
+        for way in Direction::BOTH {
             self.drop_packets(way, peer, End::Theirs, port);
         }
     }
@@ -209,14 +209,14 @@ impl Drop for FrozenDisk {
 
 /// A direction, seen from the host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Direction {
     /// From the host.
     Out,
     /// To the host.
     In,
 }
 
-impl Way {
+impl Direction {
     /// Both directions.
     pub const BOTH: [Self; 2] = [Self::Out, Self::In];
 }
@@ -233,7 +233,7 @@ pub(crate) enum End {
 /// Kills the holder now. The parent-death signal would come slightly later, and the namespace would look leaked.
 impl Drop for Namespace {
     fn drop(&mut self) {
-        if self.bond == Bond::Bound {
+        if self.bond == OrphanPolicy::Bound {
             self.holder.kill();
         }
     }
@@ -251,7 +251,7 @@ pub(super) fn enter(pid: u32) -> [String; 2] {
 }
 
 /// Starts a process in new network and mount namespaces, and waits until they exist.
-fn holder(bond: Bond) -> Process {
+fn holder(bond: OrphanPolicy) -> Process {
     let words = ["--net", "--mount", "sleep", "infinity"].map(String::from);
     let holder = Process::start(bond, None, Path::new("unshare"), &words, &[], Path::new("/dev/null"));
     // Once `unshare` has executed `sleep`, both namespaces exist and mounts are private.

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 /// What may happen to a process when the test's own process ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Bond {
+pub(crate) enum OrphanPolicy {
     /// The kernel kills it, even if the test was killed.
     Bound,
     /// It keeps running (`tests/demo --keep`).
@@ -26,7 +26,7 @@ pub(crate) struct Process {
 impl Process {
     /// Starts `program`, in the namespaces of the PID `namespace` if given. Appends stdout and stderr to `log`.
     pub(crate) fn start(
-        bond: Bond,
+        bond: OrphanPolicy,
         namespace: Option<u32>,
         program: &Path,
         arguments: &[String],
@@ -35,7 +35,7 @@ impl Process {
     ) -> Self {
         // Everything below ends in an `exec`, so that the child's pid is the program's own.
         let mut words: Vec<String> = Vec::new();
-        if bond == Bond::Bound {
+        if bond == OrphanPolicy::Bound {
             words.extend(["setpriv", "--pdeathsig", "KILL"].map(String::from));
         }
         if let Some(pid) = namespace {
@@ -150,7 +150,7 @@ pub(crate) fn command(words: &[&str]) -> String {
 }
 
 /// Returns whether all threads have stopped. SIGSTOP is asynchronous: each thread first finishes its kernel work.
-pub(crate) fn stands_still(pid: u32) -> bool {
+pub(crate) fn is_stalled(pid: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("it has not ended");
     let mut states = threads.flatten().map(|thread| std::fs::read_to_string(thread.path().join("stat")));
     // "ID (NAME) STATE …"

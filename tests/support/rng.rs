@@ -1,8 +1,8 @@
 //! Pseudo-random numbers (xorshift64*): a seed gives the same run on every machine.
 
-pub struct Chance(u64);
+pub struct Rng(u64);
 
-impl Chance {
+impl Rng {
     pub fn new(seed: u64) -> Self {
         // Neighbouring seeds must not give neighbouring runs, and zero would stay zero.
         Self(seed.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)

@@ -6,10 +6,10 @@ use mysql_async::{Conn, OptsBuilder};
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
-use super::http::{Said, ask_at};
+use super::http::{Response, ask_at};
 use super::ports::free;
 use super::program::Program;
-use super::verbs::binary;
+use super::subcommands::binary;
 
 /// A running router, killed on drop. It accepts writes on a TCP port and reads on a Unix socket.
 pub struct Router {
@@ -62,7 +62,7 @@ impl Router {
     }
 
     /// Sends a GET request to the router's HTTP API.
-    pub async fn ask(&self, target: &str) -> Result<Said, String> {
+    pub async fn ask(&self, target: &str) -> Result<Response, String> {
         ask_at(("127.0.0.1", self.http), target).await
     }
 }

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use super::checks::wait_for;
 use super::host::{Host, Kind};
 use super::process::{Process, command};
-use super::stage::repository;
-use super::verbs::binary;
+use super::sandbox::repository;
+use super::subcommands::binary;
 
 const SYSTEMD: &str = "/lib/systemd/systemd";
 

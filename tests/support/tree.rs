@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mysql_ha_agent::host::clock::now;
-use mysql_ha_agent::zookeeper::session::{self, Auth, Link, Readers};
+use mysql_ha_agent::zookeeper::session::{self, Auth, Readers, SessionHandle};
 use mysql_ha_agent::zookeeper::viewer::Viewer;
 use serde_json::Value;
 use tokio::sync::{Mutex, watch};
@@ -118,8 +118,8 @@ impl Tree {
             tls: None,
             leave_behind: false,
         };
-        let link = Link::open(options, now);
-        let viewer = Viewer::start(&link, mysql_ha_agent::zookeeper::tree::Tree::new(root, cluster), now);
+        let session_handle = SessionHandle::open(options, now);
+        let viewer = Viewer::start(&session_handle, mysql_ha_agent::zookeeper::tree::Tree::new(root, cluster), now);
         let (sender, receiver) = watch::channel(None);
         tokio::spawn(async move {
             let mut view = viewer.view();
@@ -128,7 +128,7 @@ impl Tree {
                     () = sender.closed() => return,
                     changed = view.changed() => if changed.is_err() { return },
                 }
-                let topology = view.borrow_and_update().topology.here().map(|versioned| {
+                let topology = view.borrow_and_update().topology.present().map(|versioned| {
                     serde_json::to_value(&versioned.record).expect("what was read as JSON can be written")
                 });
                 sender.send_if_modified(|now| std::mem::replace(now, topology.clone()) != topology);

@@ -5,16 +5,16 @@ use std::time::Duration;
 use super::checks::wait_for;
 use super::cluster::Cluster;
 use super::host::Kind;
-use super::verbs::VerbOutput;
+use super::subcommands::CommandOutput;
 
 /// Longer than `prestart` keeps a server down while another takes over (`failover.catch_up_timeout`).
 const HELD: Duration = Duration::from_secs(90);
 
 impl Cluster {
     /// Repeats `prestart` while it asks for a retry (exit code 7), as the drop-in does.
-    pub async fn may_start(&self, host: &str) -> VerbOutput {
+    pub async fn may_start(&self, host: &str) -> CommandOutput {
         wait_for(&format!("mysqld of {host} may start"), HELD, async || {
-            match self.verb(host, &["--json", "prestart"]).await {
+            match self.subcommand(host, &["--json", "prestart"]).await {
                 again if again.code == 7 => Err(again.stdout),
                 done => Ok(done),
             }

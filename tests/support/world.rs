@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::core::controller::{Controller, State};
 use mysql_ha_agent::core::decision::Decision;
-use mysql_ha_agent::core::election::state::{Claim, Race};
+use mysql_ha_agent::core::election::state::{Claim, Election};
 use mysql_ha_agent::core::local_state::{DurableState, LocalState};
 use mysql_ha_agent::core::policy::OpenedEpoch;
 use mysql_ha_agent::core::primary::Primary;
@@ -13,16 +13,16 @@ use mysql_ha_agent::core::switchover::ActiveSwitchover;
 use mysql_ha_agent::model::action::{Action, Write};
 use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
 use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::node_config::{Own, Policy};
+use mysql_ha_agent::model::node_config::{NodeConfig, Policy};
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{
-    AgentRecord, Durability, DurabilityMode, Handover, Lease, Master, Member, MemberState, Mode, Progress, Role,
-    ServerRecord, SourceRecord, SwitchoverRequest, Terms, Topology, Vote,
+    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Handover, Lease, Master, Member, MemberState, Mode,
+    Progress, Role, ServerRecord, SourceRecord, SwitchoverRequest, Topology, Vote,
 };
 use mysql_ha_agent::model::server::{Health, Heartbeat, Process, Server};
-use mysql_ha_agent::model::snapshot::{Ensemble, Node, Seen, Session};
+use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Node, Session, Versioned};
 use mysql_ha_agent::model::time::{Moment, Wall};
-use mysql_ha_agent::model::view::{Held, View};
+use mysql_ha_agent::model::view::{LocalLease, View};
 
 /// The lease TTL in every scenario.
 pub const T: Duration = Duration::from_secs(10);
@@ -55,8 +55,8 @@ fn session(name: &str) -> i64 {
     name[2..].parse().unwrap()
 }
 
-pub fn seen<T>(record: T, owner: i64, age: Duration) -> Seen<T> {
-    Seen { record, version: VERSION, owner, created: 1, first_seen: NOW - age }
+pub fn seen<T>(record: T, owner: i64, age: Duration) -> Versioned<T> {
+    Versioned { record, version: VERSION, owner, created: 1, first_seen: NOW - age }
 }
 
 /// A heartbeat of epoch 7 that one member has acknowledged.
@@ -74,20 +74,20 @@ pub struct World {
 
 /// `me` among three running servers in epoch 7, with db1 as the primary.
 fn running(me: &'static str) -> World {
-    let mut ensemble = Ensemble {
+    let mut snapshot = ClusterSnapshot {
         session: Session::Connected { since: Moment(0), granted: T, id: session(me) },
         complete: true,
-        topology: Node::Here(seen(topology(), 0, T)),
-        master: Node::Here(seen(master("db1", 7), session("db1"), T)),
-        lease: Node::Here(seen(lease("db1"), 0, Duration::from_secs(1))),
-        ..Ensemble::default()
+        topology: Node::Present(seen(topology(), 0, T)),
+        master: Node::Present(seen(master("db1", 7), session("db1"), T)),
+        lease: Node::Present(seen(lease("db1"), 0, Duration::from_secs(1))),
+        ..ClusterSnapshot::default()
     };
     for name in NAMES {
-        ensemble.agents.insert(name.into(), seen(agent(name), session(name), T));
+        snapshot.agents.insert(name.into(), seen(agent(name), session(name), T));
     }
     let server =
         Server { health: Health::Healthy, process: Process::Alive, facts: Some((facts(me), NOW)), ..Server::default() };
-    let view = View { own: own(me), ensemble, server, held: None, wall: Wall::default() };
+    let view = View { own: own(me), snapshot, server, held: None, wall: Wall::default() };
     // The current epoch's promotion was an hour ago.
     let opened = OpenedEpoch { epoch: 7, primary: "db1".into(), at: NOW - T * 360, failover: false };
     let controller = Controller::restore(DurableState { opened_epoch: Some(opened), ..DurableState::default() });
@@ -102,14 +102,14 @@ pub fn replica() -> World {
 /// db1 is the primary and holds the lease.
 pub fn primary() -> World {
     let mut world = running("db1");
-    world.view.held = Some(Held {
+    world.view.held = Some(LocalLease {
         epoch: 7,
         until: NOW + Duration::from_secs(9),
         opened: true,
         inherited: false,
         proof: Duration::ZERO,
     });
-    world.view.ensemble.agents.values_mut().for_each(|agent| agent.first_seen = NOW - Duration::from_secs(3));
+    world.view.snapshot.agents.values_mut().for_each(|agent| agent.first_seen = NOW - Duration::from_secs(3));
     world.local().opened_incarnation = Some("db1/1".into());
     *world.state() = State::Primary(Primary::new_term());
     world
@@ -130,7 +130,7 @@ pub fn promoted() -> World {
 /// db2 sees that db1 has released its lease. Its IO thread has stopped, and no member has voted.
 pub fn vacant() -> World {
     let mut world = replica();
-    world.view.ensemble.master = Node::Absent;
+    world.view.snapshot.master = Node::Absent;
     world.lease().released = true;
     let topology = world.topology();
     topology.primary = None;
@@ -157,16 +157,16 @@ pub fn handed_over(to: &str) -> World {
 /// db1 is asked to hand over to db2.
 pub fn asked() -> World {
     let mut world = primary();
-    world.view.ensemble.switchover = Node::Here(seen(request(Progress::Requested), 0, Duration::ZERO));
+    world.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::ZERO));
     world
 }
 
 /// No `topology`: the agents have just been started on a running replica set.
 pub fn unadopted(me: &'static str) -> World {
     let mut world = running(me);
-    world.view.ensemble.topology = Node::Absent;
-    world.view.ensemble.master = Node::Absent;
-    world.view.ensemble.lease = Node::Absent;
+    world.view.snapshot.topology = Node::Absent;
+    world.view.snapshot.master = Node::Absent;
+    world.view.snapshot.lease = Node::Absent;
     world.view.own.managed = false;
     world
 }
@@ -227,7 +227,7 @@ fn topology() -> Topology {
             sync_replicas: 1,
             retiring: vec![],
             accounts: ["db2", "db3"].map(|name| (name.to_owned(), [account(name)].into())).into(),
-            shut_out: Default::default(),
+            evicted: Default::default(),
             floor: GtidSet::new(),
             incarnations: ["db2", "db3"].map(|name| (name.to_owned(), name.to_owned())).into(),
         },
@@ -267,8 +267,8 @@ fn lease(name: &str) -> Lease {
     }
 }
 
-fn own(name: &str) -> Own {
-    Own {
+fn own(name: &str) -> NodeConfig {
+    NodeConfig {
         cluster: "orders".into(),
         name: name.into(),
         address: address(name),
@@ -369,10 +369,10 @@ fn agent(name: &str) -> AgentRecord {
         proposes: None,
         limits: None,
         replication_user: Some(account(name)),
-        fenced_by_hand: false,
+        manually_fenced: false,
         tags: BTreeMap::new(),
         role: if replicates { Role::Replica } else { Role::Primary },
-        row: String::new(),
+        rule: String::new(),
         reason: Reason::Following,
         detail: String::new(),
         guard: Some(true),
@@ -405,8 +405,8 @@ fn agent(name: &str) -> AgentRecord {
             no_ops: GtidSet::new(),
             filters: vec![],
             log_filters: vec![],
-            left_out: None,
-            unfit: Vec::new(),
+            filtered: None,
+            ineligible: Vec::new(),
             divergence: None,
             incarnation: Some(name.into()),
             read_in: Some(7),
@@ -434,9 +434,9 @@ impl World {
         *self.state() = State::default();
     }
 
-    pub fn race(&mut self) -> &mut Race {
+    pub fn election(&mut self) -> &mut Election {
         match self.state() {
-            State::Candidate(race) => race,
+            State::Candidate(election) => election,
             other => panic!("not a candidate: {other:?}"),
         }
     }
@@ -449,20 +449,20 @@ impl World {
     }
 
     pub fn topology(&mut self) -> &mut Topology {
-        match &mut self.view.ensemble.topology {
-            Node::Here(seen) => &mut seen.record,
+        match &mut self.view.snapshot.topology {
+            Node::Present(seen) => &mut seen.record,
             other => panic!("no topology in this world: {other:?}"),
         }
     }
 
     pub fn lease(&mut self) -> &mut Lease {
-        match &mut self.view.ensemble.lease {
-            Node::Here(seen) => &mut seen.record,
+        match &mut self.view.snapshot.lease {
+            Node::Present(seen) => &mut seen.record,
             other => panic!("no lease in this world: {other:?}"),
         }
     }
 
-    pub fn held(&mut self) -> &mut Held {
+    pub fn held(&mut self) -> &mut LocalLease {
         self.view.held.as_mut().unwrap()
     }
 
@@ -475,13 +475,13 @@ impl World {
     }
 
     pub fn agent(&mut self, name: &str) -> &mut ServerRecord {
-        self.view.ensemble.agents.get_mut(name).unwrap().record.server.as_mut().unwrap()
+        self.view.snapshot.agents.get_mut(name).unwrap().record.server.as_mut().unwrap()
     }
 
     /// Sets the durability mode that the agent `name` proposes.
     pub fn proposes(&mut self, name: &str, durability: DurabilityMode) {
-        let record = &mut self.view.ensemble.agents.get_mut(name).unwrap().record;
-        record.proposes = Some(Terms { durability, sync_replicas: 1 });
+        let record = &mut self.view.snapshot.agents.get_mut(name).unwrap().record;
+        record.proposes = Some(DurabilitySettings { durability, sync_replicas: 1 });
     }
 
     /// A vote of `name` with transactions up to `received`.
@@ -495,13 +495,13 @@ impl World {
             frozen: true,
             frozen_ms: 0,
         };
-        self.view.ensemble.locks.insert(sequence, seen(vote, session(name), Duration::ZERO));
+        self.view.snapshot.locks.insert(sequence, seen(vote, session(name), Duration::ZERO));
         self
     }
 
     /// Makes the other voters ineligible, so that we must fetch from them instead of yielding.
     pub fn only_candidate(mut self) -> Self {
-        let others = self.view.ensemble.locks.values_mut().filter(|lock| lock.record.name != self.view.own.name);
+        let others = self.view.snapshot.locks.values_mut().filter(|lock| lock.record.name != self.view.own.name);
         others.for_each(|lock| lock.record.priority = 0);
         self
     }
@@ -509,31 +509,31 @@ impl World {
     /// Yields to db3, which yields back.
     pub fn after_both_yielded(mut self) -> Self {
         assert_eq!(names(&self.step()), ["Withdraw"]);
-        let locks = std::mem::take(&mut self.view.ensemble.locks);
-        self.view.ensemble.locks = locks.into_iter().map(|(sequence, lock)| (sequence + 2, lock)).collect();
+        let locks = std::mem::take(&mut self.view.snapshot.locks);
+        self.view.snapshot.locks = locks.into_iter().map(|(sequence, lock)| (sequence + 2, lock)).collect();
         self
     }
 
     /// Returns an existing vote.
     pub fn vote(&mut self, sequence: i64) -> &mut Vote {
-        &mut self.view.ensemble.locks.get_mut(&sequence).unwrap().record
+        &mut self.view.snapshot.locks.get_mut(&sequence).unwrap().record
     }
 
     /// Records a claim after which the old lease remains valid for `rest`.
     pub fn after_claim(mut self, rest: Duration) -> Self {
         let mut before = vacant().lock(1, "db2", 9).lock(2, "db3", 9);
         before.step();
-        let mut race = before.race().clone();
+        let mut election = before.election().clone();
         let (wait_until, lease_over) = (NOW + rest, NOW + rest);
-        race.claim = Some(Claim { at: NOW, wait_until, lease_over, released: true });
-        race.from = Some("db3".into());
-        *self.state() = State::Candidate(race);
+        election.claim = Some(Claim { at: NOW, wait_until, lease_over, released: true });
+        election.from = Some("db3".into());
+        *self.state() = State::Candidate(election);
         self
     }
 
     /// Marks the replaced lease as not released by its holder.
     pub fn not_released(&mut self) {
-        self.race().claim.as_mut().unwrap().released = false;
+        self.election().claim.as_mut().unwrap().released = false;
     }
 
     pub fn step(&mut self) -> Decision {

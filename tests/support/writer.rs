@@ -14,7 +14,7 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, oneshot, 
 use tokio::task::JoinSet;
 
 use super::cluster::Cluster;
-use super::line::{Answer, Line, Order};
+use super::writer_connection::{Answer, Order, WriterConnection};
 
 /// Where the writer finds the primary.
 #[derive(Clone, Debug)]
@@ -102,7 +102,10 @@ impl Writer {
         };
         let mut workers = JoinSet::new();
         for _ in 0..options.workers {
-            let lines = cluster.hosts.iter().map(|host| (host.name.clone(), Line::open(host, &log, options.timeout)));
+            let lines = cluster
+                .hosts
+                .iter()
+                .map(|host| (host.name.clone(), WriterConnection::open(host, &log, options.timeout)));
             let worker = Worker {
                 lines: lines.collect(),
                 gate: Arc::clone(&gate),
@@ -154,7 +157,7 @@ impl Writer {
 }
 
 struct Worker {
-    lines: BTreeMap<String, Line>,
+    lines: BTreeMap<String, WriterConnection>,
     gate: Arc<RwLock<()>>,
     topology: watch::Receiver<Option<Value>>,
     stopped: watch::Receiver<bool>,

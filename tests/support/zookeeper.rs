@@ -9,11 +9,11 @@ use mysql_ha_agent::model::action::{Op, Path, Purpose, Record, Write};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{AgentRecord, Durability, DurabilityMode, Lease, Master, Role, Topology};
-use mysql_ha_agent::model::snapshot::Ensemble;
+use mysql_ha_agent::model::snapshot::ClusterSnapshot;
 use mysql_ha_agent::model::time::{Moment, Wall};
 use mysql_ha_agent::zookeeper::lease_keeper::LeaseKeeper;
-use mysql_ha_agent::zookeeper::name::Name;
-use mysql_ha_agent::zookeeper::session::{Auth, Link, Options};
+use mysql_ha_agent::zookeeper::registration::Registration;
+use mysql_ha_agent::zookeeper::session::{Auth, Options, SessionHandle};
 use mysql_ha_agent::zookeeper::tree::Tree;
 use mysql_ha_agent::zookeeper::viewer::Viewer;
 use mysql_ha_agent::zookeeper::writer::Writer;
@@ -85,7 +85,7 @@ impl Server {
     pub fn freeze(&self) {
         self.signal("-STOP");
         let pid = self.java.as_ref().unwrap().id();
-        while !process::stands_still(pid) {
+        while !process::is_stalled(pid) {
             std::thread::sleep(Duration::from_millis(1));
         }
     }
@@ -166,20 +166,20 @@ pub struct Agent {
     pub name: String,
     pub writer: Writer,
     pub viewer: Viewer,
-    pub own: Arc<Name>,
+    pub own: Arc<Registration>,
     pub keeper: LeaseKeeper,
-    pub view: watch::Receiver<Arc<Ensemble>>,
+    pub view: watch::Receiver<Arc<ClusterSnapshot>>,
 }
 
 impl Agent {
     /// Connects and waits for a complete snapshot. Does not create the parent nodes or register the name.
     pub async fn new(options: Options, name: &str) -> Agent {
         let tree = Tree::new("/mysql-ha", "orders");
-        let link = Link::open(options, clock);
-        link.connected(PATIENCE).await.unwrap();
-        let writer = Writer::new(&link, tree.clone());
-        let viewer = Viewer::start(&link, tree, clock);
-        let own = Arc::new(Name::new(writer.clone(), name.to_owned(), clock));
+        let session_handle = SessionHandle::open(options, clock);
+        session_handle.connected(PATIENCE).await.unwrap();
+        let writer = Writer::new(&session_handle, tree.clone());
+        let viewer = Viewer::start(&session_handle, tree, clock);
+        let own = Arc::new(Registration::new(writer.clone(), name.to_owned(), clock));
         let keeper = LeaseKeeper::new(writer.clone(), own.clone(), name.to_owned(), "first".to_owned(), clock);
         let view = viewer.view();
         let mut agent = Agent { name: name.to_owned(), writer, viewer, own, keeper, view };
@@ -195,17 +195,17 @@ impl Agent {
     }
 
     /// Waits until the snapshot satisfies the predicate.
-    pub async fn until(&mut self, mut is_so: impl FnMut(&Arc<Ensemble>) -> bool) -> Arc<Ensemble> {
+    pub async fn until(&mut self, mut is_so: impl FnMut(&Arc<ClusterSnapshot>) -> bool) -> Arc<ClusterSnapshot> {
         let seen = timeout(PATIENCE, self.view.wait_for(|view| is_so(view))).await.map(|view| view.unwrap().clone());
         seen.unwrap_or_else(|_| panic!("{} still sees {:#?}", self.name, self.now()))
     }
 
-    pub fn now(&self) -> Arc<Ensemble> {
+    pub fn now(&self) -> Arc<ClusterSnapshot> {
         self.view.borrow().clone()
     }
 
     /// Returns a fresh snapshot that includes all earlier writes.
-    pub async fn look(&self) -> Arc<Ensemble> {
+    pub async fn look(&self) -> Arc<ClusterSnapshot> {
         self.viewer.refresh_all().await.unwrap();
         self.now()
     }
@@ -236,7 +236,7 @@ pub fn topology(epoch: u64) -> Record {
             sync_replicas: 1,
             retiring: vec![],
             accounts: Default::default(),
-            shut_out: Default::default(),
+            evicted: Default::default(),
             floor: GtidSet::new(),
             incarnations: Default::default(),
         },
@@ -290,10 +290,10 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         proposes: None,
         limits: None,
         replication_user: None,
-        fenced_by_hand: false,
+        manually_fenced: false,
         tags: Default::default(),
         role: Role::Unknown,
-        row: String::new(),
+        rule: String::new(),
         reason: Reason::Starting,
         detail: String::new(),
         guard: None,
@@ -316,13 +316,13 @@ pub fn adopt(name: &str) -> Write {
 }
 
 /// Builds a claim of `epoch` by `name`, conditional on the versions in `seen`.
-pub fn claim(name: &str, epoch: u64, seen: &Ensemble) -> Write {
+pub fn claim(name: &str, epoch: u64, seen: &ClusterSnapshot) -> Write {
     write(
         Purpose::Claim,
         vec![
-            Op::Set(Path::Topology, topology(epoch), seen.topology.here().unwrap().version),
+            Op::Set(Path::Topology, topology(epoch), seen.topology.present().unwrap().version),
             Op::Create(Path::Master, master(name, epoch)),
-            Op::Set(Path::Lease, Record::Lease(lease(name, epoch, 1)), seen.lease.here().unwrap().version),
+            Op::Set(Path::Lease, Record::Lease(lease(name, epoch, 1)), seen.lease.present().unwrap().version),
         ],
     )
 }

@@ -9,18 +9,18 @@ use crate::config::Config;
 use crate::local::target::own_target;
 use crate::model::facts::ServerFacts;
 use crate::model::records::ServerRecord;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connect::{Connection, Target};
 
 /// Warning threshold. Synchronized hosts differ by a few milliseconds.
-const APART: Duration = Duration::from_secs(1);
+const MAX_SKEW: Duration = Duration::from_secs(1);
 
 /// Compares clocks with each healthy server. `status` reports the unhealthy ones.
-pub(super) async fn clock(config: &Config, report: &mut Report, ensemble: &Ensemble, facts: &ServerFacts) {
+pub(super) async fn clock(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
     let own = own_target(config);
     let another = |server: &ServerRecord| server.healthy && server.server_uuid != facts.server_uuid;
     let mut asking = JoinSet::new();
-    for agent in ensemble.agents.values().map(|seen| &seen.record) {
+    for agent in snapshot.agents.values().map(|seen| &seen.record) {
         let Ok(other) = own.at(&agent.address) else { continue };
         if agent.server.as_ref().is_some_and(another) {
             let (own, name) = (own.clone(), agent.name.clone());
@@ -29,7 +29,7 @@ pub(super) async fn clock(config: &Config, report: &mut Report, ensemble: &Ensem
     }
     let mut all: Vec<(String, i64)> = asking.join_all().await.into_iter().flatten().collect();
     all.sort();
-    tell(report, &all);
+    report_skew(report, &all);
 }
 
 /// Returns how many microseconds `other` is ahead of `own` (negative if behind), or `None` if a query fails.
@@ -54,13 +54,13 @@ fn ahead(before: i64, theirs: i64, after: i64) -> i64 {
 }
 
 /// `all` holds each other server's name and offset in microseconds.
-fn tell(report: &mut Report, all: &[(String, i64)]) {
+fn report_skew(report: &mut Report, all: &[(String, i64)]) {
     if all.is_empty() {
         return;
     }
     let apart = all.iter().map(|(name, ahead)| (name, Duration::from_micros(ahead.unsigned_abs()), *ahead < 0));
     let apart: Vec<String> = apart
-        .filter(|(_, by, _)| *by >= APART)
+        .filter(|(_, by, _)| *by >= MAX_SKEW)
         .map(|(name, by, behind)| {
             format!("{name} is {:.1} s {}", by.as_secs_f64(), if behind { "behind" } else { "ahead" })
         })
@@ -69,8 +69,8 @@ fn tell(report: &mut Report, all: &[(String, i64)]) {
         true => format!("the clocks of {} servers agree", all.len() + 1),
         false => format!("clock skew makes replication lag inaccurate: {}", apart.join(", ")),
     };
-    let mend = "run chrony or systemd-timesyncd on all hosts, and verify with 'timedatectl'";
-    report.should("clock", apart.is_empty(), found, mend);
+    let hint = "run chrony or systemd-timesyncd on all hosts, and verify with 'timedatectl'";
+    report.should("clock", apart.is_empty(), found, hint);
 }
 
 #[cfg(test)]
@@ -81,7 +81,7 @@ mod tests {
     const HOUR: i64 = 3_600_000_000;
 
     #[test]
-    fn the_time_that_the_questions_take_is_no_difference() {
+    fn query_latency_is_not_clock_skew() {
         let (before, after) = (HOUR, HOUR + 4_000_000);
         for theirs in [before, before + 3_000_000, after] {
             assert_eq!(ahead(before, theirs, after), 0, "{theirs}");
@@ -92,11 +92,11 @@ mod tests {
     }
 
     #[test]
-    fn who_is_a_second_off_is_named() {
+    fn reports_a_skew_of_one_second() {
         let told = |all: &[(&str, i64)]| {
             let all: Vec<(String, i64)> = all.iter().map(|(name, ahead)| ((*name).to_owned(), *ahead)).collect();
             let mut report = Report::default();
-            tell(&mut report, &all);
+            report_skew(&mut report, &all);
             report.findings.pop().map(|finding| (finding.verdict, finding.found))
         };
         assert_eq!(told(&[]), None, "nobody was asked");

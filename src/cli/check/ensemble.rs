@@ -10,11 +10,11 @@ use super::super::session;
 use super::report::Report;
 use crate::config::Config;
 use crate::model::action::{Op, Path};
-use crate::model::snapshot::{Ensemble, Node};
+use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::zookeeper::writer::{Outcome, Refusal};
 
 /// Delay between comparisons. Members do not all see a role change or an agent restart at the same time.
-const BETWEEN: Duration = Duration::from_millis(700);
+const RECHECK_DELAY: Duration = Duration::from_millis(700);
 const LOOKS: u32 = 3;
 
 const OTHER_DATA: &str = "stop only the inconsistent member, move version-2 out of its dataDir and dataLogDir, and \
@@ -22,23 +22,23 @@ const OTHER_DATA: &str = "stop only the inconsistent member, move version-2 out 
 
 /// The cluster's ephemeral nodes on one member. These are the nodes that have been seen to diverge.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Said {
+struct EphemeralNodes {
     master: Option<String>,
     agents: BTreeSet<String>,
     locks: BTreeSet<i64>,
 }
 
-impl Said {
-    fn of(ensemble: &Ensemble) -> Self {
+impl EphemeralNodes {
+    fn of(snapshot: &ClusterSnapshot) -> Self {
         Self {
-            master: ensemble.master.here().map(|master| master.record.name.clone()),
-            agents: ensemble.agents.keys().cloned().collect(),
-            locks: ensemble.locks.keys().copied().collect(),
+            master: snapshot.master.present().map(|master| master.record.name.clone()),
+            agents: snapshot.agents.keys().cloned().collect(),
+            locks: snapshot.locks.keys().copied().collect(),
         }
     }
 }
 
-impl fmt::Display for Said {
+impl fmt::Display for EphemeralNodes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let agents: Vec<&str> = self.agents.iter().map(String::as_str).collect();
         write!(f, "primary {}, agents {}", self.master.as_deref().unwrap_or("none"), agents.join(" "))?;
@@ -47,7 +47,7 @@ impl fmt::Display for Said {
 }
 
 /// Tests write access by deleting a lock that cannot exist. ZooKeeper checks the ACL first.
-async fn rights(config: &Config, report: &mut Report) {
+async fn write_access(config: &Config, report: &mut Report) {
     let Ok(tree) = session::open(config).await else { return };
     // Without nodes there are no ACLs to test.
     if matches!(tree.now().topology, Node::Absent) {
@@ -76,17 +76,17 @@ async fn rights(config: &Config, report: &mut Report) {
 
 /// Queries each ZooKeeper member separately. A lone member is skipped, since it was already reached.
 pub(super) async fn members(config: &Config, report: &mut Report) {
-    rights(config, report).await;
+    write_access(config, report).await;
     if config.zookeeper.hosts.len() < 2 {
         return;
     }
-    let mut all = look(config).await;
+    let mut all = read_member(config).await;
     for _ in 1..LOOKS {
-        if odd(&all).is_none() {
+        if disagreements(&all).is_none() {
             break;
         }
-        tokio::time::sleep(BETWEEN).await;
-        all = look(config).await;
+        tokio::time::sleep(RECHECK_DELAY).await;
+        all = read_member(config).await;
     }
     let silent: Vec<&str> = all.iter().filter(|(_, said)| said.is_none()).map(|(member, _)| member.as_str()).collect();
     let found = match silent.as_slice() {
@@ -99,18 +99,18 @@ pub(super) async fn members(config: &Config, report: &mut Report) {
         found,
         "restore these members before ZooKeeper loses its quorum",
     );
-    let odd = odd(&all);
+    let odd = disagreements(&all);
     let found = odd.clone().unwrap_or_else(|| "all reachable ZooKeeper members are consistent".to_owned());
     report.must("zookeeper-agrees", odd.is_none(), found, OTHER_DATA);
 }
 
-async fn look(config: &Config) -> Vec<(String, Option<Said>)> {
+async fn read_member(config: &Config) -> Vec<(String, Option<EphemeralNodes>)> {
     let mut asking = JoinSet::new();
     for member in config.zookeeper.hosts.clone() {
         let mut alone = config.clone();
         alone.zookeeper.hosts = vec![member.clone()];
         asking.spawn(async move {
-            let said = session::open(&alone).await.ok().map(|tree| Said::of(&tree.now()));
+            let said = session::open(&alone).await.ok().map(|tree| EphemeralNodes::of(&tree.now()));
             (member.to_string(), said)
         });
     }
@@ -120,15 +120,15 @@ async fn look(config: &Config) -> Vec<(String, Option<Said>)> {
 }
 
 /// Describes the members that disagree with the majority, or all members if there is no majority.
-fn odd(all: &[(String, Option<Said>)]) -> Option<String> {
-    let said: Vec<(&str, &Said)> =
+fn disagreements(all: &[(String, Option<EphemeralNodes>)]) -> Option<String> {
+    let said: Vec<(&str, &EphemeralNodes)> =
         all.iter().filter_map(|(member, said)| Some((member.as_str(), said.as_ref()?))).collect();
-    let like = |one: &Said| said.iter().filter(|(_, other)| *other == one).count();
+    let like = |one: &EphemeralNodes| said.iter().filter(|(_, other)| *other == one).count();
     let (_, usual) = said.iter().max_by_key(|(_, one)| like(one))?;
     if like(usual) == said.len() {
         return None;
     }
-    let each = |(member, one): &(&str, &Said)| format!("{member} reports {one}");
+    let each = |(member, one): &(&str, &EphemeralNodes)| format!("{member} reports {one}");
     if like(usual) * 2 <= said.len() {
         return Some(said.iter().map(each).collect::<Vec<_>>().join("; "));
     }
@@ -140,24 +140,24 @@ fn odd(all: &[(String, Option<Said>)]) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn said(member: &str, agents: &[&str]) -> (String, Option<Said>) {
+    fn said(member: &str, agents: &[&str]) -> (String, Option<EphemeralNodes>) {
         let agents = agents.iter().map(|&name| name.to_owned()).collect();
-        (member.to_owned(), Some(Said { master: Some("db1".to_owned()), agents, locks: BTreeSet::new() }))
+        (member.to_owned(), Some(EphemeralNodes { master: Some("db1".to_owned()), agents, locks: BTreeSet::new() }))
     }
 
     #[test]
-    fn who_says_something_else_is_named() {
+    fn reports_members_that_disagree() {
         let (one, two) = (said("z1", &["db1", "db2"]), said("z2", &["db1", "db2"]));
         let silent = ("z4".to_owned(), None);
-        assert_eq!(odd(&[one.clone(), two.clone(), silent.clone()]), None);
+        assert_eq!(disagreements(&[one.clone(), two.clone(), silent.clone()]), None);
         assert_eq!(
-            odd(&[one.clone(), two, said("z3", &["db1"]), silent.clone()]).as_deref(),
+            disagreements(&[one.clone(), two, said("z3", &["db1"]), silent.clone()]).as_deref(),
             Some("z3 reports primary db1, agents db1; the majority reports primary db1, agents db1 db2")
         );
         assert_eq!(
-            odd(&[one, said("z3", &["db1"]), silent.clone()]).as_deref(),
+            disagreements(&[one, said("z3", &["db1"]), silent.clone()]).as_deref(),
             Some("z1 reports primary db1, agents db1 db2; z3 reports primary db1, agents db1")
         );
-        assert_eq!(odd(&[silent]), None);
+        assert_eq!(disagreements(&[silent]), None);
     }
 }

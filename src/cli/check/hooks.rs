@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_a_file_that_can_be_run() {
+    fn hook_must_be_an_executable_file() {
         for (name, expected) in [
             ("/bin/sh", true),
             ("sh", true),

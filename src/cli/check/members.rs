@@ -4,57 +4,57 @@ use super::report::{LIMIT, Report, Verdict};
 use crate::cli::session::{self, Tree};
 use crate::config::Config;
 use crate::core::durability::unmanaged;
-use crate::core::readiness::{self, Prospect};
+use crate::core::readiness::{self, Readiness};
 use crate::core::report::status;
 use crate::local::target::own_target;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::records::{AgentRecord, DurabilityMode, Mode};
-use crate::model::snapshot::Ensemble;
-use crate::mysql::connect::Line;
-use crate::mysql::fault::Fault;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::connect::LazyConnection;
+use crate::mysql::error::MysqlError;
 use crate::mysql::{accounts, executed};
 
 const UNIQUE_NAME: &str = "set a unique `name` in this host's configuration (default: the host name)";
 
 /// The identity that this host's agent registers with.
-struct Own {
+struct HostIdentity {
     name: String,
     address: String,
     boot_id: String,
     home: Option<String>,
 }
 
-fn own(config: &Config) -> std::io::Result<Own> {
-    let own = crate::agent::run::own(config, "check", false)?;
-    Ok(Own { name: own.name, address: own.address, boot_id: own.boot_id, home: own.home })
+fn own(config: &Config) -> std::io::Result<HostIdentity> {
+    let own = crate::agent::run::node_config(config, "check", false)?;
+    Ok(HostIdentity { name: own.name, address: own.address, boot_id: own.boot_id, home: own.home })
 }
 
 /// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
-fn is_of_this_host(own: &Own, agent: &AgentRecord) -> bool {
+fn is_of_this_host(own: &HostIdentity, agent: &AgentRecord) -> bool {
     agent.boot_id == own.boot_id && (agent.home.is_none() || agent.home == own.home)
 }
 
 /// Checks that `name` belongs to this server. This catches a configuration copied from another host.
-pub(super) fn name(config: &Config, report: &mut Report, ensemble: &Ensemble, facts: &ServerFacts) {
+pub(super) fn name(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
     let Ok(own) = own(config) else { return };
-    match misnamed(&own, ensemble, &facts.server_uuid) {
+    match misnamed(&own, snapshot, &facts.server_uuid) {
         None => report.must("name", true, format!("the name {} is unique", own.name), ""),
-        Some((verdict, found, mend)) => report.add("name", false, verdict, found, mend),
+        Some((verdict, found, hint)) => report.add("name", false, verdict, found, hint),
     }
 }
 
 /// Returns the verdict, problem and hint for a name conflict, if any.
-fn misnamed(own: &Own, ensemble: &Ensemble, server_uuid: &str) -> Option<(Verdict, String, String)> {
+fn misnamed(own: &HostIdentity, snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<(Verdict, String, String)> {
     let name = &own.name;
-    let agents = || ensemble.agents.values().map(|seen| &seen.record);
+    let agents = || snapshot.agents.values().map(|seen| &seen.record);
     let uuid = |agent: &AgentRecord| agent.server.as_ref().map(|server| server.server_uuid.clone());
     let ours = |agent: &&AgentRecord| {
         agent.name != *name && is_of_this_host(own, agent) && uuid(agent).as_deref() == Some(server_uuid)
     };
     if let Some(agent) = agents().find(ours) {
         let found = format!("this host's agent is running as {}, but the configured name is {name}", agent.name);
-        let mend = format!("set name: {} again, or restart the agent to apply the new name", agent.name);
-        return Some((Verdict::Fail, found, mend));
+        let hint = format!("set name: {} again, or restart the agent to apply the new name", agent.name);
+        return Some((Verdict::Fail, found, hint));
     }
     if let Some(agent) = agents().find(|agent| agent.name == *name) {
         let at = &agent.address;
@@ -78,7 +78,7 @@ fn misnamed(own: &Own, ensemble: &Ensemble, server_uuid: &str) -> Option<(Verdic
             }
         };
     }
-    let member = ensemble.topology.record()?.members.get(name)?;
+    let member = snapshot.topology.record()?.members.get(name)?;
     (member.server_uuid != server_uuid && member.address != own.address).then(|| {
         let found = format!(
             "the name {name} belongs to another server ({}, server_uuid {}) whose agent is down",
@@ -89,19 +89,24 @@ fn misnamed(own: &Own, ensemble: &Ensemble, server_uuid: &str) -> Option<(Verdic
 }
 
 /// Checks that `mysql.advertise` reaches this server. A mistake would otherwise go unnoticed until others use it.
-pub(super) async fn advertise(config: &Config, report: &mut Report, ensemble: Option<&Ensemble>, facts: &ServerFacts) {
+pub(super) async fn advertise(
+    config: &Config,
+    report: &mut Report,
+    snapshot: Option<&ClusterSnapshot>,
+    facts: &ServerFacts,
+) {
     let address = config.mysql.advertise.to_string();
     let Ok(target) = own_target(config).at(&address) else { return };
     let answer = executed::read(&target, LIMIT).await.map(|there| there.server_uuid);
-    let (verdict, found, mend) = leads_to(&address, answer, ensemble, &facts.server_uuid);
-    report.add("advertise", verdict == Verdict::Pass, verdict, found, mend);
+    let (verdict, found, hint) = leads_to(&address, answer, snapshot, &facts.server_uuid);
+    report.add("advertise", verdict == Verdict::Pass, verdict, found, hint);
 }
 
 /// `answer` is the `server_uuid` found at `address`, and `uuid` is the local server's.
 fn leads_to(
     address: &str,
-    answer: Result<String, Fault>,
-    ensemble: Option<&Ensemble>,
+    answer: Result<String, MysqlError>,
+    snapshot: Option<&ClusterSnapshot>,
     uuid: &str,
 ) -> (Verdict, String, &'static str) {
     let there = match answer {
@@ -110,54 +115,54 @@ fn leads_to(
         }
         Ok(there) => there,
         Err(fault) => {
-            let mend = "check mysql.advertise, bind_address, the firewall and the account's host pattern; behind \
+            let hint = "check mysql.advertise, bind_address, the firewall and the account's host pattern; behind \
                 NAT, test from another host";
-            return (Verdict::Warn, format!("cannot verify mysql.advertise from this host: {fault}"), mend);
+            return (Verdict::Warn, format!("cannot verify mysql.advertise from this host: {fault}"), hint);
         }
     };
-    let mut agents = ensemble.into_iter().flat_map(|ensemble| ensemble.agents.values()).map(|seen| &seen.record);
+    let mut agents = snapshot.into_iter().flat_map(|snapshot| snapshot.agents.values()).map(|seen| &seen.record);
     let owner = agents.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == there));
     let whose = owner.map_or_else(|| format!("server {there}"), |agent| format!("{}'s server", agent.name));
     let found = format!("mysql.advertise {address} points to {whose} instead of this server");
-    let mend = "correct mysql.advertise or mysql.socket, then restart the agent";
-    (Verdict::Fail, found, mend)
+    let hint = "correct mysql.advertise or mysql.socket, then restart the agent";
+    (Verdict::Fail, found, hint)
 }
 
 /// Checks that the primary's heartbeat commits. If it blocks, so do client writes.
-pub(super) fn writes_finish(report: &mut Report, ensemble: &Ensemble, server_uuid: &str) {
-    let Some(blocked) = blocked(ensemble, server_uuid) else { return };
+pub(super) fn writes_finish(report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
+    let Some(blocked) = blocked(snapshot, server_uuid) else { return };
     let found = match &blocked {
         None => "heartbeat writes on the primary succeed".to_owned(),
         Some(by) => format!("writes on the primary are blocked: {by}"),
     };
-    let mend = "restore a semi-sync replica (see degrade.*), or kill the session that holds the lock";
-    report.must("writes-finish", blocked.is_none(), found, mend);
+    let hint = "restore a semi-sync replica (see degrade.*), or kill the session that holds the lock";
+    report.must("writes-finish", blocked.is_none(), found, hint);
 }
 
 /// Returns the primary's `blocked` field, or `None` unless this server is reported as the healthy primary.
-fn blocked(ensemble: &Ensemble, server_uuid: &str) -> Option<Option<String>> {
-    let primary = ensemble.topology.record()?.primary.as_ref()?;
-    let server = ensemble.agents.get(primary)?.record.server.as_ref()?;
+fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<String>> {
+    let primary = snapshot.topology.record()?.primary.as_ref()?;
+    let server = snapshot.agents.get(primary)?.record.server.as_ref()?;
     // Other rules report an unhealthy server.
     (server.server_uuid == server_uuid && server.healthy).then(|| server.blocked.clone())
 }
 
 /// Checks failover readiness as `status` does. The `topology` rule reports a missing primary.
 pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &mut Tree) {
-    let Ok(own) = crate::agent::run::own(config, "check", false) else { return };
+    let Ok(own) = crate::agent::run::node_config(config, "check", false) else { return };
     let status = session::status(tree, &own, &session::ages(config)).await;
     let (Some(forecast), Some(_)) = (status.failover, status.primary) else { return };
     // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
-    let meant = [Prospect::Cooldown, Prospect::NotAutomatic].map(Prospect::code).contains(&forecast.reason);
+    let meant = [Readiness::Cooldown, Readiness::NotAutomatic].map(Readiness::code).contains(&forecast.reason);
     let good = forecast.ready || meant || config.failover.mode == Mode::Observe;
-    let mend = "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'";
-    report.should("failover-ready", good, forecast.text, mend);
+    let hint = "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'";
+    report.should("failover-ready", good, forecast.text, hint);
 }
 
 /// Warns about semi-sync replicas outside the sync set. Fails while the primary's ack count does not cover them.
-pub(super) fn semi_sync_replicas(report: &mut Report, ensemble: &Ensemble) {
-    let lines = status::unmanaged_replicas(ensemble);
-    let exposed = readiness::unmanaged_on_primary(ensemble).is_some_and(|found| !found.protected);
+pub(super) fn semi_sync_replicas(report: &mut Report, snapshot: &ClusterSnapshot) {
+    let lines = status::unmanaged_replicas(snapshot);
+    let exposed = readiness::unmanaged_on_primary(snapshot).is_some_and(|found| !found.protected);
     let verdict = if exposed { Verdict::Fail } else { Verdict::Warn };
     let found = if lines.is_empty() {
         "no semi-sync replicas reported outside the sync set".to_owned()
@@ -176,11 +181,11 @@ pub(super) fn replicates(report: &mut Report, facts: &ServerFacts) {
     let io = thread_problem(channel.io == IoThread::Yes, &format!("the IO thread {io_state}"), &channel.io_error);
     let applier = thread_problem(channel.sql_running, "the applier is not running", &channel.sql_error);
     let found = format!("the source is {}{io}{applier}", channel.source);
-    let mend = match channel.sql_running {
+    let hint = match channel.sql_running {
         true => "run 'mysql-ha-agent status' for the cause; the agent stops the IO thread during an election",
         false => "fix any error in SHOW REPLICA STATUS, then run START REPLICA SQL_THREAD",
     };
-    report.must("replication", running, found, mend);
+    report.must("replication", running, found, hint);
     report.must(
         "auto-position",
         channel.auto_position,
@@ -200,8 +205,8 @@ fn thread_problem(running: bool, problem: &str, error: &str) -> String {
 
 /// Warns about a read-only server without a replication channel while another server is the primary. This is typically
 /// an old primary with errant transactions.
-pub(super) fn follows_nobody(report: &mut Report, ensemble: &Ensemble, facts: &ServerFacts) {
-    let Some((primary, _)) = not_followed(ensemble, facts) else { return };
+pub(super) fn missing_source(report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
+    let Some((primary, _)) = unfollowed_primary(snapshot, facts) else { return };
     report.should(
         "replication",
         false,
@@ -211,35 +216,35 @@ pub(super) fn follows_nobody(report: &mut Report, ensemble: &Ensemble, facts: &S
 }
 
 /// Returns the primary's name and address if this server is read-only and has no source.
-fn not_followed<'a>(ensemble: &'a Ensemble, facts: &ServerFacts) -> Option<(&'a str, &'a str)> {
-    let topology = ensemble.topology.record().filter(|_| !facts.writable() && facts.channel.is_none())?;
+fn unfollowed_primary<'a>(snapshot: &'a ClusterSnapshot, facts: &ServerFacts) -> Option<(&'a str, &'a str)> {
+    let topology = snapshot.topology.record().filter(|_| !facts.writable() && facts.channel.is_none())?;
     let (name, primary) = topology.members.get_key_value(topology.primary.as_ref()?)?;
     (primary.server_uuid != facts.server_uuid).then_some((name.as_str(), primary.address.as_str()))
 }
 
 /// Checks a replica for errant transactions relative to its source, or to the primary if it has none. `facts` were read
 /// first, so new commits do not look errant.
-pub(super) async fn own_transactions(
+pub(super) async fn errant_transactions(
     config: &Config,
     report: &mut Report,
-    ensemble: Option<&Ensemble>,
+    snapshot: Option<&ClusterSnapshot>,
     facts: &ServerFacts,
 ) {
     const RULE: &str = "own-transactions";
     let source = facts.channel.as_ref().filter(|_| !facts.writable()).map(|channel| channel.source.as_str());
-    let Some(source) = source.or_else(|| Some(not_followed(ensemble?, facts)?.1)) else { return };
+    let Some(source) = source.or_else(|| Some(unfollowed_primary(snapshot?, facts)?.1)) else { return };
     let Ok(target) = own_target(config).at(source) else { return };
     let theirs = match executed::read(&target, LIMIT).await {
         Ok(theirs) => theirs,
         Err(fault) => {
             let found = format!("cannot read gtid_executed from {fault}");
-            let mend = match fault {
-                Fault::Timeout { .. } | Fault::Refused { .. } | Fault::Lost { .. } => {
+            let hint = match fault {
+                MysqlError::Timeout { .. } | MysqlError::Refused { .. } | MysqlError::Lost { .. } => {
                     "check that the source is running and reachable"
                 }
                 _ => "mysql.user needs the same password and privileges on every server (packaging/grants.sql)",
             };
-            return report.should(RULE, false, found, mend);
+            return report.should(RULE, false, found, hint);
         }
     };
     // Ignore the source's own GTIDs: a replica receives them before the source finishes committing.
@@ -248,18 +253,18 @@ pub(super) async fn own_transactions(
         true => format!("no errant transactions relative to {source}"),
         false => format!("errant transactions (not on {source}) prevent promotion: {extra}"),
     };
-    let mend = "run 'mysql-ha-agent rejoin --clone'; only if no rows changed, you can instead inject each GTID on \
+    let hint = "run 'mysql-ha-agent rejoin --clone'; only if no rows changed, you can instead inject each GTID on \
         the primary: SET GTID_NEXT='UUID:NUMBER'; BEGIN; COMMIT; SET GTID_NEXT='AUTOMATIC'";
-    report.should(RULE, extra.is_empty(), found, mend);
+    report.should(RULE, extra.is_empty(), found, hint);
 }
 
 /// In `lossless` mode, eviction needs a separate replication account for each host.
-pub(super) fn replication_accounts(config: &Config, report: &mut Report, ensemble: &Ensemble) {
+pub(super) fn replication_accounts(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
     if config.failover.durability != DurabilityMode::Lossless {
         return;
     }
     let ours = &config.mysql.replication.user;
-    let others = ensemble.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != config.name);
+    let others = snapshot.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != config.name);
     let sharing: Vec<&str> =
         others.filter(|agent| agent.replication_user.as_ref() == Some(ours)).map(|agent| agent.name.as_str()).collect();
     let found = match sharing.is_empty() {
@@ -279,10 +284,12 @@ pub(super) fn replication_accounts(config: &Config, report: &mut Report, ensembl
 
 /// Warns about eviction locks that `topology` does not record, as after a restored backup or a deleted `topology`. On
 /// the primary, the agent takes them over (rule D13) once the member returns and is rejected.
-pub(super) async fn left_locked(config: &Config, report: &mut Report, ensemble: &Ensemble) {
-    let Ok(locked) = accounts::locked_for_members(&mut Line::new(own_target(config)), LIMIT).await else { return };
+pub(super) async fn left_locked(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
+    let Ok(locked) = accounts::locked_for_members(&mut LazyConnection::new(own_target(config)), LIMIT).await else {
+        return;
+    };
     let recorded = |member: &str| {
-        ensemble.topology.record().is_some_and(|topology| topology.durability.is_locked_at(member, &config.name))
+        snapshot.topology.record().is_some_and(|topology| topology.durability.is_locked_at(member, &config.name))
     };
     let left: Vec<String> =
         locked.into_iter().filter(|(_, member)| !recorded(member)).map(|(account, _)| account).collect();
@@ -300,10 +307,10 @@ pub(super) async fn left_locked(config: &Config, report: &mut Report, ensemble: 
 }
 
 /// Checks that `server_uuid` and `server_id` are unique in the cluster.
-pub(super) fn unique(config: &Config, report: &mut Report, ensemble: &Ensemble, facts: &ServerFacts) {
+pub(super) fn unique(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
     let own = own(config);
     let others = || {
-        let agents = ensemble.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != config.name);
+        let agents = snapshot.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != config.name);
         // This server under another name is not a duplicate. The `name` rule covers that.
         let another = agents.filter(|agent| !own.as_ref().is_ok_and(|own| is_of_this_host(own, agent)));
         another.filter_map(|agent| Some((agent.name.as_str(), agent.server.as_ref()?)))
@@ -338,14 +345,14 @@ mod tests {
     use crate::model::facts::Channel;
     use crate::model::gtid::GtidSet;
     use crate::model::records::ServerRecord;
-    use crate::model::snapshot::{Node, Seen};
+    use crate::model::snapshot::{Node, Versioned};
     use crate::model::time::Moment;
 
     const OURS: &str = "uuid-of-this-server";
 
-    fn own() -> Own {
+    fn own() -> HostIdentity {
         let home = Some("home".into());
-        Own { name: "db1".into(), address: "10.0.0.1:3306".into(), boot_id: "boot".into(), home }
+        HostIdentity { name: "db1".into(), address: "10.0.0.1:3306".into(), boot_id: "boot".into(), home }
     }
 
     /// An agent as `agents/<name>` shows it.
@@ -359,20 +366,20 @@ mod tests {
         serde_json::from_value(json).unwrap()
     }
 
-    fn ensemble(agents: Vec<AgentRecord>) -> Ensemble {
-        let seen = |record| Seen { record, version: 0, owner: 1, created: 1, first_seen: Moment(0) };
-        Ensemble {
+    fn snapshot(agents: Vec<AgentRecord>) -> ClusterSnapshot {
+        let seen = |record| Versioned { record, version: 0, owner: 1, created: 1, first_seen: Moment(0) };
+        ClusterSnapshot {
             agents: agents.into_iter().map(|agent| (agent.name.clone(), seen(agent))).collect(),
-            ..Ensemble::default()
+            ..ClusterSnapshot::default()
         }
     }
 
     fn verdict(agents: Vec<AgentRecord>) -> Option<(Verdict, String)> {
-        misnamed(&own(), &ensemble(agents), OURS).map(|(verdict, found, mend)| (verdict, format!("{found}; {mend}")))
+        misnamed(&own(), &snapshot(agents), OURS).map(|(verdict, found, hint)| (verdict, format!("{found}; {hint}")))
     }
 
     #[test]
-    fn our_own_agent_may_have_our_name() {
+    fn own_agent_is_no_name_conflict() {
         assert_eq!(verdict(vec![]), None);
         let all = vec![
             agent("db1", "10.0.0.1:3306", "boot", "home", OURS),
@@ -382,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copied_file_is_told_from_a_copied_server() {
+    fn distinguishes_a_copied_configuration_from_a_cloned_server() {
         // The file of db1, copied to db2, whose own agent still runs.
         let (verdict_of, text) = verdict(vec![
             agent("db1", "10.0.0.1:3306", "boot 1", "home 1", "another"),
@@ -402,30 +409,30 @@ mod tests {
     }
 
     #[test]
-    fn an_address_that_leads_to_another_server_is_told_with_its_name() {
-        let all = ensemble(vec![agent("db1", "10.0.0.1:3306", "boot 1", "home 1", "another")]);
-        let judged = |answer| leads_to("10.0.0.1:3306", answer, Some(&all), OURS);
-        assert_eq!(judged(Ok(OURS.into())).0, Verdict::Pass);
+    fn reports_an_address_of_another_server() {
+        let all = snapshot(vec![agent("db1", "10.0.0.1:3306", "boot 1", "home 1", "another")]);
+        let observed = |answer| leads_to("10.0.0.1:3306", answer, Some(&all), OURS);
+        assert_eq!(observed(Ok(OURS.into())).0, Verdict::Pass);
         for (uuid, whose) in [("another", "db1's server"), ("unknown", "server unknown")] {
-            let (verdict, found, _) = judged(Ok(uuid.into()));
+            let (verdict, found, _) = observed(Ok(uuid.into()));
             assert!(verdict == Verdict::Fail && found.contains(&format!("points to {whose}")), "{found}");
         }
-        let nobody = Fault::Refused { at: "10.0.0.1:3306".into(), why: "refused".into() };
-        assert_eq!(judged(Err(nobody)).0, Verdict::Warn, "others may reach it");
+        let nobody = MysqlError::Refused { at: "10.0.0.1:3306".into(), why: "refused".into() };
+        assert_eq!(observed(Err(nobody)).0, Verdict::Warn, "others may reach it");
     }
 
     #[test]
-    fn a_copied_data_directory_and_a_server_id_taken_twice_are_named() {
+    fn reports_duplicate_server_uuid_and_server_id() {
         let text = "cluster: c\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: lossless}\n\
                     mysql: {socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {user: r, password: s}}\n";
         let config = crate::config::parse(text, "agent.yaml", &|_| None).unwrap();
         let verdicts = |uuid: &str, server_id: u32| {
             let mut report = Report::default();
-            let other = ensemble(vec![agent("db2", "10.0.0.2:3306", "boot 2", "home", uuid)]);
+            let other = snapshot(vec![agent("db2", "10.0.0.2:3306", "boot 2", "home", uuid)]);
             let facts = ServerFacts { server_uuid: OURS.into(), server_id, ..ServerFacts::default() };
             unique(&config, &mut report, &other, &facts);
-            let mend = &report.findings[0].mend;
-            assert!(mend.is_empty() || mend.starts_with("if db2 runs on this host, correct mysql.socket"), "{mend}");
+            let hint = &report.findings[0].hint;
+            assert!(hint.is_empty() || hint.starts_with("if db2 runs on this host, correct mysql.socket"), "{hint}");
             report.findings.iter().map(|finding| (finding.rule, finding.verdict)).collect::<Vec<_>>()
         };
         let (uuid, id) = ("unique-server-uuid", "unique-server-id");
@@ -435,18 +442,18 @@ mod tests {
     }
 
     #[test]
-    fn a_blocked_heartbeat_is_told_of_the_primary_alone() {
+    fn blocked_heartbeat_is_reported_only_for_the_primary() {
         let mut record = agent("db1", "10.0.0.1:3306", "boot", "home", OURS);
-        let mut all = ensemble(vec![record.clone()]);
+        let mut all = snapshot(vec![record.clone()]);
         assert_eq!(blocked(&all, OURS), None, "not adopted");
         let topology = serde_json::json!({
             "format": 1, "cluster": "c", "epoch": 1, "primary": "db1", "since": "", "reason": "adopted", "members": {},
             "last_writer": "db1", "durability": {"mode": "async", "sync_replicas": 1},
         });
         let of = |record: AgentRecord| {
-            let mut all = ensemble(vec![record]);
+            let mut all = snapshot(vec![record]);
             let record = serde_json::from_value(topology.clone()).unwrap();
-            all.topology = Node::Here(seen(record));
+            all.topology = Node::Present(seen(record));
             all
         };
         all = of(record.clone());
@@ -460,7 +467,7 @@ mod tests {
     }
 
     /// db2 is the local server.
-    fn adopted(primary: Option<&str>) -> Ensemble {
+    fn adopted(primary: Option<&str>) -> ClusterSnapshot {
         let topology = serde_json::json!({
             "format": 1, "cluster": "c", "epoch": 1, "primary": primary, "since": "", "reason": "adopted", "last_writer": "db1",
             "members": {"db1": {"address": "10.0.0.1:3306", "server_uuid": "another", "state": "READ_WRITE"},
@@ -468,19 +475,19 @@ mod tests {
             "durability": {"mode": "async", "sync_replicas": 1},
         });
         let record = serde_json::from_value(topology).unwrap();
-        let topology = Node::Here(seen(record));
-        Ensemble { topology, ..Ensemble::default() }
+        let topology = Node::Present(seen(record));
+        ClusterSnapshot { topology, ..ClusterSnapshot::default() }
     }
 
     #[test]
-    fn a_server_that_follows_nobody_is_told_where_the_primary_is() {
+    fn server_without_a_source_gets_the_primary_address() {
         let facts = ServerFacts { server_uuid: OURS.into(), super_read_only: true, ..ServerFacts::default() };
-        assert_eq!(not_followed(&adopted(Some("db1")), &facts), Some(("db1", "10.0.0.1:3306")));
-        assert_eq!(not_followed(&adopted(Some("db2")), &facts), None, "is the primary itself");
-        assert_eq!(not_followed(&adopted(None), &facts), None, "the rule topology says so");
-        assert_eq!(not_followed(&Ensemble::default(), &facts), None, "not adopted");
+        assert_eq!(unfollowed_primary(&adopted(Some("db1")), &facts), Some(("db1", "10.0.0.1:3306")));
+        assert_eq!(unfollowed_primary(&adopted(Some("db2")), &facts), None, "is the primary itself");
+        assert_eq!(unfollowed_primary(&adopted(None), &facts), None, "the rule topology says so");
+        assert_eq!(unfollowed_primary(&ClusterSnapshot::default(), &facts), None, "not adopted");
         let writable = ServerFacts { super_read_only: false, ..facts.clone() };
-        assert_eq!(not_followed(&adopted(Some("db1")), &writable), None, "takes writes");
+        assert_eq!(unfollowed_primary(&adopted(Some("db1")), &writable), None, "takes writes");
         let channel = Channel {
             source: "10.0.0.1:3306".into(),
             user: "repl".into(),
@@ -498,7 +505,7 @@ mod tests {
             sql_errno: 0,
         };
         let follows = ServerFacts { channel: Some(channel), ..facts };
-        assert_eq!(not_followed(&adopted(Some("db1")), &follows), None, "its threads are looked at instead");
+        assert_eq!(unfollowed_primary(&adopted(Some("db1")), &follows), None, "its threads are looked at instead");
     }
 
     #[test]

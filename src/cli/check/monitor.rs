@@ -14,7 +14,7 @@ use super::report::Report;
 use crate::config::Config;
 
 /// The time limit. Monitoring systems typically allow 10 s, including process startup.
-pub const PATIENCE: Duration = Duration::from_secs(8);
+pub const TIME_LIMIT: Duration = Duration::from_secs(8);
 
 /// Runs the rules for at most `limit`. On timeout, returns the findings so far and an `unfinished` warning.
 pub async fn check_within(limit: Duration, config: &Config, path: &Path) -> Report {
@@ -47,7 +47,7 @@ mod tests {
 
     /// Opening a FIFO without a writer blocks forever, like a file on a stalled disk.
     #[tokio::test]
-    async fn a_monitor_is_told_in_time_what_was_found_by_then() {
+    async fn timeout_returns_the_findings_so_far() {
         let folder = tempfile::tempdir().unwrap();
         mknodat(CWD, folder.path().join("member.json"), FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
         let text = format!(

@@ -2,7 +2,7 @@
 
 use super::report::{LIMIT, Report, Verdict};
 use crate::config::Config;
-use crate::mysql::connect::Line;
+use crate::mysql::connect::LazyConnection;
 use crate::mysql::grants::{self, Grants};
 
 /// A privilege on `*.*`, and what does not work without it.
@@ -22,7 +22,7 @@ const fn should(one_of: &'static [&'static str], without: &'static str) -> Need 
     Need { one_of, otherwise: Verdict::Warn, without }
 }
 
-/// The global privileges in `packaging/grants.sql`, except those for eviction ([`shutting_out`]).
+/// The global privileges in `packaging/grants.sql`, except those for eviction ([`eviction_privileges`]).
 const GLOBAL: &[Need] = &[
     must(&["RELOAD"], "reset replication during a promotion"),
     must(&["PROCESS"], "distinguish a semi-sync wait from a hung server"),
@@ -70,23 +70,23 @@ fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
     (worst, all.into_iter().map(|(_, words)| words).collect())
 }
 
-pub(super) async fn privileges(config: &Config, line: &mut Line, report: &mut Report) {
-    const MEND: &str = "run packaging/grants.sql on the primary";
-    let grants = match grants::of_session(line, LIMIT).await {
+pub(super) async fn privileges(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
+    const HINT: &str = "run packaging/grants.sql on the primary";
+    let grants = match grants::of_session(conn, LIMIT).await {
         Ok(grants) => grants,
-        Err(fault) => return report.must("privileges", false, fault.to_string(), MEND),
+        Err(fault) => return report.must("privileges", false, fault.to_string(), HINT),
     };
     let (verdict, missing) = missing(&grants, &config.heartbeat.schema);
     let found = match missing.is_empty() {
         true => "the agent's account has all required privileges".to_owned(),
         false => format!("missing privileges: {}", missing.join("; ")),
     };
-    report.add("privileges", missing.is_empty(), verdict, found, MEND);
-    shutting_out(&grants, report);
+    report.add("privileges", missing.is_empty(), verdict, found, HINT);
+    eviction_privileges(&grants, report);
 }
 
 /// Checks the privileges for eviction. Without them, an unreachable member stays in the sync set.
-fn shutting_out(grants: &Grants, report: &mut Report) {
+fn eviction_privileges(grants: &Grants, report: &mut Report) {
     let mut missing: Vec<&str> =
         ["CREATE USER", "SYSTEM_USER", "CONNECTION_ADMIN"].into_iter().filter(|name| !grants.has(name)).collect();
     if !grants.has("SYSTEM_VARIABLES_ADMIN") && !grants.has("SESSION_VARIABLES_ADMIN") {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn safety_fails_and_the_rest_warns() {
+    fn missing_safety_privileges_fail_and_others_warn() {
         assert_eq!(missing(&Grants::of(all()), "ha"), (Verdict::Pass, vec![]));
         let without =
             |name: &str| missing(&Grants::of(all().into_iter().map(|line| line.replace(name, "USAGE"))), "ha");

@@ -4,19 +4,19 @@ use super::report::{LIMIT, Report};
 use crate::config::Config;
 use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use crate::model::facts::ServerFacts;
-use crate::mysql::connect::{Line, literal};
-use crate::mysql::fault::Fault;
+use crate::mysql::connect::{LazyConnection, literal};
+use crate::mysql::error::MysqlError;
 use crate::mysql::grants;
 
 const RUN_GRANTS: &str = "run packaging/grants.sql on the primary";
 
-pub(super) async fn check(config: &Config, line: &mut Line, report: &mut Report, facts: &ServerFacts) {
+pub(super) async fn check(config: &Config, conn: &mut LazyConnection, report: &mut Report, facts: &ServerFacts) {
     filters(&config.heartbeat.schema, report, facts);
-    password_expiry("password-expiry", line, report).await;
-    if let Err(error) = memory_tables(line, report).await {
+    password_expiry("password-expiry", conn, report).await;
+    if let Err(error) = memory_tables(conn, report).await {
         report.should("memory-tables", false, error.to_string(), RUN_GRANTS);
     }
-    if let Err(error) = replication_settings(line, report).await {
+    if let Err(error) = replication_settings(conn, report).await {
         report.should("binlog-format", false, error.to_string(), RUN_GRANTS);
     }
 }
@@ -41,8 +41,8 @@ fn filters(schema: &str, report: &mut Report, facts: &ServerFacts) {
 }
 
 /// Warns if the password of the account that `line` logs in with will expire. Needs no privileges.
-pub(super) async fn password_expiry(rule: &'static str, line: &mut Line, report: &mut Report) {
-    match password_lifetime(line).await {
+pub(super) async fn password_expiry(rule: &'static str, conn: &mut LazyConnection, report: &mut Report) {
+    match password_lifetime(conn).await {
         Ok((account, None)) => report.should(rule, true, format!("the password of {account} has no time limit"), ""),
         Ok((account, Some(lifetime))) => report.should(
             rule,
@@ -55,9 +55,9 @@ pub(super) async fn password_expiry(rule: &'static str, line: &mut Line, report:
 }
 
 /// Returns the quoted account name, and the setting that limits its password's lifetime.
-async fn password_lifetime(line: &mut Line) -> Result<(String, Option<String>), Fault> {
-    let row = line.row("SELECT CURRENT_USER() AS account, @@default_password_lifetime AS days", LIMIT).await?;
-    let definition = line.row("SHOW CREATE USER CURRENT_USER()", LIMIT).await?.first_text().unwrap_or_default();
+async fn password_lifetime(conn: &mut LazyConnection) -> Result<(String, Option<String>), MysqlError> {
+    let row = conn.row("SELECT CURRENT_USER() AS account, @@default_password_lifetime AS days", LIMIT).await?;
+    let definition = conn.row("SHOW CREATE USER CURRENT_USER()", LIMIT).await?.first_text().unwrap_or_default();
     let policy = definition.split_once(" PASSWORD EXPIRE ").unwrap_or_default().1;
     let lifetime = match policy.split(' ').collect::<Vec<_>>().as_slice() {
         ["NEVER", ..] => None,
@@ -70,13 +70,13 @@ async fn password_lifetime(line: &mut Line) -> Result<(String, Option<String>), 
 }
 
 /// After a restart MySQL logs that it emptied each MEMORY table (manual: "Replication and MEMORY Tables").
-async fn memory_tables(line: &mut Line, report: &mut Report) -> Result<(), Fault> {
+async fn memory_tables(conn: &mut LazyConnection, report: &mut Report) -> Result<(), MysqlError> {
     const SQL: &str = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS name FROM information_schema.TABLES \
                        WHERE ENGINE = 'MEMORY' ORDER BY name LIMIT 10";
-    let tables: Vec<String> = line.rows(SQL, LIMIT).await?.iter().map(|row| row.text_or_empty("name")).collect();
+    let tables: Vec<String> = conn.rows(SQL, LIMIT).await?.iter().map(|row| row.text_or_empty("name")).collect();
     let found = if !tables.is_empty() {
         format!("MEMORY tables create errant transactions after a replica restarts, such as {}", tables.join(", "))
-    } else if grants::of_session(line, LIMIT).await?.has("SHOW VIEW") {
+    } else if grants::of_session(conn, LIMIT).await?.has("SHOW VIEW") {
         "none".to_owned()
     } else {
         format!("none visible; to let this check see all tables, {RUN_GRANTS}")
@@ -85,10 +85,10 @@ async fn memory_tables(line: &mut Line, report: &mut Report) -> Result<(), Fault
     Ok(())
 }
 
-async fn replication_settings(line: &mut Line, report: &mut Report) -> Result<(), Fault> {
+async fn replication_settings(conn: &mut LazyConnection, report: &mut Report) -> Result<(), MysqlError> {
     const SQL: &str = "SELECT @@global.binlog_format AS format, @@global.replica_skip_errors AS skip, \
                        @@global.replica_exec_mode AS mode";
-    let row = line.row(SQL, LIMIT).await?;
+    let row = conn.row(SQL, LIMIT).await?;
     let [format, skip, mode] = ["format", "skip", "mode"].map(|column| row.text_or_empty(column));
     report.should(
         "binlog-format",

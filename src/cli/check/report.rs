@@ -32,7 +32,8 @@ pub struct Finding {
     /// What was found.
     pub found: String,
     /// A hint for fixing the problem. Empty if the rule passed.
-    pub mend: String,
+    #[serde(rename = "mend")]
+    pub hint: String,
 }
 
 /// All findings, and whether a service was unreachable.
@@ -54,23 +55,23 @@ impl Report {
         good: bool,
         otherwise: Verdict,
         found: impl Into<String>,
-        mend: impl Into<String>,
+        hint: impl Into<String>,
     ) {
-        let (verdict, mend) = if good { (Verdict::Pass, String::new()) } else { (otherwise, mend.into()) };
-        debug_assert!(good || !mend.is_empty(), "{rule} has no hint");
-        let finding = Finding { rule, verdict, found: found.into(), mend };
+        let (verdict, hint) = if good { (Verdict::Pass, String::new()) } else { (otherwise, hint.into()) };
+        debug_assert!(good || !hint.is_empty(), "{rule} has no hint");
+        let finding = Finding { rule, verdict, found: found.into(), hint };
         if let Some(told) = &self.told {
             let _ = told.send(finding.clone());
         }
         self.findings.push(finding);
     }
 
-    pub(super) fn must(&mut self, rule: &'static str, good: bool, found: impl Into<String>, mend: impl Into<String>) {
-        self.add(rule, good, Verdict::Fail, found, mend);
+    pub(super) fn must(&mut self, rule: &'static str, good: bool, found: impl Into<String>, hint: impl Into<String>) {
+        self.add(rule, good, Verdict::Fail, found, hint);
     }
 
-    pub(super) fn should(&mut self, rule: &'static str, good: bool, found: impl Into<String>, mend: impl Into<String>) {
-        self.add(rule, good, Verdict::Warn, found, mend);
+    pub(super) fn should(&mut self, rule: &'static str, good: bool, found: impl Into<String>, hint: impl Into<String>) {
+        self.add(rule, good, Verdict::Warn, found, hint);
     }
 
     pub(super) fn worst(&self) -> Verdict {
@@ -98,7 +99,7 @@ impl Report {
                 let mut parts = finding.found.split("; hint: ");
                 let problem = parts.next().unwrap_or_default();
                 text.push_str(&format!("{label}  {:<22}  {problem}\n", finding.rule));
-                let first = parts.next().unwrap_or(&finding.mend);
+                let first = parts.next().unwrap_or(&finding.hint);
                 for hint in std::iter::once(first).chain(parts).filter(|hint| !hint.is_empty()) {
                     text.push_str(&format!("      hint: {hint}\n"));
                 }
@@ -122,7 +123,7 @@ impl Report {
         };
         let mut rest = self.findings.iter().filter(|finding| finding.verdict != Verdict::Pass).collect::<Vec<_>>();
         // The sort is stable, so ties keep their order.
-        rest.sort_by_key(|finding| (std::cmp::Reverse(finding.verdict), weight(finding)));
+        rest.sort_by_key(|finding| (std::cmp::Reverse(finding.verdict), nagios_rank(finding)));
         let named = rest.first().map_or_else(String::new, |first| format!("{}: {}", first.rule, first.found));
         let others: Vec<&str> = rest.iter().skip(1).map(|finding| finding.rule).collect();
         let others = if others.is_empty() { String::new() } else { format!("; also: {}", others.join(", ")) };
@@ -131,7 +132,7 @@ impl Report {
 }
 
 /// The order of findings with equal verdicts in the Nagios line: write availability, then failover risks.
-const WEIGHTIEST: [&str; 9] = [
+const NAGIOS_PRIORITY: [&str; 9] = [
     "mysql-connection",
     "writes-finish",
     "topology",
@@ -143,9 +144,9 @@ const WEIGHTIEST: [&str; 9] = [
     "own-replication-account",
 ];
 
-/// Returns the index in `WEIGHTIEST`. Other rules sort last.
-fn weight(finding: &Finding) -> usize {
-    WEIGHTIEST.iter().position(|rule| *rule == finding.rule).unwrap_or(WEIGHTIEST.len())
+/// Returns the index in `NAGIOS_PRIORITY`. Other rules sort last.
+fn nagios_rank(finding: &Finding) -> usize {
+    NAGIOS_PRIORITY.iter().position(|rule| *rule == finding.rule).unwrap_or(NAGIOS_PRIORITY.len())
 }
 
 /// Returns the Nagios UNKNOWN result (exit code 3) with `text` on one line.
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_monitor_is_told_the_worst_in_words() {
+    fn nagios_line_shows_the_worst_finding() {
         let mut report = Report::default();
         report.must("clocks", true, "alike", "");
         assert_eq!(report.nagios(), (0, "OK: 1 rules\n".to_owned()));
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_monitor_is_told_the_weightiest_first() {
+    fn nagios_line_orders_findings_by_priority() {
         let mut report = Report::default();
         for rule in ["secrets", "http", "own-replication-account", "own-transactions", "failover-ready", "guard"] {
             report.should(rule, false, "found", "mend");

@@ -13,9 +13,9 @@ use crate::local::mysqld;
 use crate::local::target::own_target;
 use crate::model::facts::{ServerFacts, ServerFiles};
 use crate::model::records::{DurabilityMode, Mode};
-use crate::model::snapshot::Ensemble;
-use crate::mysql::connect::{Line, Row};
-use crate::mysql::wording::Version;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::connect::{LazyConnection, Row};
+use crate::mysql::dialect::Version;
 
 const RULE: &str = "rewind";
 
@@ -34,7 +34,12 @@ struct Obstacles {
     hints: Vec<&'static str>,
 }
 
-pub(super) async fn rewind(config: &Config, report: &mut Report, ensemble: Option<&Ensemble>, facts: &ServerFacts) {
+pub(super) async fn rewind(
+    config: &Config,
+    report: &mut Report,
+    snapshot: Option<&ClusterSnapshot>,
+    facts: &ServerFacts,
+) {
     let ruled_out = |why: &str| format!("prestart cannot rewind, so a crashed primary may need a clone: {why}");
     // These two are the operator's choice, so they are stated without a warning.
     if !config.rejoin.rewind {
@@ -44,7 +49,7 @@ pub(super) async fn rewind(config: &Config, report: &mut Report, ensemble: Optio
         return report.should(RULE, true, ruled_out("failover.durability is async"), "");
     }
     let mut obstacles = Obstacles::default();
-    match Line::new(own_target(config)).row(SETTINGS, LIMIT).await {
+    match LazyConnection::new(own_target(config)).row(SETTINGS, LIMIT).await {
         Ok(settings) => obstacles.in_server(&settings, facts),
         Err(error) => {
             let found = format!("cannot read the settings that a rewind depends on: {error}");
@@ -52,8 +57,8 @@ pub(super) async fn rewind(config: &Config, report: &mut Report, ensemble: Optio
         }
     }
     obstacles.in_files(config, facts);
-    if let Some(ensemble) = ensemble {
-        obstacles.in_cluster(ensemble, facts);
+    if let Some(snapshot) = snapshot {
+        obstacles.in_cluster(snapshot, facts);
     }
     let possible = obstacles.problems.is_empty();
     let found = if possible { scope(config, facts) } else { ruled_out(&obstacles.problems.join("; ")) };
@@ -127,8 +132,8 @@ impl Obstacles {
         self.add(problem, "mysqld's files must be regular files that it owns, visible to the agent at the same paths");
     }
 
-    fn in_cluster(&mut self, ensemble: &Ensemble, facts: &ServerFacts) {
-        let Some(topology) = ensemble.topology.record() else { return };
+    fn in_cluster(&mut self, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
+        let Some(topology) = snapshot.topology.record() else { return };
         if topology.durability.degraded || topology.durability.mode != DurabilityMode::Lossless {
             self.add("replication is asynchronous or degraded", "restore semi-sync; see 'mysql-ha-agent status'");
         }
@@ -140,7 +145,7 @@ impl Obstacles {
             }
         }
         for name in topology.members.keys() {
-            if ensemble.agents.get(name).is_none_or(|agent| agent.record.server.is_none()) {
+            if snapshot.agents.get(name).is_none_or(|agent| agent.record.server.is_none()) {
                 let hint = "start the missing agents, or run 'mysql-ha-agent remove NAME'";
                 self.add(format!("no agent reports what {name} has received"), hint);
             }

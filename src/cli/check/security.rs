@@ -9,7 +9,7 @@ use crate::config::{Config, SecretOrigin};
 use crate::host::private::foreign_parent;
 use crate::local::directories::trusted_directories;
 use crate::local::target::files;
-use crate::mysql::connect::Line;
+use crate::mysql::connect::LazyConnection;
 
 /// Runs the rules that need no server.
 pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
@@ -78,11 +78,11 @@ fn certificates(config: &Config, report: &mut Report) {
 }
 
 /// Checks that replication satisfies `require_secure_transport` and, with TLS, verifies the source.
-pub(super) async fn replication(config: &Config, line: &mut Line, report: &mut Report) {
+pub(super) async fn replication(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
     const RULE: &str = "replication-tls";
     let sql = "SELECT @@global.require_secure_transport AS required, @@global.ssl_ca AS ca, EXISTS (SELECT 1 FROM \
                performance_schema.replication_connection_configuration WHERE SSL_ALLOWED = 'NO') AS plain";
-    let row = match line.row(sql, LIMIT).await {
+    let row = match conn.row(sql, LIMIT).await {
         Ok(row) => row,
         Err(fault) => return report.must(RULE, false, fault.to_string(), "run packaging/grants.sql on the primary"),
     };
@@ -113,7 +113,7 @@ pub(super) async fn replication(config: &Config, line: &mut Line, report: &mut R
         );
     }
     let has_authority = !row.text_or_empty("ca").is_empty();
-    let (good, found, mend) = match (config.mysql.tls.is_some(), has_authority) {
+    let (good, found, hint) = match (config.mysql.tls.is_some(), has_authority) {
         (true, true) => (true, "replication uses TLS and verifies the source's certificate against ssl_ca", ""),
         (true, false) => (
             false,
@@ -126,7 +126,7 @@ pub(super) async fn replication(config: &Config, line: &mut Line, report: &mut R
             "set mysql.tls.ca_file and each server's ssl_ca to the cluster's CA certificate",
         ),
     };
-    report.should(RULE, good, found, mend);
+    report.should(RULE, good, found, hint);
 }
 
 /// Warns if anyone can change the member list, or pose as a member.

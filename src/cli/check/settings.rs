@@ -4,7 +4,7 @@ use super::report::{LIMIT, Report, Verdict};
 use crate::config::Config;
 use crate::model::facts::ServerFacts;
 use crate::model::records::DurabilityMode;
-use crate::mysql::connect::{Line, Row};
+use crate::mysql::connect::{LazyConnection, Row};
 use crate::mysql::grants;
 
 const SETTINGS: &str = "SELECT @@global.sync_binlog AS sync_binlog, @@global.innodb_flush_log_at_trx_commit AS flush, \
@@ -16,8 +16,8 @@ const SETTINGS: &str = "SELECT @@global.sync_binlog AS sync_binlog, @@global.inn
      AS command_line, \
     (SELECT COUNT(*) FROM information_schema.PLUGINS WHERE PLUGIN_NAME LIKE 'rpl_semi_sync_%' AND PLUGIN_STATUS='ACTIVE') AS semisync";
 
-pub(super) async fn settings(config: &Config, line: &mut Line, report: &mut Report, facts: &ServerFacts) {
-    let row = match line.row(SETTINGS, LIMIT).await {
+pub(super) async fn settings(config: &Config, conn: &mut LazyConnection, report: &mut Report, facts: &ServerFacts) {
+    let row = match conn.row(SETTINGS, LIMIT).await {
         Ok(row) => row,
         Err(fault) => {
             return report.must("mysql-settings", false, fault.to_string(), "run packaging/grants.sql on the primary");
@@ -89,24 +89,24 @@ pub(super) async fn settings(config: &Config, line: &mut Line, report: &mut Repo
     );
     let plugins = row.number("semisync").unwrap_or(0) >= 2;
     if config.failover.durability == DurabilityMode::Lossless {
-        semi_sync(line, report, plugins).await;
+        semi_sync(conn, report, plugins).await;
         if plugins {
-            acknowledgements(line, report, facts.writable()).await;
-            active_role(line, report).await;
+            acknowledgements(conn, report, facts.writable()).await;
+            active_role(conn, report).await;
         }
     }
 }
 
 /// Missing plugins are only a warning if the agent has the privilege to load them.
-async fn semi_sync(line: &mut Line, report: &mut Report, loaded: bool) {
+async fn semi_sync(conn: &mut LazyConnection, report: &mut Report, loaded: bool) {
     const RULE: &str = "semi-sync";
     if loaded {
         return report.must(RULE, true, "both semi-sync plugins are loaded", "");
     }
-    let grants = grants::of_session(line, LIMIT).await.unwrap_or_default();
+    let grants = grants::of_session(conn, LIMIT).await.unwrap_or_default();
     if grants.adds_to("mysql", "plugin") {
-        let mend = "let the agent load them, or include packaging/mysql-ha.cnf in my.cnf and restart mysqld";
-        return report.should(RULE, false, "the semi-sync plugins are not loaded yet", mend);
+        let hint = "let the agent load them, or include packaging/mysql-ha.cnf in my.cnf and restart mysqld";
+        return report.should(RULE, false, "the semi-sync plugins are not loaded yet", hint);
     }
     report.must(
         RULE,
@@ -117,10 +117,10 @@ async fn semi_sync(line: &mut Line, report: &mut Report, loaded: bool) {
 }
 
 /// In `lossless` mode the primary must wait indefinitely for acknowledgements, and only the agent may enable them.
-async fn acknowledgements(line: &mut Line, report: &mut Report, writable: bool) {
+async fn acknowledgements(conn: &mut LazyConnection, report: &mut Report, writable: bool) {
     let sql = "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.global_variables \
                WHERE VARIABLE_NAME LIKE 'rpl_semi_sync_%_enabled' OR VARIABLE_NAME LIKE 'rpl_semi_sync_%_timeout'";
-    let rows = match line.rows(sql, LIMIT).await {
+    let rows = match conn.rows(sql, LIMIT).await {
         Ok(rows) => rows,
         Err(fault) => return report.must("acknowledgements", false, fault.to_string(), "see packaging/grants.sql"),
     };
@@ -143,7 +143,7 @@ async fn acknowledgements(line: &mut Line, report: &mut Report, writable: bool) 
     let sql = "SELECT VARIABLE_SOURCE AS source FROM performance_schema.variables_info \
                WHERE VARIABLE_NAME IN ('rpl_semi_sync_replica_enabled', 'rpl_semi_sync_slave_enabled') \
                AND VARIABLE_SOURCE = 'COMMAND_LINE'";
-    let by_itself = line.rows(sql, LIMIT).await.is_ok_and(|rows| !rows.is_empty());
+    let by_itself = conn.rows(sql, LIMIT).await.is_ok_and(|rows| !rows.is_empty());
     report.must(
         "acknowledges-by-itself",
         !by_itself,
@@ -157,18 +157,18 @@ async fn acknowledgements(line: &mut Line, report: &mut Report, writable: bool) 
 
 /// While an account statement waits for its acknowledgement, only sessions with an active role can query or change the
 /// server (`docs/hazards.md#16-stuck-commits`).
-async fn active_role(line: &mut Line, report: &mut Report) {
+async fn active_role(conn: &mut LazyConnection, report: &mut Report) {
     const RULE: &str = "active-role";
-    const MEND: &str = "run packaging/grants.sql on the primary, then restart the agents";
-    match grants::active_roles(line, LIMIT).await {
-        Ok(Some(roles)) => report.should(RULE, true, format!("the agent's account has the active role {roles}"), MEND),
+    const HINT: &str = "run packaging/grants.sql on the primary, then restart the agents";
+    match grants::active_roles(conn, LIMIT).await {
+        Ok(Some(roles)) => report.should(RULE, true, format!("the agent's account has the active role {roles}"), HINT),
         Ok(None) => report.should(
             RULE,
             false,
             "the agent has no active role and may kill mysqld if CREATE USER or GRANT waits for semi-sync",
-            MEND,
+            HINT,
         ),
-        Err(fault) => report.should(RULE, false, fault.to_string(), MEND),
+        Err(fault) => report.should(RULE, false, fault.to_string(), HINT),
     }
 }
 

@@ -80,7 +80,7 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
 }
 
 /// Checks that the file system records birth times. `prestart` needs them to tell incarnations apart.
-pub(super) fn lives(config: &Config, facts: &ServerFacts, report: &mut Report) {
+pub(super) fn birth_times(config: &Config, facts: &ServerFacts, report: &mut Report) {
     let Some(files) = &facts.files else { return };
     if config.failover.durability != DurabilityMode::Lossless || !config.rejoin.rewind {
         return;
@@ -103,7 +103,7 @@ mod tests {
 
     /// `/proc` never has birth times.
     #[test]
-    fn a_file_system_without_birth_times_is_named() {
+    fn reports_a_file_system_without_birth_times() {
         let text = "cluster: orders\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: lossless}\n\
                     mysql: {user: a, password: b, advertise: 'db1:3306', socket: /s, \
                     replication: {user: r, password: s}}\n";
@@ -112,7 +112,7 @@ mod tests {
             let files = ServerFiles { temporary: temporary.into(), ..ServerFiles::default() };
             let facts = ServerFacts { files: Some(files), ..ServerFacts::default() };
             let mut report = Report::default();
-            lives(&config, &facts, &mut report);
+            birth_times(&config, &facts, &mut report);
             report.findings.len()
         };
         assert_eq!((findings("/proc/self/stat"), findings("/no/such/file")), (1, 0));

@@ -1,17 +1,17 @@
 //! Configurations without a local server, for subcommands that only need ZooKeeper.
 
-use super::super::{Config, Faults, parse_client};
+use super::super::{Config, ConfigErrors, parse_client};
 use super::LEAST;
 use crate::model::records::DurabilityMode;
 
 const TWO_KEYS: &str = "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n";
 
-fn client(text: &str) -> Result<Config, Faults> {
+fn client(text: &str) -> Result<Config, ConfigErrors> {
     parse_client(text, "agent.yaml", &|_| None)
 }
 
 #[test]
-fn two_keys_are_enough() {
+fn client_needs_only_two_keys() {
     let config = client(TWO_KEYS).unwrap_or_else(|faults| panic!("{faults}"));
     assert!(!config.names_server());
     assert_eq!((config.cluster.as_str(), config.zookeeper.hosts.len()), ("orders", 1));
@@ -19,7 +19,7 @@ fn two_keys_are_enough() {
 }
 
 #[test]
-fn what_stands_there_counts() {
+fn client_uses_optional_keys() {
     // Only the router rejects having both listeners off.
     let more = "name: desk\nfailover: {durability: async}\nroute: {writes: off, reads: off}\n";
     let config = client(&format!("{TWO_KEYS}{more}")).unwrap_or_else(|faults| panic!("{faults}"));
@@ -28,7 +28,7 @@ fn what_stands_there_counts() {
 }
 
 #[test]
-fn what_is_wrong_or_missing_is_said() {
+fn client_reports_invalid_and_missing_keys() {
     for (text, key) in [
         ("cluster: orders\n".to_owned(), "zookeeper.hosts"),
         (TWO_KEYS.replace("cluster", "name"), "cluster"),
@@ -41,7 +41,7 @@ fn what_is_wrong_or_missing_is_said() {
 }
 
 #[test]
-fn a_file_that_names_a_server_is_the_agent_s() {
+fn file_with_a_mysql_section_is_validated_as_an_agent() {
     assert!(client(LEAST).is_ok_and(|config| config.names_server()));
     for mysql in ["mysql: {user: agent}\n", "mysql:\n"] {
         let text = format!("{TWO_KEYS}{mysql}");

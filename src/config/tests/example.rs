@@ -50,7 +50,7 @@ fn uncommented(others: bool) -> String {
 }
 
 #[test]
-fn it_works_as_it_stands_and_with_everything_switched_on() {
+fn example_is_valid_as_shipped_and_fully_uncommented() {
     let plain = read(EXAMPLE).unwrap_or_else(|faults| panic!("{faults}"));
     assert_eq!(plain.cluster, "orders");
     // The example's password file does not exist here.
@@ -61,7 +61,7 @@ fn it_works_as_it_stands_and_with_everything_switched_on() {
 }
 
 #[test]
-fn every_key_of_the_table_stands_in_it_and_no_other() {
+fn example_lists_exactly_the_known_keys() {
     let mut there: Vec<String> = leaves(&uncommented(true)).into_keys().collect();
     let mut known: Vec<String> = KEYS.iter().map(|key| key.path.replace(TAGS, "tags.rack")).collect();
     there.sort();
@@ -70,16 +70,16 @@ fn every_key_of_the_table_stands_in_it_and_no_other() {
 }
 
 #[test]
-fn it_shows_the_defaults_of_the_table() {
+fn example_shows_the_defaults() {
     let shown = leaves(EXAMPLE);
     for key in KEYS {
         match key.default {
-            Fallback::Is(text) => {
+            Fallback::Fixed(text) => {
                 let default = Document::parse(text).unwrap().root;
                 assert_eq!(shown.get(key.path), Some(&default), "{}", key.path);
             }
             Fallback::Required => assert!(shown.contains_key(key.path), "{}", key.path),
-            Fallback::Unset | Fallback::FoundOut(_) => {
+            Fallback::Unset | Fallback::Detected(_) => {
                 let sample_of_a_required_secret = key.path.starts_with("mysql.") && key.path.ends_with(".password");
                 assert_eq!(shown.contains_key(key.path), sample_of_a_required_secret, "{}", key.path);
             }
@@ -89,7 +89,7 @@ fn it_shows_the_defaults_of_the_table() {
 
 /// Exactly the reloadable keys have `[reload]` in their comment.
 #[test]
-fn it_says_which_keys_a_reload_applies() {
+fn example_marks_reloadable_keys() {
     let text = uncommented(true);
     let (mut above, mut sections, mut checked) = (String::new(), Vec::<(usize, String)>::new(), 0);
     for line in text.lines() {

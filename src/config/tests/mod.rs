@@ -1,12 +1,12 @@
 //! Tests that parse complete configuration files.
 
 mod client;
+mod complete;
+mod errors;
 mod example;
-mod faults;
 mod secrets;
-mod whole;
 
-use super::{Config, Faults, parse};
+use super::{Config, ConfigErrors, parse};
 
 /// A minimal valid file.
 pub(super) const LEAST: &str = "\
@@ -26,7 +26,7 @@ failover:
 ";
 
 /// Parses `text` as `agent.yaml`, with only `SET=from-env` in the environment.
-pub(super) fn read(text: &str) -> Result<Config, Faults> {
+pub(super) fn read(text: &str) -> Result<Config, ConfigErrors> {
     parse(text, "agent.yaml", &|name| (name == "SET").then(|| "from-env".to_owned()))
 }
 

@@ -4,7 +4,7 @@ use super::super::SecretOrigin;
 use super::{least_with, read};
 
 #[test]
-fn the_three_forms_give_the_secret() {
+fn secret_can_be_inline_or_from_a_file_or_variable() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("password");
     let path = file.to_str().unwrap();
@@ -23,7 +23,7 @@ fn the_three_forms_give_the_secret() {
 }
 
 #[test]
-fn a_form_that_gives_nothing_is_a_fault() {
+fn empty_secret_is_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let empty = folder.path().join("empty");
     std::fs::write(&empty, "\n").unwrap();
@@ -46,7 +46,7 @@ fn a_form_that_gives_nothing_is_a_fault() {
 }
 
 #[test]
-fn a_replication_password_that_mysql_cannot_take_is_a_fault() {
+fn overlong_replication_password_is_an_error() {
     let long = "x".repeat(33);
     let faults = read(&least_with("password: hunter3", &format!("password: {long}"))).unwrap_err();
     assert_eq!((faults.faults[0].line, faults.faults[0].key.as_str()), (Some(11), "mysql.replication.password"));
@@ -55,7 +55,7 @@ fn a_replication_password_that_mysql_cannot_take_is_a_fault() {
 }
 
 #[test]
-fn no_output_shows_one() {
+fn no_output_shows_a_secret() {
     let config = read(&least_with("password: hunter3", "password_env: SET")).unwrap();
     for text in [format!("{config:?}"), config.masked_yaml()] {
         assert!(!text.contains("hunter2") && !text.contains("from-env"), "{text}");

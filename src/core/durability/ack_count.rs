@@ -3,11 +3,11 @@
 use super::members::{record_durability, retry_is_due};
 use super::state::{AckCountChange, SyncState};
 use super::unmanaged::Tracker;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::records::Topology;
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// Returns since when commits have certainly waited for `count` acknowledgements (0 means semi-sync is off). Until
@@ -16,15 +16,15 @@ use crate::model::time::Moment;
 /// A probe alone is not proof, because an earlier action that sets another count may be pending. The executor is
 /// serial, so a probe taken after a new action completes stays valid until we request another count.
 pub(super) fn enforced_since(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     state: &mut SyncState,
     unmanaged: &Tracker,
     count: u32,
 ) -> Result<Moment, Option<MysqlAction>> {
-    let Some((facts, read)) = &case.view.server.facts else { return Err(None) };
+    let Some((facts, read)) = &ctx.view.server.facts else { return Err(None) };
     let count = unmanaged.ack_count(count);
     let asked = state.setting.filter(|setting| setting.count == count);
-    let setting = state.setting.insert(asked.unwrap_or(AckCountChange { count, asked: case.now, since: None }));
+    let setting = state.setting.insert(asked.unwrap_or(AckCountChange { count, asked: ctx.now, since: None }));
     let source = facts.semi_sync.source;
     let as_asked = match count {
         0 => source.is_none_or(|source| !source.on),
@@ -33,13 +33,13 @@ pub(super) fn enforced_since(
     let of = |(kind, at): (MysqlKind, Moment)| {
         (kind == MysqlKind::AwaitAcknowledgements && at >= setting.asked).then_some(at)
     };
-    let came_back = case.view.server.done.and_then(of);
+    let came_back = ctx.view.server.done.and_then(of);
     let read_since = came_back.is_some_and(|at| *read > at);
     setting.since = setting.since.or(read_since.then_some(*read)).filter(|_| as_asked);
     match setting.since {
         Some(since) => Ok(since),
         None if came_back.is_some() && !read_since => Err(None),
-        None => Err(retry_is_due(case).then_some(MysqlAction::AwaitAcknowledgements { count })),
+        None => Err(retry_is_due(ctx).then_some(MysqlAction::AwaitAcknowledgements { count })),
     }
 }
 
@@ -47,7 +47,7 @@ pub(super) fn enforced_since(
 ///
 /// An earlier write that clears `degraded` may still be in flight, and could apply after commits stop waiting. The new
 /// version makes that write fail.
-pub(super) fn confirm_degraded(state: &mut SyncState, topology: &Seen<Topology>) -> Option<Outcome> {
+pub(super) fn confirm_degraded(state: &mut SyncState, topology: &Versioned<Topology>) -> Option<Outcome> {
     let version = topology.version;
     if state.degraded_over.is_some_and(|over| over < version) && state.restored_over < Some(version) {
         return None;

@@ -2,7 +2,7 @@
 
 use super::eviction;
 use super::members::retry_is_due;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::problems;
 use crate::core::recovery::preconditions;
@@ -12,9 +12,9 @@ use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, Role};
 
 /// Keeps replica-side semi-sync on exactly while this server is in the sync set. Publishes the intent before enabling.
-pub(crate) fn reconcile(case: &Case<'_>) -> Option<Outcome> {
-    let on = required_change(case)?;
-    if on && !announced(case) {
+pub(crate) fn reconcile(ctx: &Context<'_>) -> Option<Outcome> {
+    let on = required_change(ctx)?;
+    if on && !announced(ctx) {
         let text = "this replica is in the sync set; preparing to enable semi-sync";
         return Some(Outcome::wait(Role::Replica, Reason::Following, text).urgent());
     }
@@ -27,24 +27,24 @@ pub(crate) fn reconcile(case: &Case<'_>) -> Option<Outcome> {
 
 /// Disables replica-side semi-sync, ahead of the rules that make a replica wait. Otherwise a diverged or broken replica
 /// would keep acknowledging and stay in the sync set without ever voting.
-pub(crate) fn disable(case: &Case<'_>) -> Option<Outcome> {
-    if required_change(case)? { None } else { reconcile(case) }
+pub(crate) fn disable(ctx: &Context<'_>) -> Option<Outcome> {
+    if required_change(ctx)? { None } else { reconcile(ctx) }
 }
 
 /// Returns the required replica-side semi-sync setting, or `None` if the agent should leave it unchanged.
-fn required_change(case: &Case<'_>) -> Option<bool> {
-    let master = case.others_master()?;
-    let topology = &case.topology()?.record;
-    let facts = case.facts()?;
+fn required_change(ctx: &Context<'_>) -> Option<bool> {
+    let master = ctx.others_master()?;
+    let topology = &ctx.topology()?.record;
+    let facts = ctx.facts()?;
     let channel = facts.channel.as_ref()?;
     let replica = facts.semi_sync.replica?;
-    if master.record.epoch != topology.epoch || channel.source != master.record.address || !case.healthy() {
+    if master.record.epoch != topology.epoch || channel.source != master.record.address || !ctx.healthy() {
         return None;
     }
     let lossless = topology.durability.mode == DurabilityMode::Lossless;
-    let on = lossless && allowed(case);
+    let on = lossless && allowed(ctx);
     // Without the source plugin, semi-sync never activates and we would restart the IO thread endlessly.
-    if on && case.agent(&master.record.name).is_some_and(problems::waits_for_nobody) {
+    if on && ctx.agent(&master.record.name).is_some_and(problems::lacks_semi_sync_source) {
         return None;
     }
     let as_it_should = match on {
@@ -53,23 +53,21 @@ fn required_change(case: &Case<'_>) -> Option<bool> {
         false => !replica.enabled && !replica.active,
     };
     // In `async` mode no commit waits, so the setting is left to the operator.
-    (!as_it_should && lossless && retry_is_due(case)).then_some(on)
+    (!as_it_should && lossless && retry_is_due(ctx)).then_some(on)
 }
 
 /// Whether `topology` lets this server acknowledge.
-pub(crate) fn allowed(case: &Case<'_>) -> bool {
-    if preconditions::leaving(case) {
+pub(crate) fn allowed(ctx: &Context<'_>) -> bool {
+    if preconditions::leaving(ctx) {
         return false;
     }
-    let durability = case.topology().map(|topology| &topology.record.durability);
+    let durability = ctx.topology().map(|topology| &topology.record.durability);
     durability
-        .is_some_and(|durability| durability.counts_on(case.me()) && eviction::accounts_are_recorded(case, durability))
+        .is_some_and(|durability| durability.counts_on(ctx.me()) && eviction::accounts_are_recorded(ctx, durability))
 }
 
 /// Returns true if our record in ZooKeeper says that we acknowledge. The `topology` in the same snapshot is at least as
 /// recent.
-pub(crate) fn announced(case: &Case<'_>) -> bool {
-    case.agent(case.me())
-        .and_then(|agent| agent.server.as_ref())
-        .is_some_and(|server| server.acknowledges == Some(true))
+pub(crate) fn announced(ctx: &Context<'_>) -> bool {
+    ctx.agent(ctx.me()).and_then(|agent| agent.server.as_ref()).is_some_and(|server| server.acknowledges == Some(true))
 }

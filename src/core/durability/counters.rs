@@ -29,7 +29,7 @@ pub struct Counters {
 
 /// The acknowledgement state at one moment.
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'a> {
+pub struct AckState<'a> {
     /// The send time of the last acknowledged heartbeat.
     pub acknowledged: Option<Moment>,
     /// The send time of the heartbeat that is still waiting, if any.
@@ -51,7 +51,7 @@ impl Counters {
         &mut self,
         policy: Policy,
         degraded: bool,
-        seen: Seen<'_>,
+        seen: AckState<'_>,
         received: impl Fn(&GtidSet) -> bool,
         now: Moment,
     ) {
@@ -118,7 +118,7 @@ mod tests {
             let start = now;
             for step in 0..=4 {
                 now = start + step * 500;
-                let seen = Seen {
+                let seen = AckState {
                     acknowledged: Some(at(now)).filter(|_| *ok && !degraded),
                     missing: Some(at(start)).filter(|_| !*ok && !degraded),
                     executed: &GtidSet::new(),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_count_in_a_row_and_one_success_clears_them() {
+    fn success_resets_consecutive_failures() {
         let mut counters = Counters::default();
         let now = run(&mut counters, false, 0, &[false, false, true, false, false]);
         assert!(!counters.too_many_failures(POLICY), "{counters:?}");
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn while_degraded_successes_count_in_a_row_and_one_failure_clears_them() {
+    fn failure_resets_consecutive_successes_while_degraded() {
         let mut counters = Counters::default();
         let now = run(&mut counters, true, 0, &[true, true, false, true, true]);
         assert!(!counters.may_restore(POLICY), "{counters:?}");
@@ -150,12 +150,12 @@ mod tests {
 
     /// The primary writes continuously, and the replicas' reports are a few seconds old.
     #[test]
-    fn a_busy_cluster_is_restored_though_word_of_it_comes_late() {
+    fn busy_cluster_is_restored_despite_late_reports() {
         let upto = |count: u64| format!("3E11FA47-71CA-11E1-9E33-C80AA9429562:1-{count}").parse::<GtidSet>().unwrap();
         let after = |late: u64| {
             let mut counters = Counters::default();
             for now in (1000..30_000).step_by(500) {
-                let seen = Seen { acknowledged: None, missing: None, executed: &upto(now) };
+                let seen = AckState { acknowledged: None, missing: None, executed: &upto(now) };
                 counters.observe(
                     POLICY,
                     true,
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn many_commits_that_wait_are_one_failure_a_period() {
+    fn waiting_commits_count_as_one_failure_per_period() {
         let mut counters = Counters::default();
         run(&mut counters, false, 0, &[false]);
         assert_eq!(counters.in_a_row().0, 1);
@@ -185,20 +185,20 @@ mod tests {
             let waits = now < sent + takes;
             let last = if waits { sent.checked_sub(round) } else { Some(sent) };
             let missing = waits.then(|| at(sent));
-            let seen = Seen { acknowledged: last.map(at), missing, executed: &GtidSet::new() };
+            let seen = AckState { acknowledged: last.map(at), missing, executed: &GtidSet::new() };
             counters.observe(POLICY, false, seen, |_| true, at(now));
             counters.too_many_failures(POLICY)
         })
     }
 
     #[test]
-    fn acknowledgements_that_take_longer_than_a_period_do_not_add_up() {
+    fn slow_acknowledgements_do_not_accumulate_failures() {
         assert!(!degrades(2500) && !degrades(5000), "each comes within three periods");
         assert!(degrades(10_000), "a commit waits no longer than that");
     }
 
     #[test]
-    fn a_new_primary_has_nothing_to_wait_for_until_something_fails() {
+    fn new_primary_needs_no_successes_before_the_first_failure() {
         let mut counters = Counters::unfailed();
         assert!(counters.may_restore(POLICY));
         run(&mut counters, true, 0, &[true, false]);

@@ -11,7 +11,7 @@
 //!   version of `agents/<member>` (18). A member that is still listed as connected is not removed.
 //! - Locking a shared account would cut off other replicas or our agent. A member with one stays in the sync set and is
 //!   reported ([`dedicated_accounts`]).
-//! - A crash could leave an untracked lock, so the intent is recorded first (`Durability::shut_out`). Locks are not
+//! - A crash could leave an untracked lock, so the intent is recorded first (`Durability::evicted`). Locks are not
 //!   replicated. The record therefore survives role changes, and each server unlocks when it is next the primary.
 //! - An evicted member could acknowledge to a new primary, so an eviction lasts for one epoch. The next claim puts it
 //!   back in the sync set (`topology::claimed`), unless its agent confirms that it does not acknowledge.
@@ -38,7 +38,7 @@ use std::time::Duration;
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_primary, as_writable_primary, record_durability,
 };
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::message::{incident, join};
 use crate::core::policy;
@@ -46,7 +46,7 @@ use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};
 use crate::model::server::AccountChange;
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// Retry delay after a failed eviction, usually for a missing privilege. Other actions have separate delays.
@@ -61,9 +61,9 @@ pub struct Evictions {
     /// Sync set members without an agent, and since when.
     pub absent: BTreeMap<String, Moment>,
     /// The eviction in progress.
-    pub shutting_out: Option<Eviction>,
+    pub eviction: Option<Eviction>,
     /// The epoch and start time of the search for evictions that `topology` does not record.
-    pub finding_locked: Option<(u64, Moment)>,
+    pub lock_search: Option<(u64, Moment)>,
 }
 
 /// An eviction in progress. Steps completed in an earlier epoch do not count.
@@ -88,18 +88,18 @@ pub(crate) fn reported_users(agent: &AgentRecord) -> Option<Option<BTreeSet<Stri
 }
 
 /// Returns true if our recorded accounts, if any, include both the configured user and the channel's.
-pub(super) fn accounts_are_recorded(case: &Case<'_>, durability: &Durability) -> bool {
-    let Some(entry) = durability.accounts.get(case.me()) else { return true };
-    let channel = case.facts().and_then(|facts| facts.channel.as_ref());
-    entry.contains(&case.view.own.replication_user) && channel.is_none_or(|channel| entry.contains(&channel.user))
+pub(super) fn accounts_are_recorded(ctx: &Context<'_>, durability: &Durability) -> bool {
+    let Some(entry) = durability.accounts.get(ctx.me()) else { return true };
+    let channel = ctx.facts().and_then(|facts| facts.channel.as_ref());
+    entry.contains(&ctx.view.own.replication_user) && channel.is_none_or(|channel| entry.contains(&channel.user))
 }
 
 /// Records a sync set member's accounts when its agent reports a change. The member does not acknowledge until then.
-pub(crate) fn record_accounts(case: &Case<'_>) -> Option<Outcome> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn record_accounts(ctx: &Context<'_>) -> Option<Outcome> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
     let (name, version, users) = durability.sync.iter().find_map(|name| {
-        let agent = case.view.ensemble.agents.get(name)?;
+        let agent = ctx.view.snapshot.agents.get(name)?;
         let users = reported_users(&agent.record)?;
         (durability.accounts.get(name) != users.as_ref()).then_some((name, agent.version, users))
     })?;
@@ -129,7 +129,7 @@ fn quote_users<'a>(users: impl IntoIterator<Item = &'a String>) -> String {
 /// An account is shared or unknown, so the member cannot be evicted.
 pub fn dedicated_accounts<'a>(
     topology: &'a Topology,
-    agents: &BTreeMap<String, Seen<AgentRecord>>,
+    agents: &BTreeMap<String, Versioned<AgentRecord>>,
     name: &str,
 ) -> Result<&'a BTreeSet<String>, String> {
     let durability = &topology.durability;
@@ -157,85 +157,85 @@ pub fn dedicated_accounts<'a>(
 /// Returns a retiring member to evict, and its dedicated accounts. Its agent must have been gone for a lease TTL, and
 /// enough others must acknowledge.
 fn member_to_evict<'a>(
-    case: &Case<'a>,
+    ctx: &Context<'a>,
     state: &mut Evictions,
     topology: &'a Topology,
 ) -> Option<(&'a String, &'a BTreeSet<String>)> {
-    let (_, granted) = case.connected()?;
+    let (_, granted) = ctx.connected()?;
     let durability = &topology.durability;
-    let agents = &case.view.ensemble.agents;
+    let agents = &ctx.view.snapshot.agents;
     for name in durability.sync.iter().filter(|name| !agents.contains_key(*name)) {
-        state.absent.entry(name.clone()).or_insert(case.now);
+        state.absent.entry(name.clone()).or_insert(ctx.now);
     }
     state.absent.retain(|name, _| durability.sync.contains(name) && !agents.contains_key(name));
-    if durability.degraded || policy::paused_lease(case) || case.view.ensemble.pause.here().is_some() {
+    if durability.degraded || policy::paused_lease(ctx) || ctx.view.snapshot.pause.present().is_some() {
         return None;
     }
-    let long = |name: &&String| state.absent.get(*name).is_some_and(|since| case.now.since(*since) > granted);
+    let long = |name: &&String| state.absent.get(*name).is_some_and(|since| ctx.now.since(*since) > granted);
     let enough_without = |name: &&String| {
-        durability.is_enough(acknowledging_members(case, durability).filter(|able| able != name).count())
+        durability.is_enough(acknowledging_members(ctx, durability).filter(|able| able != name).count())
     };
     let mut retiring = durability.retiring.iter().filter(long).filter(enough_without);
     retiring.find_map(|name| Some((name, dedicated_accounts(topology, agents, name).ok()?)))
 }
 
-fn retry_is_due(case: &Case<'_>, rest: Duration) -> bool {
+fn retry_is_due(ctx: &Context<'_>, rest: Duration) -> bool {
     let ours = |kind| matches!(kind, MysqlKind::ShutOut | MysqlKind::LetIn | MysqlKind::FindLocked);
-    let failure = case.view.server.failure.as_ref().filter(|failure| ours(failure.kind));
-    failure.is_none_or(|failure| case.now.since(failure.at) > rest)
+    let failure = ctx.view.server.failure.as_ref().filter(|failure| ours(failure.kind));
+    failure.is_none_or(|failure| ctx.now.since(failure.at) > rest)
 }
 
 /// Evicts a member: records the intent, locks its accounts, awaits an acknowledged heartbeat, then shrinks the sync
 /// set.
-pub(crate) fn evict(case: &Case<'_>, state: &mut Evictions) -> Option<Outcome> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let Some((name, users)) = member_to_evict(case, state, &topology.record) else {
-        state.shutting_out = None;
+    let Some((name, users)) = member_to_evict(ctx, state, &topology.record) else {
+        state.eviction = None;
         return None;
     };
-    if !durability.is_locked_at(name, case.me()) {
+    if !durability.is_locked_at(name, ctx.me()) {
         let mut next = durability.clone();
-        next.shut_out.entry(name.clone()).or_default().insert(case.me().to_owned());
+        next.evicted.entry(name.clone()).or_default().insert(ctx.me().to_owned());
         let text = format!("recording the eviction of {name} before locking its account");
         return Some(record_durability(topology, next, Vec::new(), text));
     }
     let epoch = topology.record.epoch;
-    let begun = state.shutting_out.take().filter(|begun| begun.member == *name && begun.epoch == epoch);
-    let asked = begun.map_or(case.now, |begun| begun.asked);
-    state.shutting_out = Some(Eviction { member: name.clone(), epoch, asked });
+    let begun = state.eviction.take().filter(|begun| begun.member == *name && begun.epoch == epoch);
+    let asked = begun.map_or(ctx.now, |begun| begun.asked);
+    state.eviction = Some(Eviction { member: name.clone(), epoch, asked });
     let action = MysqlAction::ShutOut { member: name.clone(), users: users.clone() };
     let of_this_term = |change: &&AccountChange| change.action == action && change.begun >= asked;
-    if let Some(change) = case.view.server.accounts.as_ref().filter(of_this_term) {
-        return remove_evicted(case, state, topology, name, users, change.ended);
+    if let Some(change) = ctx.view.server.accounts.as_ref().filter(of_this_term) {
+        return remove_evicted(ctx, state, topology, name, users, change.ended);
     }
     let text = format!(
         "evicting {name}, whose agent is down: locking account {} and closing its connections",
         quote_users(users)
     );
-    retry_is_due(case, EVICT_RETRY_DELAY).then(|| Outcome::wait(Role::Primary, Reason::ShutOut, text).mysql(action))
+    retry_is_due(ctx, EVICT_RETRY_DELAY).then(|| Outcome::wait(Role::Primary, Reason::ShutOut, text).mysql(action))
 }
 
 /// Removes a member locked out at `since` from the sync set, once the others have acknowledged a later heartbeat.
 fn remove_evicted(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     state: &mut Evictions,
-    topology: &Seen<Topology>,
+    topology: &Versioned<Topology>,
     name: &str,
     users: &BTreeSet<String>,
     since: Moment,
 ) -> Option<Outcome> {
     let durability = &topology.record.durability;
-    let (facts, read) = case.view.server.facts.as_ref()?;
+    let (facts, read) = ctx.view.server.facts.as_ref()?;
     let uuid = &topology.record.members.get(name)?.server_uuid;
     // If it is still connected, it uses an unrecorded account.
     if facts.replicas.iter().any(|connected| connected.eq_ignore_ascii_case(uuid)) {
-        state.shutting_out = state.shutting_out.take().filter(|_| case.now.since(since) < EVICT_RETRY_DELAY);
+        state.eviction = state.eviction.take().filter(|_| ctx.now.since(since) < EVICT_RETRY_DELAY);
         return None;
     }
-    let watermark = acknowledged_since(case, since, durability.k())?;
+    let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
     // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
-    if *read <= since || !facts.semi_sync.waits_for(durability.k()) {
+    if *read <= since || !facts.semi_sync.waits_for(durability.ack_count()) {
         return None;
     }
     let mut next = durability.clone();
@@ -246,22 +246,22 @@ fn remove_evicted(
     let text = format!(
         "{name} was evicted from the sync set: its replication account {} is locked on {} until its agent returns",
         quote_users(users),
-        case.me()
+        ctx.me()
     );
     // Write the incident atomically with the record, since this rule repeats until the write succeeds.
-    let note = incident(case, Reason::ShutOut, name, text.clone());
+    let note = incident(ctx, Reason::ShutOut, name, text.clone());
     Some(record_durability(topology, next, vec![note], text))
 }
 
 /// Returns true if an evicted member may be readmitted: it counts in the sync set, or reports not acknowledging.
-fn may_connect(case: &Case<'_>, topology: &Topology, name: &str) -> bool {
+fn may_connect(ctx: &Context<'_>, topology: &Topology, name: &str) -> bool {
     // A member that left the cluster has already proven that.
-    !topology.members.contains_key(name) || is_safe_to_readmit(case, &topology.durability, name)
+    !topology.members.contains_key(name) || is_safe_to_readmit(ctx, &topology.durability, name)
 }
 
 /// Like `may_connect`, but does not exempt non-members. Absence from a recreated `topology` proves nothing.
-fn is_safe_to_readmit(case: &Case<'_>, durability: &Durability, name: &str) -> bool {
-    let Some(agent) = case.agent(name) else { return false };
+fn is_safe_to_readmit(ctx: &Context<'_>, durability: &Durability, name: &str) -> bool {
+    let Some(agent) = ctx.agent(name) else { return false };
     let silent = agent.server.as_ref().is_some_and(|server| server.acknowledges == Some(false));
     match durability.mode {
         DurabilityMode::Async => true, // commits do not wait
@@ -272,31 +272,31 @@ fn is_safe_to_readmit(case: &Case<'_>, durability: &Durability, name: &str) -> b
 
 /// Unlocks the accounts of a returning member that this server evicted in any epoch. Commits may be waiting for it, so
 /// this runs right after writes are enabled. A read-only server rejects account statements.
-pub(crate) fn readmit(case: &Case<'_>) -> Option<Outcome> {
-    let topology = as_writable_primary(case)?;
+pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
+    let topology = as_writable_primary(ctx)?;
     let durability = &topology.record.durability;
-    let by_us = |(_, by): &(&String, &BTreeSet<String>)| by.contains(case.me());
-    let mut shut_out = durability.shut_out.iter().filter(by_us).map(|(name, _)| name);
-    let name = shut_out.find(|name| may_connect(case, &topology.record, name))?;
+    let by_us = |(_, by): &(&String, &BTreeSet<String>)| by.contains(ctx.me());
+    let mut evicted = durability.evicted.iter().filter(by_us).map(|(name, _)| name);
+    let name = evicted.find(|name| may_connect(ctx, &topology.record, name))?;
     let action = MysqlAction::LetIn { member: name.clone() };
     // Readmission clears this entry. If it is back, a clone brought the lock with it.
-    let locked = case.view.server.locked.as_ref().is_some_and(|locked| locked.members.contains(name));
-    if locked || case.view.server.accounts.as_ref().is_none_or(|change| change.action != action) {
+    let locked = ctx.view.server.locked.as_ref().is_some_and(|locked| locked.members.contains(name));
+    if locked || ctx.view.server.accounts.as_ref().is_none_or(|change| change.action != action) {
         let text = format!("readmitting {name}: unlocking its replication account");
-        return retry_is_due(case, READMIT_RETRY_DELAY)
+        return retry_is_due(ctx, READMIT_RETRY_DELAY)
             .then(|| Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action));
     }
     let mut next = durability.clone();
-    next.shut_out.entry(name.clone()).or_default().remove(case.me());
-    next.shut_out.retain(|_, by| !by.is_empty());
+    next.evicted.entry(name.clone()).or_default().remove(ctx.me());
+    next.evicted.retain(|_, by| !by.is_empty());
     Some(record_durability(topology, next, Vec::new(), format!("{name} was readmitted")))
 }
 
 /// Returns true if this agent's server is failing to replicate from ours.
-fn is_refused(case: &Case<'_>, agent: &AgentRecord) -> bool {
+fn is_refused(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else { return false };
-    let own_uuid = case.facts().map(|facts| facts.server_uuid.as_str());
-    let ours = source.address == case.view.own.address
+    let own_uuid = ctx.facts().map(|facts| facts.server_uuid.as_str());
+    let ours = source.address == ctx.view.own.address
         || (source.server_uuid.is_some() && source.server_uuid.as_deref() == own_uuid);
     ours && !source.io_running && source.error.is_some()
 }
@@ -305,32 +305,32 @@ fn is_refused(case: &Case<'_>, agent: &AgentRecord) -> bool {
 ///
 /// The search runs only if a replica is rejected. Once per epoch is enough, since new locks are recorded first. A lock
 /// is recorded only when readmission is safe, because a non-member would be readmitted immediately.
-pub(crate) fn recover_locks(case: &Case<'_>, state: &mut Evictions) -> Option<Outcome> {
-    let topology = as_writable_primary(case)?;
+pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome> {
+    let topology = as_writable_primary(ctx)?;
     let (durability, epoch) = (&topology.record.durability, topology.record.epoch);
-    let refused = case.others().find(|agent| is_refused(case, agent))?;
-    let of_this_term = state.finding_locked.filter(|(of, _)| *of == epoch);
-    let (_, since) = *state.finding_locked.insert(of_this_term.unwrap_or((epoch, case.now)));
-    let Some(locked) = case.view.server.locked.as_ref().filter(|locked| locked.begun >= since) else {
+    let refused = ctx.others().find(|agent| is_refused(ctx, agent))?;
+    let of_this_term = state.lock_search.filter(|(of, _)| *of == epoch);
+    let (_, since) = *state.lock_search.insert(of_this_term.unwrap_or((epoch, ctx.now)));
+    let Some(locked) = ctx.view.server.locked.as_ref().filter(|locked| locked.begun >= since) else {
         let text = format!("{} cannot replicate; checking for accounts locked by an earlier eviction", refused.name);
         let outcome = Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::FindLocked);
-        return retry_is_due(case, EVICT_RETRY_DELAY).then_some(outcome);
+        return retry_is_due(ctx, EVICT_RETRY_DELAY).then_some(outcome);
     };
     let unknown =
-        |name: &&String| !durability.is_locked_at(name, case.me()) && is_safe_to_readmit(case, durability, name);
+        |name: &&String| !durability.is_locked_at(name, ctx.me()) && is_safe_to_readmit(ctx, durability, name);
     let name = locked.members.iter().find(unknown)?;
     let mut next = durability.clone();
-    next.shut_out.entry(name.clone()).or_default().insert(case.me().to_owned());
+    next.evicted.entry(name.clone()).or_default().insert(ctx.me().to_owned());
     let text = format!("the account of {name} is locked by an unrecorded eviction; preparing to readmit it");
     Some(record_durability(topology, next, Vec::new(), text))
 }
 
 /// Describes evictions and eviction problems for the primary's status message.
-pub(crate) fn describe(case: &Case<'_>) -> Option<String> {
-    let topology = as_writable_primary(case)?;
-    let failure = case.view.server.failure.as_ref();
+pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
+    let topology = as_writable_primary(ctx)?;
+    let failure = ctx.view.server.failure.as_ref();
     let failed = failure.filter(|failure| matches!(failure.kind, MysqlKind::ShutOut | MysqlKind::LetIn));
-    let what = describe_members(&topology.record, &case.view.ensemble.agents);
+    let what = describe_members(&topology.record, &ctx.view.snapshot.agents);
     what.into_iter()
         .map(|(name, text)| format!("{name}: {text}"))
         .chain(failed.map(|failure| format!("cannot lock or unlock a replication account: {}", failure.why)))
@@ -340,7 +340,7 @@ pub(crate) fn describe(case: &Case<'_>) -> Option<String> {
 /// Returns a message for each member that is evicted or cannot be evicted, keyed by name.
 pub(crate) fn describe_members(
     topology: &Topology,
-    agents: &BTreeMap<String, Seen<AgentRecord>>,
+    agents: &BTreeMap<String, Versioned<AgentRecord>>,
 ) -> BTreeMap<String, String> {
     let durability = &topology.durability;
     // A lock on a former primary does not affect a member that has returned.
@@ -348,7 +348,7 @@ pub(crate) fn describe_members(
     let out = |(name, by): &(&String, &BTreeSet<String>)| {
         !durability.sync.contains(*name) && (at_primary(by) || !agents.contains_key(*name))
     };
-    let locked = durability.shut_out.iter().filter(out).map(|(name, by)| {
+    let locked = durability.evicted.iter().filter(out).map(|(name, by)| {
         let by = by.iter().cloned().collect::<Vec<_>>().join(", ");
         let text =
             format!("evicted from the sync set: its replication account is locked on {by} until its agent returns");

@@ -2,47 +2,47 @@
 
 use std::time::Duration;
 
-use crate::core::context::{Case, member_acks};
+use crate::core::context::{Context, member_acks};
 use crate::core::decision::Outcome;
 use crate::core::topology;
 use crate::model::action::{MysqlKind, Op, Purpose};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// Delay before a failed action is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Returns `topology` if this server is the healthy, writable primary with a valid lease.
-pub(super) fn as_writable_primary<'a>(case: &Case<'a>) -> Option<&'a Seen<Topology>> {
-    case.own_master()?;
-    let topology = case.topology()?;
-    let named = topology.record.primary.as_deref() == Some(case.me());
-    (named && case.leased() && case.writable() && case.healthy()).then_some(topology)
+pub(super) fn as_writable_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
+    ctx.own_master()?;
+    let topology = ctx.topology()?;
+    let named = topology.record.primary.as_deref() == Some(ctx.me());
+    (named && ctx.leased() && ctx.writable() && ctx.healthy()).then_some(topology)
 }
 
 /// Like `writing`, but only in `lossless` mode.
-pub(super) fn as_lossless_primary<'a>(case: &Case<'a>) -> Option<&'a Seen<Topology>> {
-    as_writable_primary(case).filter(|topology| topology.record.durability.mode == DurabilityMode::Lossless)
+pub(super) fn as_lossless_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
+    as_writable_primary(ctx).filter(|topology| topology.record.durability.mode == DurabilityMode::Lossless)
 }
 
-pub(super) fn retry_is_due(case: &Case<'_>) -> bool {
+pub(super) fn retry_is_due(ctx: &Context<'_>) -> bool {
     // A failed marker is a symptom of the problem, so it must not delay the fix.
-    let failure = case.view.server.failure.as_ref().filter(|failure| failure.kind != MysqlKind::CommitMarker);
-    failure.is_none_or(|failure| case.now.since(failure.at) > RETRY_DELAY)
+    let failure = ctx.view.server.failure.as_ref().filter(|failure| failure.kind != MysqlKind::CommitMarker);
+    failure.is_none_or(|failure| ctx.now.since(failure.at) > RETRY_DELAY)
 }
 
 /// Returns a member's record if it replicates from this server.
-pub(super) fn replica_record<'a>(case: &Case<'a>, name: &str) -> Option<&'a AgentRecord> {
-    let facts = case.facts()?;
-    case.agent(name).filter(|agent| topology::follows(agent, &facts.server_uuid))
+pub(super) fn replica_record<'a>(ctx: &Context<'a>, name: &str) -> Option<&'a AgentRecord> {
+    let facts = ctx.facts()?;
+    ctx.agent(name).filter(|agent| topology::follows(agent, &facts.server_uuid))
 }
 
 /// Returns true if a member replicates from this server and reports that it acknowledges.
-pub(super) fn is_acknowledging(case: &Case<'_>, name: &str) -> bool {
-    replica_record(case, name)
+pub(super) fn is_acknowledging(ctx: &Context<'_>, name: &str) -> bool {
+    replica_record(ctx, name)
         .filter(|agent| topology::receives(agent))
         .and_then(|agent| agent.server.as_ref())
         .is_some_and(|server| server.acknowledging)
@@ -50,24 +50,24 @@ pub(super) fn is_acknowledging(case: &Case<'_>, name: &str) -> bool {
 
 /// Returns the sync set members that currently acknowledge.
 pub(super) fn acknowledging_members<'a>(
-    case: &'a Case<'_>,
+    ctx: &'a Context<'_>,
     durability: &'a Durability,
 ) -> impl Iterator<Item = &'a String> {
-    durability.sync.iter().filter(|name| is_acknowledging(case, name))
+    durability.sync.iter().filter(|name| is_acknowledging(ctx, name))
 }
 
 /// Returns the set executed before the last heartbeat, if that was sent after `since` and at least `count` members
 /// acknowledged it. A heartbeat that returned while semi-sync was briefly off proves nothing, even if every probe shows
 /// it on (`docs/hazards.md#9-semi-sync-fallback`).
-pub(super) fn acknowledged_since<'a>(case: &Case<'a>, since: Moment, count: u32) -> Option<&'a GtidSet> {
-    let beat = case.view.server.heartbeat.as_ref()?;
-    let acknowledged = member_acks(&case.topology()?.record, beat) >= count;
+pub(super) fn acknowledged_since<'a>(ctx: &Context<'a>, since: Moment, count: u32) -> Option<&'a GtidSet> {
+    let beat = ctx.view.server.heartbeat.as_ref()?;
+    let acknowledged = member_acks(&ctx.topology()?.record, beat) >= count;
     (beat.sent > since && acknowledged).then_some(&beat.executed)
 }
 
 /// Writes `durability` to `topology`, in one transaction with `checks`.
 pub(super) fn record_durability(
-    topology: &Seen<Topology>,
+    topology: &Versioned<Topology>,
     durability: Durability,
     mut checks: Vec<Op>,
     text: String,

@@ -11,15 +11,15 @@
 //! - The action could undo a former primary's fence. `super_read_only` is disabled only while another member is
 //!   primary.
 //! - A manually fenced server is left alone.
-//! - Failures (missing privilege or library) are retried with backoff (`Bounds`).
+//! - Failures (missing privilege or library) are retried with backoff (`Backoff`).
 //! - A lock, such as a backup's, could block `super_read_only` for hours. The action then fails before changing
 //!   anything, which does not count as an attempt.
 
 use std::time::Duration;
 
-use crate::core::backoff::Bounds;
-use crate::core::context::Case;
-use crate::core::eligibility::problems::Progress;
+use crate::core::backoff::Backoff;
+use crate::core::context::Context;
+use crate::core::eligibility::problems::ReplicationProgress;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::records::DurabilityMode;
 use crate::model::time::Moment;
@@ -39,41 +39,41 @@ pub struct Loading {
     /// When the current attempt was requested. `None` between attempts.
     pub asked: Option<Moment>,
     /// The retry backoff.
-    pub bounds: Bounds,
+    pub backoff: Backoff,
 }
 
 /// Returns the action that loads the plugins, if `lossless` needs them and an attempt is due. `lift` is true on a
 /// replica, where `super_read_only` must be disabled briefly.
 pub(crate) fn load(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     state: &mut Option<Loading>,
-    progress: &Progress,
+    progress: &ReplicationProgress,
     lift: bool,
 ) -> Option<MysqlAction> {
-    let semi_sync = case.facts().filter(|_| case.healthy() && !case.view.server.fenced_by_hand)?.semi_sync;
-    let in_force = case.topology()?.record.durability.mode;
-    let lossless = [in_force, case.view.own.durability].contains(&DurabilityMode::Lossless);
+    let semi_sync = ctx.facts().filter(|_| ctx.healthy() && !ctx.view.server.manually_fenced)?.semi_sync;
+    let in_force = ctx.topology()?.record.durability.mode;
+    let lossless = [in_force, ctx.view.own.durability].contains(&DurabilityMode::Lossless);
     if !lossless || (semi_sync.source.is_some() && semi_sync.replica.is_some()) {
         *state = None;
         return None;
     }
-    if lift && progress.stands_still(LONG_TRANSACTION) {
+    if lift && progress.is_stalled(LONG_TRANSACTION) {
         return None;
     }
-    let fresh = Loading { asked: None, bounds: Bounds::new(case.now, Duration::ZERO) };
+    let fresh = Loading { asked: None, backoff: Backoff::new(ctx.now, Duration::ZERO) };
     let loading = state.get_or_insert(fresh);
-    if loading.bounds.left(case.now).is_some() {
+    if loading.backoff.left(ctx.now).is_some() {
         return None;
     }
     // Repeat until it completes, since a busy executor drops actions. Refresh a timestamp too old for `is_loading`.
-    let asked = loading.asked.filter(|asked| case.now.since(*asked) < LOAD_TIMEOUT).unwrap_or(case.now);
+    let asked = loading.asked.filter(|asked| ctx.now.since(*asked) < LOAD_TIMEOUT).unwrap_or(ctx.now);
     loading.asked = Some(asked);
-    if let Some(came) = case.view.server.came_of(MysqlKind::LoadSemiSync, asked) {
+    if let Some(came) = ctx.view.server.result_since(MysqlKind::LoadSemiSync, asked) {
         loading.asked = None;
         if came.is_err_and(|failure| !failure.touched) {
-            loading.bounds = Bounds::new(case.now, INITIAL_DELAY);
+            loading.backoff = Backoff::new(ctx.now, INITIAL_DELAY);
         } else {
-            loading.bounds.count(case.now, INITIAL_DELAY);
+            loading.backoff.count(ctx.now, INITIAL_DELAY);
         }
         return None;
     }
@@ -81,7 +81,7 @@ pub(crate) fn load(
 }
 
 /// Returns true if loading may be in progress, with `super_read_only` disabled.
-pub(crate) fn is_loading(case: &Case<'_>, state: Option<&Loading>) -> bool {
+pub(crate) fn is_loading(ctx: &Context<'_>, state: Option<&Loading>) -> bool {
     let Some(asked) = state.and_then(|loading| loading.asked) else { return false };
-    case.now.since(asked) < LOAD_TIMEOUT && case.view.server.came_of(MysqlKind::LoadSemiSync, asked).is_none()
+    ctx.now.since(asked) < LOAD_TIMEOUT && ctx.view.server.result_since(MysqlKind::LoadSemiSync, asked).is_none()
 }

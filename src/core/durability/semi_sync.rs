@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use super::counters::Seen;
+use super::counters::AckState;
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_primary, is_acknowledging, record_durability, retry_is_due,
 };
 use super::state::{Marker, SyncState};
 use super::unmanaged::Tracker;
 use super::{ack_count, settings};
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::message::incident;
 use crate::model::action::{MysqlAction, MysqlKind};
@@ -25,31 +25,31 @@ const MARKER_DELAY: Duration = Duration::from_secs(3);
 const MAX_MARKER_DELAY: Duration = Duration::from_secs(300);
 
 /// Updates the counters of received and missed acknowledgements.
-pub(crate) fn count_acks(case: &Case<'_>, state: &mut SyncState) {
-    let (Some(topology), Some(facts)) = (as_lossless_primary(case), case.facts()) else { return };
+pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
+    let (Some(topology), Some(facts)) = (as_lossless_primary(ctx), ctx.facts()) else { return };
     let durability = &topology.record.durability;
-    let server = &case.view.server;
+    let server = &ctx.view.server;
     let executed = &facts.executed;
     let acknowledged = server.heartbeat.as_ref().map(|beat| beat.sent);
-    let seen = Seen { acknowledged, missing: server.unacknowledged, executed };
+    let seen = AckState { acknowledged, missing: server.unacknowledged, executed };
     let received = |set: &GtidSet| {
         let has = |name: &&String| {
-            let record = case.agent(name).and_then(|agent| agent.server.as_ref());
+            let record = ctx.agent(name).and_then(|agent| agent.server.as_ref());
             record.is_some_and(|record| record.received().contains(set))
         };
-        durability.is_enough(acknowledging_members(case, durability).filter(has).count())
+        durability.is_enough(acknowledging_members(ctx, durability).filter(has).count())
     };
-    state.degrade.observe(case.view.own.degrade, durability.degraded, seen, received, case.now);
+    state.degrade.observe(ctx.view.own.degrade, durability.degraded, seen, received, ctx.now);
 }
 
 /// Degrades after too many consecutive missed acknowledgements. Records that before disabling semi-sync.
-pub(crate) fn degrade(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let policy = case.view.own.degrade;
-    let on = case.facts()?.semi_sync.source.is_some_and(|source| source.on);
+    let policy = ctx.view.own.degrade;
+    let on = ctx.facts()?.semi_sync.source.is_some_and(|source| source.on);
     if durability.degraded {
-        if !on || state.degrade.may_restore(policy) || !retry_is_due(case) {
+        if !on || state.degrade.may_restore(policy) || !retry_is_due(ctx) {
             return None;
         }
         if let Some(first) = ack_count::confirm_degraded(state, topology) {
@@ -69,7 +69,7 @@ pub(crate) fn degrade(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome>
          commits may exist only on the primary, and automatic failover is off"
     );
     let next = Durability { degraded: true, ..durability.clone() };
-    let note = incident(case, Reason::Degraded, case.me(), text.clone());
+    let note = incident(ctx, Reason::Degraded, ctx.me(), text.clone());
     // Write both atomically. The counters persist until that succeeds, so a failed write is retried at once.
     Some(record_durability(topology, next, vec![note], text))
 }
@@ -77,37 +77,37 @@ pub(crate) fn degrade(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome>
 /// Commits a marker if commits are blocked and a member has since enabled semi-sync
 /// (`docs/hazards.md#16-stuck-commits`). An IO thread can reconnect unnoticed between two probes, so a marker that had
 /// no effect is repeated with backoff.
-pub(crate) fn write_marker(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    state.marked.retain(|name, _| durability.sync.contains(name) && is_acknowledging(case, name));
+    state.marked.retain(|name, _| durability.sync.contains(name) && is_acknowledging(ctx, name));
     if durability.degraded {
         return None;
     }
-    if case.view.server.unacknowledged.is_none() {
+    if ctx.view.server.unacknowledged.is_none() {
         // Any later commit acts as a marker.
-        let needless = Marker { at: case.now, sent: true, before: 0 };
-        state.marked = acknowledging_members(case, durability).map(|name| (name.clone(), needless)).collect();
+        let needless = Marker { at: ctx.now, sent: true, before: 0 };
+        state.marked = acknowledging_members(ctx, durability).map(|name| (name.clone(), needless)).collect();
         return None;
     }
     let vain = |marker: &Marker| {
         let pause = (MARKER_DELAY * 2_u32.saturating_pow(marker.before)).min(MAX_MARKER_DELAY);
-        case.now.since(marker.at) >= pause
+        ctx.now.since(marker.at) >= pause
     };
     // With too few replicas, each marker would block a session until the connections ran out.
-    let enough = durability.is_enough(acknowledging_members(case, durability).count());
+    let enough = durability.is_enough(acknowledging_members(ctx, durability).count());
     let due = |name: &&String| state.marked.get(*name).is_none_or(|marker| !marker.sent || (enough && vain(marker)));
-    let name = acknowledging_members(case, durability).find(due)?;
-    let marker = state.marked.entry(name.clone()).or_insert(Marker { at: case.now, sent: false, before: 0 });
+    let name = acknowledging_members(ctx, durability).find(due)?;
+    let marker = state.marked.entry(name.clone()).or_insert(Marker { at: ctx.now, sent: false, before: 0 });
     if marker.sent {
-        *marker = Marker { at: case.now, sent: false, before: marker.before + 1 };
+        *marker = Marker { at: ctx.now, sent: false, before: marker.before + 1 };
     }
     let asked = *marker;
-    if case.view.server.came_of(MysqlKind::CommitMarker, asked.at).is_some() {
+    if ctx.view.server.result_since(MysqlKind::CommitMarker, asked.at).is_some() {
         // One marker covers every member that was acknowledging when it was requested.
-        let sent = Marker { at: case.now, sent: true, ..asked };
+        let sent = Marker { at: ctx.now, sent: true, ..asked };
         let served = |name: &&String| state.marked.get(*name).is_some_and(|marker| marker.at <= asked.at);
-        let served: Vec<String> = acknowledging_members(case, durability).filter(served).cloned().collect();
+        let served: Vec<String> = acknowledging_members(ctx, durability).filter(served).cloned().collect();
         state.marked.extend(served.into_iter().map(|name| (name, sent)));
         return None;
     }
@@ -116,11 +116,11 @@ pub(crate) fn write_marker(case: &Case<'_>, state: &mut SyncState) -> Option<Out
 }
 
 /// Reconfigures semi-sync if it does not match the recorded ack count, or a pending increase.
-pub(crate) fn enforce(case: &Case<'_>, unmanaged: &Tracker) -> Option<Outcome> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn enforce(ctx: &Context<'_>, unmanaged: &Tracker) -> Option<Outcome> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let count = unmanaged.ack_count(settings::higher_ack_count(case, durability).unwrap_or(durability.k()));
-    if durability.degraded || case.facts()?.semi_sync.waits_for_exactly(count) || !retry_is_due(case) {
+    let count = unmanaged.ack_count(settings::higher_ack_count(ctx, durability).unwrap_or(durability.ack_count()));
+    if durability.degraded || ctx.facts()?.semi_sync.waits_for_exactly(count) || !retry_is_due(ctx) {
         return None;
     }
     let text = format!("configuring semi-sync with ack count {count}");
@@ -128,25 +128,25 @@ pub(crate) fn enforce(case: &Case<'_>, unmanaged: &Tracker) -> Option<Outcome> {
 }
 
 /// Enables semi-sync once enough members acknowledge. Clears `degraded` after a later heartbeat is acknowledged.
-pub(crate) fn restore(case: &Case<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    if !durability.degraded || settings::is_leaving_lossless(case, durability) {
+    if !durability.degraded || settings::is_leaving_lossless(ctx, durability) {
         return None;
     }
-    let enough = durability.is_enough(acknowledging_members(case, durability).count());
-    if !enough || !state.degrade.may_restore(case.view.own.degrade) {
+    let enough = durability.is_enough(acknowledging_members(ctx, durability).count());
+    if !enough || !state.degrade.may_restore(ctx.view.own.degrade) {
         state.setting = None;
         return None;
     }
-    let since = match ack_count::enforced_since(case, state, unmanaged, durability.k()) {
+    let since = match ack_count::enforced_since(ctx, state, unmanaged, durability.ack_count()) {
         Ok(since) => since,
         Err(action) => {
             let text = "enough replicas can acknowledge; enabling semi-sync";
             return action.map(|action| Outcome::wait(Role::Primary, Reason::Degraded, text).mysql(action));
         }
     };
-    let watermark = acknowledged_since(case, since, durability.k())?;
+    let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
     state.setting = None;
     state.restored_over = Some(topology.version);
     let next = Durability { degraded: false, floor: watermark.clone(), ..durability.clone() };
@@ -154,18 +154,18 @@ pub(crate) fn restore(case: &Case<'_>, state: &mut SyncState, unmanaged: &Tracke
 }
 
 /// Describes why this primary is degraded, if it is.
-pub(crate) fn describe(case: &Case<'_>) -> Option<String> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
     if !durability.degraded {
         return None;
     }
-    let able = acknowledging_members(case, durability).count();
-    let waits = case.facts()?.semi_sync.waits_for(durability.k());
+    let able = acknowledging_members(ctx, durability).count();
+    let waits = ctx.facts()?.semi_sync.waits_for(durability.ack_count());
     Some(match (durability.is_enough(able), waits) {
         (false, _) => format!(
             "degraded: {able} of {} required replicas can acknowledge, so semi-sync and automatic failover are off",
-            durability.k()
+            durability.ack_count()
         ),
         (true, false) => "degraded: about to enable semi-sync".to_owned(),
         (true, true) => "degraded: semi-sync is enabled, waiting for the first acknowledgement".to_owned(),

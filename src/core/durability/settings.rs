@@ -28,82 +28,83 @@ use super::members::{
 };
 use super::state::SyncState;
 use super::unmanaged::Tracker;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::message::incident;
 use crate::core::topology;
 use crate::model::reason::Reason;
-use crate::model::records::{Durability, DurabilityMode, Mode, Role, Terms, Topology};
-use crate::model::snapshot::Seen;
+use crate::model::records::{Durability, DurabilityMode, DurabilitySettings, Mode, Role, Topology};
+use crate::model::snapshot::Versioned;
 
 /// Returns true if the cluster should leave `lossless`: we are configured for `async` and no running agent disagrees.
-pub(super) fn is_leaving_lossless(case: &Case<'_>, durability: &Durability) -> bool {
+pub(super) fn is_leaving_lossless(ctx: &Context<'_>, durability: &Durability) -> bool {
     durability.mode == DurabilityMode::Lossless
-        && case.view.own.durability == DurabilityMode::Async
-        && lossless_agents(case).next().is_none()
+        && ctx.view.own.durability == DurabilityMode::Async
+        && lossless_agents(ctx).next().is_none()
 }
 
 /// Returns the other agents configured for `lossless`, except those in `observe` mode.
-fn lossless_agents<'a>(case: &Case<'a>) -> impl Iterator<Item = &'a str> {
-    let keeps = |terms: Terms| terms.durability == DurabilityMode::Lossless;
-    case.others()
+fn lossless_agents<'a>(ctx: &Context<'a>) -> impl Iterator<Item = &'a str> {
+    let keeps = |durability_settings: DurabilitySettings| durability_settings.durability == DurabilityMode::Lossless;
+    ctx.others()
         .filter(move |agent| agent.mode != Mode::Observe && agent.proposes.is_some_and(keeps))
         .map(|agent| agent.name.as_str())
 }
 
 /// Returns our configured ack count if it exceeds the recorded one and enough members acknowledge.
-pub(super) fn higher_ack_count(case: &Case<'_>, durability: &Durability) -> Option<u32> {
-    let wanted = Durability { sync_replicas: case.view.own.sync_replicas, ..durability.clone() };
-    (wanted.k() > durability.k() && wanted.is_enough(acknowledging_members(case, durability).count()))
-        .then(|| wanted.k())
+pub(super) fn higher_ack_count(ctx: &Context<'_>, durability: &Durability) -> Option<u32> {
+    let wanted = Durability { sync_replicas: ctx.view.own.sync_replicas, ..durability.clone() };
+    (wanted.ack_count() > durability.ack_count() && wanted.is_enough(acknowledging_members(ctx, durability).count()))
+        .then(|| wanted.ack_count())
 }
 
 /// Returns why `async` cannot become `lossless` yet.
-fn why_not_lossless(case: &Case<'_>) -> Option<String> {
-    let topology = &case.topology()?.record;
-    if case.facts()?.semi_sync.source.is_none() {
+fn why_not_lossless(ctx: &Context<'_>) -> Option<String> {
+    let topology = &ctx.topology()?.record;
+    if ctx.facts()?.semi_sync.source.is_none() {
         return Some(
             "the semi-sync plugin is not loaded yet; hint: if this persists, check the agent's log".to_owned(),
         );
     }
-    let wanted = Durability { sync_replicas: case.view.own.sync_replicas, ..topology.durability.clone() };
-    let follow = topology.members.keys().filter(|name| replica_record(case, name).is_some()).count();
-    (!wanted.is_enough(follow)).then(|| format!("only {follow} of {} required replicas are replicating", wanted.k()))
+    let wanted = Durability { sync_replicas: ctx.view.own.sync_replicas, ..topology.durability.clone() };
+    let follow = topology.members.keys().filter(|name| replica_record(ctx, name).is_some()).count();
+    (!wanted.is_enough(follow))
+        .then(|| format!("only {follow} of {} required replicas are replicating", wanted.ack_count()))
 }
 
 /// Switches between `lossless` and `async`.
-pub(crate) fn change_mode(case: &Case<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
-    let topology = as_writable_primary(case)?;
+pub(crate) fn change_mode(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
+    let topology = as_writable_primary(ctx)?;
     let durability = &topology.record.durability;
-    match (durability.mode, case.view.own.durability) {
-        (DurabilityMode::Lossless, DurabilityMode::Async) if is_leaving_lossless(case, durability) => {
-            leave_lossless(case, state, unmanaged, topology)
+    match (durability.mode, ctx.view.own.durability) {
+        (DurabilityMode::Lossless, DurabilityMode::Async) if is_leaving_lossless(ctx, durability) => {
+            leave_lossless(ctx, state, unmanaged, topology)
         }
-        (DurabilityMode::Async, DurabilityMode::Lossless) if why_not_lossless(case).is_none() => {
+        (DurabilityMode::Async, DurabilityMode::Lossless) if why_not_lossless(ctx).is_none() => {
             state.degrade = Counters::unfailed();
             state.setting = None;
             let mut next = Durability {
                 mode: DurabilityMode::Lossless,
                 degraded: true,
-                sync: topology.record.members.keys().filter(|name| *name != case.me()).cloned().collect(),
-                sync_replicas: case.view.own.sync_replicas,
+                sync: topology.record.members.keys().filter(|name| *name != ctx.me()).cloned().collect(),
+                sync_replicas: ctx.view.own.sync_replicas,
                 retiring: Vec::new(),
                 incarnations: BTreeMap::new(),
                 ..durability.clone()
             };
-            topology::note_incarnations(&mut next, case);
+            topology::record_incarnations(&mut next, ctx);
             let text = "failover.durability is now lossless; automatic failover is off until semi-sync is working";
-            Some(record_with_incident(case, topology, next, text.to_owned()))
+            Some(record_with_incident(ctx, topology, next, text.to_owned()))
         }
         _ => None,
     }
 }
 
 fn leave_lossless(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     state: &mut SyncState,
     unmanaged: &Tracker,
-    topology: &Seen<Topology>,
+    topology: &Versioned<Topology>,
 ) -> Option<Outcome> {
     let durability = &topology.record.durability;
     if !durability.degraded {
@@ -111,13 +112,13 @@ fn leave_lossless(
         state.degraded_over = Some(topology.version);
         let next = Durability { degraded: true, ..durability.clone() };
         let text = "failover.durability is changing to async; semi-sync will be disabled";
-        return Some(record_with_incident(case, topology, next, text.to_owned()));
+        return Some(record_with_incident(ctx, topology, next, text.to_owned()));
     }
     if let Some(first) = ack_count::confirm_degraded(state, topology) {
         return Some(first);
     }
     let text = "failover.durability is async; disabling semi-sync";
-    match ack_count::enforced_since(case, state, unmanaged, 0) {
+    match ack_count::enforced_since(ctx, state, unmanaged, 0) {
         Err(action) => action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action)),
         Ok(_) => {
             state.setting = None;
@@ -125,7 +126,7 @@ fn leave_lossless(
                 mode: DurabilityMode::Async,
                 degraded: false,
                 sync: Vec::new(),
-                sync_replicas: case.view.own.sync_replicas,
+                sync_replicas: ctx.view.own.sync_replicas,
                 retiring: Vec::new(),
                 incarnations: BTreeMap::new(),
                 accounts: Default::default(),
@@ -142,68 +143,68 @@ fn leave_lossless(
 }
 
 /// Changes the ack count.
-pub(crate) fn change_ack_count(case: &Case<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn change_ack_count(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let next = Durability { sync_replicas: case.view.own.sync_replicas, ..durability.clone() };
-    let (from, to) = (durability.k(), next.k());
+    let next = Durability { sync_replicas: ctx.view.own.sync_replicas, ..durability.clone() };
+    let (from, to) = (durability.ack_count(), next.ack_count());
     let text = format!("failover.sync_replicas changed from {from} to {to}");
     if to < from {
-        return Some(record_with_incident(case, topology, next, text));
+        return Some(record_with_incident(ctx, topology, next, text));
     }
     if durability.degraded {
         return None;
     }
-    if higher_ack_count(case, durability).is_none() {
+    if higher_ack_count(ctx, durability).is_none() {
         state.setting = None;
         return None;
     }
-    let since = match ack_count::enforced_since(case, state, unmanaged, to) {
+    let since = match ack_count::enforced_since(ctx, state, unmanaged, to) {
         Ok(since) => since,
         Err(action) => {
             let text = format!("failover.sync_replicas: raising the ack count to {to}");
             return action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action));
         }
     };
-    let floor = acknowledged_since(case, since, to)?.clone();
+    let floor = acknowledged_since(ctx, since, to)?.clone();
     state.setting = None;
-    Some(record_with_incident(case, topology, Durability { floor, ..next }, text))
+    Some(record_with_incident(ctx, topology, Durability { floor, ..next }, text))
 }
 
 /// Writes the new settings and an incident atomically, since the rule repeats until the write succeeds.
-fn record_with_incident(case: &Case<'_>, topology: &Seen<Topology>, next: Durability, text: String) -> Outcome {
-    let note = incident(case, Reason::DurabilityChanged, case.me(), text.clone());
+fn record_with_incident(ctx: &Context<'_>, topology: &Versioned<Topology>, next: Durability, text: String) -> Outcome {
+    let note = incident(ctx, Reason::DurabilityChanged, ctx.me(), text.clone());
     record_durability(topology, next, vec![note], text).urgent()
 }
 
 /// Explains why our configured durability settings are not in effect, if they are not.
-pub(crate) fn describe(case: &Case<'_>) -> Option<String> {
-    let durability = &as_writable_primary(case)?.record.durability;
-    let own = case.view.own.terms();
-    if durability.is_as(&own) {
+pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
+    let durability = &as_writable_primary(ctx)?.record.durability;
+    let own = ctx.view.own.durability_settings();
+    if durability.matches(&own) {
         return None;
     }
     match (durability.mode, own.durability) {
         (DurabilityMode::Lossless, DurabilityMode::Async) => {
-            let keepers: Vec<&str> = lossless_agents(case).collect();
+            let keepers: Vec<&str> = lossless_agents(ctx).collect();
             (!keepers.is_empty()).then(|| {
                 format!(
                     "failover.durability is async on {}, but lossless stays in effect while configured on {}",
-                    case.me(),
+                    ctx.me(),
                     keepers.join(", ")
                 )
             })
         }
         (DurabilityMode::Async, DurabilityMode::Lossless) => {
-            let why = why_not_lossless(case)?;
-            Some(format!("failover.durability is lossless on {}, but async is in effect: {why}", case.me()))
+            let why = why_not_lossless(ctx)?;
+            Some(format!("failover.durability is lossless on {}, but async is in effect: {why}", ctx.me()))
         }
         _ => Some(format!(
             "failover.sync_replicas is {} on {}, but {} is in effect (acknowledging replicas: {})",
             own.sync_replicas,
-            case.me(),
-            durability.k(),
-            acknowledging_members(case, durability).count()
+            ctx.me(),
+            durability.ack_count(),
+            acknowledging_members(ctx, durability).count()
         )),
     }
 }

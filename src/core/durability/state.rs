@@ -20,7 +20,7 @@ pub struct SyncState {
     /// The member that confirmed that it stopped acknowledging, and when we learned of it.
     pub confirmed: Option<(String, Moment)>,
     /// Sync set members with a new incarnation, until their votes count again.
-    pub anew: BTreeMap<String, NewIncarnation>,
+    pub new_incarnations: BTreeMap<String, NewIncarnation>,
     /// A change of the ack count that is not recorded in `topology` yet.
     pub setting: Option<AckCountChange>,
     /// The `topology` version that we last replaced to record `degraded`. None of our earlier writes can succeed after
@@ -46,7 +46,7 @@ pub struct Marker {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewIncarnation {
     /// The new incarnation.
-    pub life: String,
+    pub incarnation: String,
     /// When this agent first saw it.
     pub since: Moment,
     /// The GTIDs executed before the first acknowledged heartbeat that was sent after `since`.

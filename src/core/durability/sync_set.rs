@@ -35,7 +35,7 @@ use super::members::{
 };
 use super::state::{NewIncarnation, SyncState};
 use super::zones;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::problems;
 use crate::core::topology;
@@ -43,23 +43,22 @@ use crate::model::action::{Op, Path};
 
 /// Marks a member as `retiring` if enough others remain, and unmarks it if it recovers. A member retires if it has not
 /// acknowledged for a lease TTL, lacks filtered data, or is in our zone ([`crate::core::durability::zones`]).
-pub(crate) fn retire(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let (_, granted) = case.connected()?;
-    let elsewhere = zones::enough_in_other_zones(case, &state.degrade);
-    let left_out = |name: &str| elsewhere && case.in_our_room(name);
+    let (_, granted) = ctx.connected()?;
+    let elsewhere = zones::enough_in_other_zones(ctx, &state.degrade);
+    let filtered = |name: &str| elsewhere && ctx.in_our_zone(name);
     // Require actual receiving, or a disconnected member would flap in and out of `retiring`. An evicted member is
     // exempt, because its account is unlocked only after it counts again.
-    let locked = |name: &str| durability.is_locked_at(name, case.me());
+    let locked = |name: &str| durability.is_locked_at(name, ctx.me());
     let receives =
-        |name: &str| replica_record(case, name).is_some_and(|agent| locked(name) || topology::receives(agent));
+        |name: &str| replica_record(ctx, name).is_some_and(|agent| locked(name) || topology::receives(agent));
     // A filtered replica cannot supply all that it acknowledged (`fitness`). Others may return even while degraded,
     // since restoring semi-sync needs them.
-    let lacks_data = |name: &str| case.agent(name).is_some_and(problems::lacks_data);
-    let comes_back = |name: &&String| {
-        receives(name) && !left_out(name) && !lacks_data(name) && topology::holds_only_ours(case, name)
-    };
+    let lacks_data = |name: &str| ctx.agent(name).is_some_and(problems::lacks_data);
+    let comes_back =
+        |name: &&String| receives(name) && !filtered(name) && !lacks_data(name) && topology::holds_only_ours(ctx, name);
     if let Some(back) = durability.retiring.iter().find(comes_back) {
         let mut next = durability.clone();
         next.retiring.retain(|name| name != back);
@@ -75,20 +74,20 @@ pub(crate) fn retire(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> 
         return None;
     }
     for name in &durability.sync {
-        if is_acknowledging(case, name) {
+        if is_acknowledging(ctx, name) {
             state.missed.remove(name);
         } else {
-            state.missed.entry(name.clone()).or_insert(case.now);
+            state.missed.entry(name.clone()).or_insert(ctx.now);
         }
     }
     state.missed.retain(|name, _| durability.sync.contains(name));
     let able_without =
-        |leaving: &String| acknowledging_members(case, durability).filter(|name| *name != leaving).count();
-    let settled = zones::has_settled(case, &mut state.elsewhere, elsewhere, granted);
-    let missed = |name: &str| state.missed.get(name).is_some_and(|since| case.now.since(*since) > granted);
+        |leaving: &String| acknowledging_members(ctx, durability).filter(|name| *name != leaving).count();
+    let settled = zones::has_settled(ctx, &mut state.elsewhere, elsewhere, granted);
+    let missed = |name: &str| state.missed.get(name).is_some_and(|since| ctx.now.since(*since) > granted);
     let leaving = durability.sync.iter().find(|name| {
         !durability.retiring.contains(name)
-            && (missed(name) || lacks_data(name) || (settled && case.in_our_room(name)))
+            && (missed(name) || lacks_data(name) || (settled && ctx.in_our_zone(name)))
             && durability.is_enough(able_without(name))
     });
     let name = leaving?;
@@ -106,11 +105,11 @@ pub(crate) fn retire(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> 
 }
 
 /// Removes a retiring member once it has stopped acknowledging and the others have acknowledged a later heartbeat.
-pub(crate) fn remove(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
     let confirmed = durability.retiring.iter().find_map(|name| {
-        let seen = case.view.ensemble.agents.get(name)?;
+        let seen = ctx.view.snapshot.agents.get(name)?;
         (seen.record.server.as_ref()?.acknowledges == Some(false)).then_some((name, seen))
     });
     let Some((name, seen)) = confirmed else {
@@ -120,12 +119,12 @@ pub(crate) fn remove(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> 
     // Count from the first confirmation we saw. Any record version that still confirms is valid for the check.
     let since = match &state.confirmed {
         Some((who, since)) if who == name => *since,
-        _ => case.now,
+        _ => ctx.now,
     };
     state.confirmed = Some((name.clone(), since));
-    let watermark = acknowledged_since(case, since, durability.k())?;
+    let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
     // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
-    if durability.degraded || !case.facts()?.semi_sync.waits_for(durability.k()) {
+    if durability.degraded || !ctx.facts()?.semi_sync.waits_for(durability.ack_count()) {
         return None;
     }
     let mut next = durability.clone();
@@ -137,29 +136,31 @@ pub(crate) fn remove(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> 
 
 /// Records a sync set member's new incarnation, which may have lost acknowledged writes. The member must first receive
 /// everything before an acknowledged heartbeat sent *after* we saw that incarnation.
-pub(crate) fn record_incarnation(case: &Case<'_>, state: &mut SyncState) -> Option<Outcome> {
-    let topology = as_lossless_primary(case)?;
+pub(crate) fn record_incarnation(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
+    let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    if durability.degraded || !case.facts()?.semi_sync.waits_for(durability.k()) {
-        state.anew.clear();
+    if durability.degraded || !ctx.facts()?.semi_sync.waits_for(durability.ack_count()) {
+        state.new_incarnations.clear();
         return None;
     }
-    let life = |name: &str| case.agent(name)?.server.as_ref()?.incarnation.as_deref();
-    let anew = |name: &String| life(name).filter(|life| !durability.kept_all(name, life));
-    state.anew.retain(|name, known| durability.sync.contains(name) && anew(name) == Some(&known.life));
-    for (name, life) in durability.sync.iter().filter_map(|name| Some((name, anew(name)?))) {
-        let first = NewIncarnation { life: life.to_owned(), since: case.now, watermark: None };
-        let known = state.anew.entry(name.clone()).or_insert(first);
+    let incarnation = |name: &str| ctx.agent(name)?.server.as_ref()?.incarnation.as_deref();
+    let anew = |name: &String| incarnation(name).filter(|incarnation| !durability.retains_all(name, incarnation));
+    state
+        .new_incarnations
+        .retain(|name, known| durability.sync.contains(name) && anew(name) == Some(&known.incarnation));
+    for (name, incarnation) in durability.sync.iter().filter_map(|name| Some((name, anew(name)?))) {
+        let first = NewIncarnation { incarnation: incarnation.to_owned(), since: ctx.now, watermark: None };
+        let known = state.new_incarnations.entry(name.clone()).or_insert(first);
         known.watermark =
-            known.watermark.take().or_else(|| acknowledged_since(case, known.since, durability.k()).cloned());
+            known.watermark.take().or_else(|| acknowledged_since(ctx, known.since, durability.ack_count()).cloned());
     }
-    let (name, known, seen) = state.anew.iter().find_map(|(name, known)| {
-        let seen = case.view.ensemble.agents.get(name)?;
+    let (name, known, seen) = state.new_incarnations.iter().find_map(|(name, known)| {
+        let seen = ctx.view.snapshot.agents.get(name)?;
         let received = seen.record.server.as_ref()?.received();
         received.contains(known.watermark.as_ref()?).then_some((name, known, seen))
     })?;
     let mut next = durability.clone();
-    next.incarnations.insert(name.clone(), known.life.clone());
+    next.incarnations.insert(name.clone(), known.incarnation.clone());
     let checks = vec![Op::Check(Path::Agent(name.clone()), seen.version)];
     let text = format!("{name} caught up after a restart; its vote counts again");
     Some(record_durability(topology, next, checks, text))

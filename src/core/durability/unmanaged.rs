@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::core::context::{Case, in_sync_set, saturate};
+use crate::core::context::{Context, in_sync_set, saturate};
 use crate::core::decision::Outcome;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
@@ -63,16 +63,16 @@ impl Tracker {
     }
 
     /// Updates the tracker from the latest facts. Runs before every decision.
-    pub(crate) fn observe(&mut self, case: &Case<'_>) {
-        let (Some(topology), Some((facts, read))) = (case.topology(), &case.view.server.facts) else { return };
+    pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
+        let (Some(topology), Some((facts, read))) = (ctx.topology(), &ctx.view.server.facts) else { return };
         let (topology, before) = (&topology.record, self.replicas.clone());
-        let connected = connected(case);
-        let guards_commits = is_lossless(topology) && !topology.durability.degraded && is_writer(case, topology);
+        let connected = connected(ctx);
+        let guards_commits = is_lossless(topology) && !topology.durability.degraded && is_writer(ctx, topology);
         self.replicas.retain(|id, disconnected| {
             let since = *disconnected.get_or_insert(*read);
             let reconfigured = facts.dump_threads.iter().any(|thread| thread.replica == *id && !thread.semi_sync);
             // A later heartbeat proves that no commit still waits with this replica's acknowledgement.
-            let drained = case.view.server.heartbeat.as_ref().is_some_and(|beat| beat.sent > since + grace(case));
+            let drained = ctx.view.server.heartbeat.as_ref().is_some_and(|beat| beat.sent > since + grace(ctx));
             let gone = drained && (reconfigured || read.since(since) > RETENTION);
             guards_commits && !gone && !in_sync_set(topology, id)
         });
@@ -80,57 +80,57 @@ impl Tracker {
         if self.replicas != before {
             self.changed = Some(*read);
         }
-        if case.view.server.unacknowledged.is_none() {
+        if ctx.view.server.unacknowledged.is_none() {
             self.disconnecting = None;
         }
-        let stalled = case
+        let stalled = ctx
             .view
             .server
             .unacknowledged
-            .is_some_and(|sent| *read > sent.max(self.changed.unwrap_or(sent)) + grace(case))
+            .is_some_and(|sent| *read > sent.max(self.changed.unwrap_or(sent)) + grace(ctx))
             && !self.replicas.is_empty()
-            && facts.semi_sync.waits_for_exactly(self.ack_count(topology.durability.k()));
+            && facts.semi_sync.waits_for_exactly(self.ack_count(topology.durability.ack_count()));
         if !stalled {
             self.blocked = GtidSet::new();
         } else if facts.executed.contains(&self.blocked) {
             self.blocked = facts.committing.subtract(&facts.executed);
         }
         let disconnected = self.replicas.iter().filter_map(|(id, since)| Some(((*since)?, id.clone()))).min();
-        if let Some((_, id)) = disconnected.filter(|_| self.blocks_needlessly(case)) {
+        if let Some((_, id)) = disconnected.filter(|_| self.blocks_needlessly(ctx)) {
             self.replicas.remove(&id);
-            (self.changed, self.blocked) = (Some(case.now), GtidSet::new());
+            (self.changed, self.blocked) = (Some(ctx.now), GtidSet::new());
         }
     }
 
     /// Whether commits are blocked although enough members have received them. A partition never looks like this.
-    fn blocks_needlessly(&self, case: &Case<'_>) -> bool {
-        let Some(topology) = case.topology().filter(|_| !self.blocked.is_empty()) else { return false };
+    fn blocks_needlessly(&self, ctx: &Context<'_>) -> bool {
+        let Some(topology) = ctx.topology().filter(|_| !self.blocked.is_empty()) else { return false };
         let durability = &topology.record.durability;
-        let others = durability.sync.iter().filter(|name| *name != case.me());
-        let servers = others.filter_map(|name| case.agent(name)?.server.as_ref());
+        let others = durability.sync.iter().filter(|name| *name != ctx.me());
+        let servers = others.filter_map(|name| ctx.agent(name)?.server.as_ref());
         durability.is_enough(servers.filter(|server| server.received().contains(&self.blocked)).count())
     }
 }
 
 /// Time for a live replica to reconnect, or for released commits to finish. Ends before the next probe.
-fn grace(case: &Case<'_>) -> Duration {
-    case.view.own.heartbeat_interval / 2
+fn grace(ctx: &Context<'_>) -> Duration {
+    ctx.view.own.heartbeat_interval / 2
 }
 
 fn is_lossless(topology: &Topology) -> bool {
     topology.durability.mode == DurabilityMode::Lossless
 }
 
-fn is_writer(case: &Case<'_>, topology: &Topology) -> bool {
-    topology.last_writer.as_deref() == Some(case.me())
+fn is_writer(ctx: &Context<'_>, topology: &Topology) -> bool {
+    topology.last_writer.as_deref() == Some(ctx.me())
 }
 
 /// Also runs on replicas, so that a promotion starts with the right count. Members are ignored there: a former primary
 /// still lists the dump thread of its successor for a while.
-fn connected(case: &Case<'_>) -> BTreeMap<String, String> {
-    let topology = case.topology().map(|seen| &seen.record).filter(|topology| is_lossless(topology));
-    let Some((topology, facts)) = topology.zip(case.facts()) else { return BTreeMap::new() };
-    let expected = |uuid: &str| match is_writer(case, topology) {
+fn connected(ctx: &Context<'_>) -> BTreeMap<String, String> {
+    let topology = ctx.topology().map(|seen| &seen.record).filter(|topology| is_lossless(topology));
+    let Some((topology, facts)) = topology.zip(ctx.facts()) else { return BTreeMap::new() };
+    let expected = |uuid: &str| match is_writer(ctx, topology) {
         true => in_sync_set(topology, uuid),
         false => topology.members.values().any(|member| member.server_uuid.eq_ignore_ascii_case(uuid)),
     };
@@ -138,20 +138,21 @@ fn connected(case: &Case<'_>) -> BTreeMap<String, String> {
     threads.map(|thread| (thread.replica.clone(), thread.client.clone())).collect()
 }
 
-pub(crate) fn report(case: &Case<'_>) -> Option<Report> {
-    let replicas = Some(connected(case)).filter(|replicas| !replicas.is_empty())?;
-    let needed = case.topology()?.record.durability.k().saturating_add(saturate(replicas.len()));
-    Some(Report { replicas, protected: case.facts()?.semi_sync.waits_for(needed) })
+pub(crate) fn report(ctx: &Context<'_>) -> Option<Report> {
+    let replicas = Some(connected(ctx)).filter(|replicas| !replicas.is_empty())?;
+    let needed = ctx.topology()?.record.durability.ack_count().saturating_add(saturate(replicas.len()));
+    Some(Report { replicas, protected: ctx.facts()?.semi_sync.waits_for(needed) })
 }
 
 /// Raises the ack count. Needs no ZooKeeper session, so it also works under the failsafe.
-pub(crate) fn raise_ack_count(case: &Case<'_>, tracker: &Tracker) -> Option<Outcome> {
-    let durability = &case.topology()?.record.durability;
-    let count = tracker.ack_count(durability.k());
-    let too_low = count > durability.k() && !durability.degraded && case.facts()?.semi_sync.waits_for_any()? < count;
-    let failure = case.view.server.failure_of(MysqlKind::AwaitAcknowledgements);
-    let backing_off = failure.is_some_and(|failure| case.now.since(failure.at) < case.view.own.heartbeat_interval);
-    (too_low && case.may_write() && case.writable() && case.healthy() && !backing_off).then(|| {
+pub(crate) fn raise_ack_count(ctx: &Context<'_>, tracker: &Tracker) -> Option<Outcome> {
+    let durability = &ctx.topology()?.record.durability;
+    let count = tracker.ack_count(durability.ack_count());
+    let too_low =
+        count > durability.ack_count() && !durability.degraded && ctx.facts()?.semi_sync.waits_for_any()? < count;
+    let failure = ctx.view.server.failure_of(MysqlKind::AwaitAcknowledgements);
+    let backing_off = failure.is_some_and(|failure| ctx.now.since(failure.at) < ctx.view.own.heartbeat_interval);
+    (too_low && ctx.may_write() && ctx.writable() && ctx.healthy() && !backing_off).then(|| {
         let text = format!("unmanaged semi-sync replica detected; raising the ack count to {count}");
         Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::AwaitAcknowledgements { count })
     })
@@ -159,13 +160,13 @@ pub(crate) fn raise_ack_count(case: &Case<'_>, tracker: &Tracker) -> Option<Outc
 
 /// Kills the dump threads of unmanaged replicas that block commits. Live ones reconnect at once. It happens once per
 /// stall, so that a slow replica can finish receiving a large transaction.
-pub(crate) fn disconnect_stalled(case: &Case<'_>, tracker: &mut Tracker) -> Option<Outcome> {
-    if !case.leased() || !tracker.blocks_needlessly(case) {
+pub(crate) fn disconnect_stalled(ctx: &Context<'_>, tracker: &mut Tracker) -> Option<Outcome> {
+    if !ctx.leased() || !tracker.blocks_needlessly(ctx) {
         return None;
     }
-    let since = *tracker.disconnecting.get_or_insert(case.now);
-    let returned = case.view.server.came_of(MysqlKind::DisconnectReplicas, since).is_some();
-    (!returned && case.now.since(since) <= case.view.own.heartbeat_interval).then(|| {
+    let since = *tracker.disconnecting.get_or_insert(ctx.now);
+    let returned = ctx.view.server.result_since(MysqlKind::DisconnectReplicas, since).is_some();
+    (!returned && ctx.now.since(since) <= ctx.view.own.heartbeat_interval).then(|| {
         let action = MysqlAction::DisconnectReplicas { replicas: tracker.replicas.keys().cloned().collect() };
         let text = "commits wait only for unmanaged semi-sync replicas; disconnecting them";
         Outcome::wait(Role::Primary, Reason::Blocked, text).mysql(action)

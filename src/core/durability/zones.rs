@@ -15,27 +15,27 @@ use std::time::Duration;
 
 use super::counters::Counters;
 use super::members::{acknowledging_members, as_lossless_primary};
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::model::time::Moment;
 
 /// Returns true if enough sync set members in other zones acknowledge and the last check missed no acknowledgement.
-pub(crate) fn enough_in_other_zones(case: &Case<'_>, counters: &Counters) -> bool {
-    let Some(topology) = as_lossless_primary(case) else { return false };
+pub(crate) fn enough_in_other_zones(ctx: &Context<'_>, counters: &Counters) -> bool {
+    let Some(topology) = as_lossless_primary(ctx) else { return false };
     let durability = &topology.record.durability;
-    let elsewhere = acknowledging_members(case, durability)
-        .filter(|name| case.in_another_room(name) && !durability.retiring.contains(name))
+    let elsewhere = acknowledging_members(ctx, durability)
+        .filter(|name| ctx.in_another_zone(name) && !durability.retiring.contains(name))
         .count();
     // Members needed for a higher ack count must join before it can be raised.
-    let k = durability.k().max(case.view.own.sync_replicas);
+    let k = durability.ack_count().max(ctx.view.own.sync_replicas);
     let (missing, _) = counters.in_a_row();
     missing == 0 && u32::try_from(elsewhere).is_ok_and(|elsewhere| elsewhere >= k)
 }
 
 /// Returns true if `elsewhere` has held for longer than `granted`.
-pub(super) fn has_settled(case: &Case<'_>, since: &mut Option<Moment>, elsewhere: bool, granted: Duration) -> bool {
+pub(super) fn has_settled(ctx: &Context<'_>, since: &mut Option<Moment>, elsewhere: bool, granted: Duration) -> bool {
     if !elsewhere {
         *since = None;
         return false;
     }
-    case.now.since(*since.get_or_insert(case.now)) > granted
+    ctx.now.since(*since.get_or_insert(ctx.now)) > granted
 }

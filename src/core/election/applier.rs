@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::local_state::LocalState;
 use crate::core::quorum::Lock;
 use crate::model::action::MysqlKind;
@@ -17,47 +17,48 @@ const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns true if a failed applier should be restarted: periodically, and at once after taking the lead at `led`. The
 /// error may be transient (lock timeout, full disk), and rule F12 only retries when there is a primary.
-pub(super) fn should_restart(case: &Case<'_>, channel: &Channel, led: Option<Moment>) -> bool {
-    let lately = (case.now - RESTART_INTERVAL).max(led.unwrap_or(Moment(0)));
-    !has_data_conflict(channel) && !started_since(case, lately)
+pub(super) fn should_restart(ctx: &Context<'_>, channel: &Channel, led: Option<Moment>) -> bool {
+    let recent = (ctx.now - RESTART_INTERVAL).max(led.unwrap_or(Moment(0)));
+    !has_data_conflict(channel) && !started_since(ctx, recent)
 }
 
-/// Returns true if an applier start was attempted since `since`. `came_of` alone covers only the last action.
-fn started_since(case: &Case<'_>, since: Moment) -> bool {
-    let server = &case.view.server;
-    server.applier_started.is_some_and(|at| at >= since) || server.came_of(MysqlKind::StartApplier, since).is_some()
+/// Returns true if an applier start was attempted since `since`. `result_since` alone covers only the last action.
+fn started_since(ctx: &Context<'_>, since: Moment) -> bool {
+    let server = &ctx.view.server;
+    server.applier_started.is_some_and(|at| at >= since)
+        || server.result_since(MysqlKind::StartApplier, since).is_some()
 }
 
 /// Returns true if the applier has stalled, for example on a report's metadata lock or a backup's read lock.
 /// `StartApplier` kills such blockers, which would otherwise delay the failover indefinitely.
-pub(super) fn is_stalled(case: &Case<'_>, local: &LocalState) -> bool {
-    local.eligibility.progress.stands_still(STALL_TIME) && !started_since(case, case.now - STALL_TIME)
+pub(super) fn is_stalled(ctx: &Context<'_>, local: &LocalState) -> bool {
+    local.eligibility.progress.is_stalled(STALL_TIME) && !started_since(ctx, ctx.now - STALL_TIME)
 }
 
 /// Returns true if this is a delayed replica with unapplied transactions that no other voter has. The leader's fetch,
 /// and so the outage, would last for the whole delay.
-pub(super) fn delays_unique_transactions(case: &Case<'_>, counted: &[Lock<'_>]) -> bool {
-    let channel = case.facts().and_then(|facts| facts.channel.as_ref());
-    channel.is_some_and(|channel| !channel.delay.is_zero()) && has_unique_unapplied(case, counted)
+pub(super) fn delays_unique_transactions(ctx: &Context<'_>, counted: &[Lock<'_>]) -> bool {
+    let channel = ctx.facts().and_then(|facts| facts.channel.as_ref());
+    channel.is_some_and(|channel| !channel.delay.is_zero()) && has_unique_unapplied(ctx, counted)
 }
 
 /// Returns true if our relay log holds unapplied transactions that no other voter has received.
-pub(super) fn has_unique_unapplied(case: &Case<'_>, counted: &[Lock<'_>]) -> bool {
-    let Some(facts) = case.facts() else { return false };
-    let others = counted.iter().filter(|(_, lock)| lock.record.name != case.me());
+pub(super) fn has_unique_unapplied(ctx: &Context<'_>, counted: &[Lock<'_>]) -> bool {
+    let Some(facts) = ctx.facts() else { return false };
+    let others = counted.iter().filter(|(_, lock)| lock.record.name != ctx.me());
     let elsewhere = others.fold(facts.executed.clone(), |all, (_, lock)| all.union(&lock.record.received));
     !elsewhere.contains(&facts.received())
 }
 
 /// Returns true if the applier is stopped with work left and should be started. Data conflicts need an operator.
-pub(super) fn should_start(case: &Case<'_>) -> bool {
-    let channel = case.facts().and_then(|facts| facts.channel.as_ref());
+pub(super) fn should_start(ctx: &Context<'_>) -> bool {
+    let channel = ctx.facts().and_then(|facts| facts.channel.as_ref());
     let idle = channel.is_some_and(|channel| {
-        !channel.sql_running && (channel.sql_error.is_empty() || should_restart(case, channel, None))
+        !channel.sql_running && (channel.sql_error.is_empty() || should_restart(ctx, channel, None))
     });
-    idle && has_unapplied(case)
+    idle && has_unapplied(ctx)
 }
 
-pub(super) fn has_unapplied(case: &Case<'_>) -> bool {
-    case.facts().is_some_and(|facts| !facts.executed.contains(&facts.received()))
+pub(super) fn has_unapplied(ctx: &Context<'_>) -> bool {
+    ctx.facts().is_some_and(|facts| !facts.executed.contains(&facts.received()))
 }

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::state::{self, Race, WAIT_SLICE};
+use super::state::{self, Election, WAIT_SLICE};
 use super::{applier, voting};
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::candidates::{self, FAR};
 use crate::core::eligibility::no_ops;
-use crate::core::hooks::pre_promote::{self, ASK_AGAIN, Permission};
+use crate::core::hooks::pre_promote::{self, HOOK_RETRY_INTERVAL, PrePromoteState};
 use crate::core::local_state::LocalState;
 use crate::core::message::plural;
 use crate::core::quorum::{self, Lock};
@@ -22,11 +22,11 @@ use crate::model::time::Moment;
 const VOTE_WAIT: Duration = Duration::from_millis(500);
 
 /// Makes the leader wait until it has a quorum and the votes cover all acknowledged transactions.
-pub(super) fn await_quorum(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
-    let (counted, topology) = quorum::current_votes(case)?;
+pub(super) fn await_quorum(ctx: &Context<'_>, election: &mut Election) -> Option<Outcome> {
+    let (counted, topology) = quorum::current_votes(ctx)?;
     let mode = topology.record.durability.mode;
-    let forced = policy::told(case).is_some_and(|request| request.record.force);
-    if let Some(missing) = quorum::votes_missing(case, &counted).filter(|_| !forced) {
+    let forced = policy::promotion_for_us(ctx).is_some_and(|request| request.record.force);
+    if let Some(missing) = quorum::votes_missing(ctx, &counted).filter(|_| !forced) {
         let text = format!(
             "leading the election, waiting for votes: {missing}; hint: if this persists, restore a missing member, \
              or see 'mysql-ha-agent promote --dry-run --allow-data-loss'"
@@ -34,51 +34,56 @@ pub(super) fn await_quorum(case: &Case<'_>, race: &mut Race) -> Option<Outcome> 
         return Some(Outcome::wait(Role::Replica, Reason::NoQuorum, text).urgent());
     }
     let voted = |name: &str| counted.iter().any(|(_, lock)| lock.record.name == name);
-    let silent = case.others().find(|agent| !voted(&agent.name) && candidates::is_likely_voter(case, agent));
+    let silent = ctx.others().find(|agent| !voted(&agent.name) && candidates::is_likely_voter(ctx, agent));
     if let Some(agent) = silent
-        && case.now < race.noticed + VOTE_WAIT
+        && ctx.now < election.noticed + VOTE_WAIT
     {
         let text = format!("leading the election, waiting briefly for the vote of {}", agent.name);
         return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
     }
     if mode == DurabilityMode::Lossless && !forced {
-        let lacking = topology::not_received(&topology.record, case, &counted).subtract(&case.facts()?.received());
+        let lacking = topology::not_received(&topology.record, ctx, &counted).subtract(&ctx.facts()?.received());
         if !lacking.is_empty() {
             let text =
                 format!("failover is blocked: no candidate has received the acknowledged transactions {lacking}");
             return Some(Outcome::wait(Role::Replica, Reason::BehindWatermark, text).urgent());
         }
     }
-    race.led.get_or_insert(case.now);
-    race.received = case.facts()?.received();
-    too_far_behind(case, race, &counted, mode)
+    election.led.get_or_insert(ctx.now);
+    election.received = ctx.facts()?.received();
+    too_far_behind(ctx, election, &counted, mode)
 }
 
 /// In `async` mode, blocks automatic promotion if the lag is unknown or exceeds `failover.max_lag`.
 ///
 /// The leader catches up first (R12, R13). Otherwise it would permanently block a returning last writer that has
 /// everything but voted later.
-fn too_far_behind(case: &Case<'_>, race: &Race, counted: &[Lock<'_>], mode: DurabilityMode) -> Option<Outcome> {
-    if mode == DurabilityMode::Lossless || policy::told(case).is_some() {
+fn too_far_behind(
+    ctx: &Context<'_>,
+    election: &Election,
+    counted: &[Lock<'_>],
+    mode: DurabilityMode,
+) -> Option<Outcome> {
+    if mode == DurabilityMode::Lossless || policy::promotion_for_us(ctx).is_some() {
         return None;
     }
-    let all_here = race.received.contains(&quorum::received(counted));
-    if !all_here || !case.facts()?.executed.contains(&race.received) {
+    let all_here = election.received.contains(&quorum::received(counted));
+    if !all_here || !ctx.facts()?.executed.contains(&election.received) {
         return None;
     }
-    let own = &case.view.own;
+    let own = &ctx.view.own;
     // The watermark is at most one renewal old. Having it outweighs the heartbeat's age.
-    let watermark = case.lease_node().map(|lease| &lease.record.watermark)?;
-    if !watermark.is_empty() && race.received.contains(watermark) {
+    let watermark = ctx.lease_node().map(|lease| &lease.record.watermark)?;
+    if !watermark.is_empty() && election.received.contains(watermark) {
         return None;
     }
-    let age = case
+    let age = ctx
         .facts()?
         .heartbeat_age
-        .map(|age| age.saturating_sub(case.facts_at().unwrap_or(case.now).since(race.noticed)));
+        .map(|age| age.saturating_sub(ctx.facts_at().unwrap_or(ctx.now).since(election.noticed)));
     match age {
         Some(age) if age <= own.max_lag => None,
-        _ if counted.iter().any(|(_, lock)| Some(lock.record.name.as_str()) == case.last_writer()) => None,
+        _ if counted.iter().any(|(_, lock)| Some(lock.record.name.as_str()) == ctx.last_writer()) => None,
         age => {
             let lag = age.map_or_else(
                 || "is unknown and may exceed".to_owned(),
@@ -94,31 +99,31 @@ fn too_far_behind(case: &Case<'_>, race: &Race, counted: &[Lock<'_>], mode: Dura
 }
 
 /// Yields if another candidate is ahead or this server cannot catch up. If none can, each yields at most once per
-/// `ASK_AGAIN`.
-pub(super) fn yield_if_behind(case: &Case<'_>, race: &mut Race, local: &LocalState) -> Option<Outcome> {
+/// `HOOK_RETRY_INTERVAL`.
+pub(super) fn yield_if_behind(ctx: &Context<'_>, election: &mut Election, local: &LocalState) -> Option<Outcome> {
     let last_received = local.receiver.growth.grew().unwrap_or(Moment(0));
-    let facts = case.facts()?;
-    let (counted, _) = quorum::current_votes(case)?;
-    if let Some(name) = next_superset(case, race, &counted) {
-        return requeue(case, race, local, Reason::CatchingUp, &format!("{name} has received more transactions"));
+    let facts = ctx.facts()?;
+    let (counted, _) = quorum::current_votes(ctx)?;
+    if let Some(name) = next_superset(ctx, election, &counted) {
+        return requeue(ctx, election, local, Reason::CatchingUp, &format!("{name} has received more transactions"));
     }
-    let may_yield = !has_yielded(case, race, &counted) && !state::is_fetching(case, race);
-    if let Some((name, behind)) = far_ahead(case, &counted).filter(|_| may_yield) {
+    let may_yield = !has_yielded(ctx, election, &counted) && !state::is_fetching(ctx, election);
+    if let Some((name, behind)) = far_ahead(ctx, &counted).filter(|_| may_yield) {
         let why = format!("this server has {behind} transactions to fetch or apply, and {name} has far fewer");
-        return yield_once(case, race, local, Reason::CatchingUp, &why);
+        return yield_once(ctx, election, local, Reason::CatchingUp, &why);
     }
     if facts.executed.contains(&facts.received()) {
-        return cannot_fetch(case, race, local, &counted);
+        return cannot_fetch(ctx, election, local, &counted);
     }
     let channel = facts.channel.as_ref()?;
     let broken = !channel.sql_running && !channel.sql_error.is_empty();
     // Time spent fetching does not count. Yielding gains nothing if the next leader needs our applier to finish.
-    let spent = race.led.is_some_and(|led| case.now.since(led.max(last_received)) > case.view.own.catch_up_timeout)
-        && !applier::has_unique_unapplied(case, &counted);
+    let spent = election.led.is_some_and(|led| ctx.now.since(led.max(last_received)) > ctx.view.own.catch_up_timeout)
+        && !applier::has_unique_unapplied(ctx, &counted);
     if !broken && !spent {
         return None;
     }
-    if broken && applier::should_restart(case, channel, race.led) {
+    if broken && applier::should_restart(ctx, channel, election.led) {
         let text = format!("restarting the stopped applier: {}", channel.sql_error);
         return Some(Outcome::wait(Role::Replica, Reason::CatchingUp, text).mysql(MysqlAction::StartApplier).urgent());
     }
@@ -127,8 +132,8 @@ pub(super) fn yield_if_behind(case: &Case<'_>, race: &mut Race, local: &LocalSta
     } else {
         (Reason::CatchingUp, "this server did not catch up within failover.catch_up_timeout".to_owned())
     };
-    if !has_yielded(case, race, &counted) && rivals(case, &counted).next().is_some() {
-        return yield_once(case, race, local, reason, &why);
+    if !has_yielded(ctx, election, &counted) && rivals(ctx, &counted).next().is_some() {
+        return yield_once(ctx, election, local, reason, &why);
     }
     // With no alternative, a working applier continues past the timeout.
     broken.then(|| Outcome::wait(Role::Replica, reason, format!("{why}; no other candidate can take over")).urgent())
@@ -138,18 +143,18 @@ pub(super) fn yield_if_behind(case: &Case<'_>, race: &mut Race, local: &LocalSta
 ///
 /// We decide once per voter, so that nothing interrupts the fetch that ends the election. If we lead again, that voter
 /// could not be promoted. One that becomes eligible later may be a delayed replica that lifted its delay for our fetch.
-fn next_superset<'a>(case: &Case<'_>, race: &mut Race, counted: &[Lock<'a>]) -> Option<&'a str> {
-    let received = case.facts().filter(|_| policy::told(case).is_none())?.received();
-    let lock = own_lock(case)?;
+fn next_superset<'a>(ctx: &Context<'_>, election: &mut Election, counted: &[Lock<'a>]) -> Option<&'a str> {
+    let received = ctx.facts().filter(|_| policy::promotion_for_us(ctx).is_none())?.received();
+    let lock = own_lock(ctx)?;
     let mut found = None;
     // No-ops are quick to fetch and say nothing about who is ahead.
-    let no_ops = no_ops::known(case);
+    let no_ops = no_ops::known(ctx);
     let (required, known) = (received.subtract(&no_ops), received.union(&no_ops));
-    let votes = counted.iter().map(|(_, lock)| &lock.record).filter(|vote| vote.name != case.me());
+    let votes = counted.iter().map(|(_, lock)| &lock.record).filter(|vote| vote.name != ctx.me());
     for vote in votes.filter(|vote| vote.received.contains(&required) && !known.contains(&vote.received)) {
         let withdraw = (vote.priority > 0).then_some(lock);
         // While we still hold the recorded lock, the withdrawal has not taken effect.
-        if *race.yielded_to.entry(vote.name.clone()).or_insert(withdraw) == Some(lock) {
+        if *election.yielded_to.entry(vote.name.clone()).or_insert(withdraw) == Some(lock) {
             found = found.or(Some(vote.name.as_str()));
         }
     }
@@ -161,16 +166,16 @@ fn next_superset<'a>(case: &Case<'_>, race: &mut Race, counted: &[Lock<'a>]) -> 
 /// The rank delay is short, so a server that just returned can vote first. Its catch-up has extended outages by 40 s or
 /// more (repeated primary crashes at 500 writes/s). The other candidate must have all our transactions, or it would
 /// still wait for our applier.
-fn far_ahead(case: &Case<'_>, counted: &[Lock<'_>]) -> Option<(String, u64)> {
-    let facts = case.facts().filter(|_| policy::told(case).is_none())?;
+fn far_ahead(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Option<(String, u64)> {
+    let facts = ctx.facts().filter(|_| policy::promotion_for_us(ctx).is_none())?;
     let all = quorum::received(counted).union(&facts.received());
     let ours = all.subtract(&facts.executed).count();
-    let theirs = |name: &str| Some(all.subtract(&case.agent(name)?.server.as_ref()?.executed).count());
+    let theirs = |name: &str| Some(all.subtract(&ctx.agent(name)?.server.as_ref()?.executed).count());
     // The published set is slightly stale, so it can only overstate the other's backlog.
-    let required = facts.received().subtract(&no_ops::known(case));
+    let required = facts.received().subtract(&no_ops::known(ctx));
     let whole = |vote: &Vote| vote.received.contains(&required);
     let less = |vote: &Vote| theirs(&vote.name).is_some_and(|theirs| theirs + FAR < ours);
-    let other = rivals(case, counted).find(|vote| whole(vote) && less(vote))?;
+    let other = rivals(ctx, counted).find(|vote| whole(vote) && less(vote))?;
     Some((other.name.clone(), ours))
 }
 
@@ -178,31 +183,42 @@ fn far_ahead(case: &Case<'_>, counted: &[Lock<'_>]) -> Option<(String, u64)> {
 ///
 /// If another candidate has everything, always yield, which moves it up the queue. Otherwise let the others try once,
 /// then resume fetching.
-fn cannot_fetch(case: &Case<'_>, race: &mut Race, local: &LocalState, counted: &[Lock<'_>]) -> Option<Outcome> {
+fn cannot_fetch(
+    ctx: &Context<'_>,
+    election: &mut Election,
+    local: &LocalState,
+    counted: &[Lock<'_>],
+) -> Option<Outcome> {
     let all = quorum::received(counted);
-    if case.facts()?.received().contains(&all) {
+    if ctx.facts()?.received().contains(&all) {
         return None;
     }
-    let failure = case.view.server.came_of(MysqlKind::Fetch, race.led?)?.err()?;
-    let whole = rivals(case, counted).any(|vote| vote.received.contains(&all));
-    if !whole && (has_yielded(case, race, counted) || rivals(case, counted).next().is_none()) {
+    let failure = ctx.view.server.result_since(MysqlKind::Fetch, election.led?)?.err()?;
+    let whole = rivals(ctx, counted).any(|vote| vote.received.contains(&all));
+    if !whole && (has_yielded(ctx, election, counted) || rivals(ctx, counted).next().is_none()) {
         return None;
     }
     let why = format!("cannot fetch missing transactions: {}", failure.why);
     let go = if whole { requeue } else { yield_once };
-    go(case, race, local, Reason::Fetching, &why)
+    go(ctx, election, local, Reason::Fetching, &why)
 }
 
-fn own_lock(case: &Case<'_>) -> Option<i64> {
-    case.own_locks().last().map(|(sequence, _)| sequence)
+fn own_lock(ctx: &Context<'_>) -> Option<i64> {
+    ctx.own_locks().last().map(|(sequence, _)| sequence)
 }
 
 /// Moves our vote to the back of the queue and records that ([`has_yielded`]).
-fn yield_once(case: &Case<'_>, race: &mut Race, local: &LocalState, reason: Reason, why: &str) -> Option<Outcome> {
-    let (counted, _) = quorum::current_votes(case)?;
-    race.requeued = own_lock(case).map(|lock| (lock, case.now));
-    race.rivals = rivals(case, &counted).count();
-    requeue(case, race, local, reason, why)
+fn yield_once(
+    ctx: &Context<'_>,
+    election: &mut Election,
+    local: &LocalState,
+    reason: Reason,
+    why: &str,
+) -> Option<Outcome> {
+    let (counted, _) = quorum::current_votes(ctx)?;
+    election.requeued = own_lock(ctx).map(|lock| (lock, ctx.now));
+    election.rivals = rivals(ctx, &counted).count();
+    requeue(ctx, election, local, reason, why)
 }
 
 /// Returns true if we yielded recently and the number of candidates has not grown since.
@@ -210,25 +226,31 @@ fn yield_once(case: &Case<'_>, race: &mut Race, local: &LocalState, reason: Reas
 /// This must expire, because the next leader may refuse, or restart and vote behind us. We would then block it
 /// indefinitely. If no candidate can finish at once, they take equal turns. A new candidate may be the one that can, so
 /// each leader yields again immediately, once.
-fn has_yielded(case: &Case<'_>, race: &Race, counted: &[Lock<'_>]) -> bool {
-    let turn = |at: Moment| at.max(race.led.unwrap_or(at)) + ASK_AGAIN;
-    let lately = race.requeued.is_some_and(|(lock, at)| Some(lock) != own_lock(case) && case.now < turn(at));
-    lately && rivals(case, counted).count() <= race.rivals
+fn has_yielded(ctx: &Context<'_>, election: &Election, counted: &[Lock<'_>]) -> bool {
+    let turn = |at: Moment| at.max(election.led.unwrap_or(at)) + HOOK_RETRY_INTERVAL;
+    let recent = election.requeued.is_some_and(|(lock, at)| Some(lock) != own_lock(ctx) && ctx.now < turn(at));
+    recent && rivals(ctx, counted).count() <= election.rivals
 }
 
 /// Moves our vote to the back of the queue atomically. In `async` mode, a gap would let the next leader claim without
 /// the transactions that only we have.
-fn requeue(case: &Case<'_>, race: &mut Race, local: &LocalState, reason: Reason, why: &str) -> Option<Outcome> {
-    let mut ops = voting::vote_ops(case, local)?;
-    ops.extend(case.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
-    race.led = None;
+fn requeue(
+    ctx: &Context<'_>,
+    election: &mut Election,
+    local: &LocalState,
+    reason: Reason,
+    why: &str,
+) -> Option<Outcome> {
+    let mut ops = voting::vote_ops(ctx, local)?;
+    ops.extend(ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
+    election.led = None;
     let text = format!("yielding to the next candidate: {why}");
     Some(Outcome::wait(Role::Replica, reason, text).write(Purpose::Withdraw, ops).urgent())
 }
 
 /// Applies the relay log. This precedes any fetch, because changing the source can discard relay logs.
-pub(super) fn catch_up(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
-    let facts = case.facts()?;
+pub(super) fn catch_up(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
+    let facts = ctx.facts()?;
     let received = facts.received();
     if facts.executed.contains(&received) {
         return None;
@@ -239,7 +261,7 @@ pub(super) fn catch_up(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
     Some(if facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero()) {
         // An operator chose this replica despite its delay.
         outcome.mysql(MysqlAction::LiftDelay)
-    } else if applier::is_stalled(case, local) || facts.channel.as_ref().is_some_and(|channel| !channel.sql_running) {
+    } else if applier::is_stalled(ctx, local) || facts.channel.as_ref().is_some_and(|channel| !channel.sql_running) {
         outcome.mysql(MysqlAction::StartApplier)
     } else {
         outcome.mysql(MysqlAction::WaitApplied { set: received, limit: WAIT_SLICE })
@@ -247,25 +269,25 @@ pub(super) fn catch_up(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
 }
 
 /// Fetches the transactions that other voters have and the leader lacks.
-pub(super) fn fetch(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
-    let (counted, topology) = quorum::current_votes(case)?;
-    let missing = quorum::received(&counted).subtract(&case.facts()?.received());
+pub(super) fn fetch(ctx: &Context<'_>, election: &mut Election) -> Option<Outcome> {
+    let (counted, topology) = quorum::current_votes(ctx)?;
+    let missing = quorum::received(&counted).subtract(&ctx.facts()?.received());
     if missing.is_empty() {
         return None;
     }
     // Transactions fetched during a pending claim would be outside the floor and later look errant. After `op_timeout`,
     // either the claim's result is known or the snapshot is incomplete.
-    if race.claim.is_some_and(|claim| case.now < claim.at + case.view.own.op_timeout) {
+    if election.claim.is_some_and(|claim| ctx.now < claim.at + ctx.view.own.op_timeout) {
         let text = format!(
             "waiting for the result of a pending claim before fetching {}",
             plural(missing.count(), "transaction")
         );
         return Some(Outcome::wait(Role::Replica, Reason::Fetching, text).urgent());
     }
-    race.fetching = Some(case.now);
-    let (_, lock) = quorum::best_source(&counted, case.me(), &missing)?;
+    election.fetching = Some(ctx.now);
+    let (_, lock) = quorum::best_source(&counted, ctx.me(), &missing)?;
     let source = topology.record.members.get(&lock.record.name)?;
-    let stopped = case.agent(&lock.record.name).and_then(|agent| agent.server.as_ref()?.source.as_ref());
+    let stopped = ctx.agent(&lock.record.name).and_then(|agent| agent.server.as_ref()?.source.as_ref());
     let stopped = stopped.filter(|source| !source.sql_running).and_then(|source| source.error.as_ref());
     let text = match stopped {
         // Only applied transactions can be fetched, so an operator must fix that applier.
@@ -284,24 +306,24 @@ pub(super) fn fetch(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
 }
 
 /// Waits for the `pre_promote` hook. If it refuses, yields once. If all candidates refuse, the hooks are retried.
-pub(super) fn await_hook(case: &Case<'_>, race: &mut Race, local: &LocalState) -> Option<Outcome> {
-    let why = match pre_promote::of_race(case, race.noticed) {
-        Permission::Given => return None,
-        Permission::Awaited => {
+pub(super) fn await_hook(ctx: &Context<'_>, election: &mut Election, local: &LocalState) -> Option<Outcome> {
+    let why = match pre_promote::for_election(ctx, election.noticed) {
+        PrePromoteState::Given => return None,
+        PrePromoteState::Awaited => {
             let text = "leading the election, waiting for hooks.pre_promote";
             return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
         }
-        Permission::Refused(why) => format!("hooks.pre_promote refused the promotion: {why}"),
+        PrePromoteState::Refused(why) => format!("hooks.pre_promote refused the promotion: {why}"),
     };
-    let (counted, _) = quorum::current_votes(case)?;
-    if !has_yielded(case, race, &counted) && rivals(case, &counted).next().is_some() {
-        return yield_once(case, race, local, Reason::HookFailed, &why);
+    let (counted, _) = quorum::current_votes(ctx)?;
+    if !has_yielded(ctx, election, &counted) && rivals(ctx, &counted).next().is_some() {
+        return yield_once(ctx, election, local, Reason::HookFailed, &why);
     }
-    let text = format!("no other candidate can take over, retrying every {} s: {why}", ASK_AGAIN.as_secs());
+    let text = format!("no other candidate can take over, retrying every {} s: {why}", HOOK_RETRY_INTERVAL.as_secs());
     Some(Outcome::wait(Role::Replica, Reason::HookFailed, text).urgent())
 }
 
 /// Returns the votes of the other eligible candidates.
-fn rivals<'a>(case: &Case<'_>, counted: &[Lock<'a>]) -> impl Iterator<Item = &'a Vote> {
-    counted.iter().map(|(_, lock)| &lock.record).filter(|vote| vote.name != case.me() && vote.priority > 0)
+fn rivals<'a>(ctx: &Context<'_>, counted: &[Lock<'a>]) -> impl Iterator<Item = &'a Vote> {
+    counted.iter().map(|(_, lock)| &lock.record).filter(|vote| vote.name != ctx.me() && vote.priority > 0)
 }

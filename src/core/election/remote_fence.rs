@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::state::Race;
-use crate::core::context::Case;
+use super::state::Election;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::message::with_hint;
 use crate::core::policy::{self, OPEN_WITHIN};
@@ -25,24 +25,24 @@ const FENCE_TIMEOUT: Duration = Duration::from_millis(600);
 ///
 /// This precedes stopping the IO threads, because commits that wait for semi-sync would block the fence. The fence is
 /// repeated until a pending write-enable from the old primary's agent can no longer take effect.
-pub(super) fn paused_primary(case: &Case<'_>, race: &mut Race) -> Option<Outcome> {
-    let request = policy::told(case)?;
-    if !policy::paused_lease(case) {
+pub(super) fn paused_primary(ctx: &Context<'_>, election: &mut Election) -> Option<Outcome> {
+    let request = policy::promotion_for_us(ctx)?;
+    if !policy::paused_lease(ctx) {
         return None;
     }
-    let old = race.from.clone()?;
-    let member = case.topology()?.record.members.get(&old)?;
-    if race.proven {
+    let old = election.from.clone()?;
+    let member = ctx.topology()?.record.members.get(&old)?;
+    if election.proven {
         return None;
     }
-    let started = *race.proving.get_or_insert(case.now);
-    let came = case.view.server.came_of(MysqlKind::FenceRemote, started);
-    race.proven = match came {
+    let started = *election.proving.get_or_insert(ctx.now);
+    let came = ctx.view.server.result_since(MysqlKind::FenceRemote, started);
+    election.proven = match came {
         Some(Ok(at)) => at >= started + OPEN_WITHIN,
         Some(Err(_)) => request.record.force,
         None => false,
     };
-    if race.proven {
+    if election.proven {
         return None;
     }
     let last = came.map(|came| came.unwrap_or_else(|failure| failure.at));
@@ -63,20 +63,20 @@ pub(super) fn paused_primary(case: &Case<'_>, race: &mut Race) -> Option<Outcome
         acknowledged: true,
     };
     let outcome = Outcome::wait(Role::Replica, Reason::Paused, text).urgent();
-    Some(if last.is_none_or(|at| case.now >= at + RETRY_DELAY) { outcome.mysql(fence) } else { outcome })
+    Some(if last.is_none_or(|at| ctx.now >= at + RETRY_DELAY) { outcome.mysql(fence) } else { outcome })
 }
 
 /// Remotely fences an old primary that the failsafe may keep writable. This runs while we still acknowledge, so that
 /// in-flight commits can finish. It is tried once per election, with a timeout.
-pub(super) fn before_voting(case: &Case<'_>, race: &mut Race, cause: Reason) -> Option<Outcome> {
-    let lease = case.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0)?;
-    let receives = case.facts()?.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
-    let old = case.last_writer().filter(|old| *old != case.me() && *old == lease.record.name)?;
-    let member = case.topology()?.record.members.get(old)?;
-    let asked = *race.closing.get_or_insert(case.now);
-    let answered = case.view.server.came_of(MysqlKind::FenceRemote, asked).is_some();
+pub(super) fn before_voting(ctx: &Context<'_>, election: &mut Election, cause: Reason) -> Option<Outcome> {
+    let lease = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.proof_ms > 0)?;
+    let receives = ctx.facts()?.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
+    let old = ctx.last_writer().filter(|old| *old != ctx.me() && *old == lease.record.name)?;
+    let member = ctx.topology()?.record.members.get(old)?;
+    let asked = *election.closing.get_or_insert(ctx.now);
+    let answered = ctx.view.server.result_since(MysqlKind::FenceRemote, asked).is_some();
     // Repeat the request until it completes or times out.
-    if !receives || answered || case.now >= asked + FENCE_TIMEOUT * 3 / 2 {
+    if !receives || answered || ctx.now >= asked + FENCE_TIMEOUT * 3 / 2 {
         return None;
     }
     let text = format!("no primary, but {old} may still be writable; fencing it remotely");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::quorum;
 use crate::model::action::MysqlAction;
@@ -18,7 +18,7 @@ pub(super) const WAIT_SLICE: Duration = Duration::from_millis(500);
 
 /// The role of a member in an election.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Race {
+pub struct Election {
     /// When this agent noticed that there is no primary.
     pub noticed: Moment,
     /// Why the election started.
@@ -53,15 +53,15 @@ pub struct Race {
     pub closing: Option<Moment>,
 }
 
-impl Race {
+impl Election {
     /// Joins the election for the vacancy that `cause` explains.
     #[must_use]
-    pub fn new(case: &Case<'_>, cause: Reason) -> Self {
-        let published = case.topology().and_then(|topology| topology.record.primary.as_deref());
+    pub fn new(ctx: &Context<'_>, cause: Reason) -> Self {
+        let published = ctx.topology().and_then(|topology| topology.record.primary.as_deref());
         Self {
-            noticed: case.now,
+            noticed: ctx.now,
             cause,
-            from: published.or(case.last_writer()).map(str::to_owned),
+            from: published.or(ctx.last_writer()).map(str::to_owned),
             led: None,
             received: GtidSet::new(),
             caught_up: None,
@@ -100,9 +100,9 @@ pub struct Claim {
 
 /// Stops the fetch of an election that another member has won. It may use the agent's own account and never compared
 /// GTID sets, so it must not become regular replication.
-pub(crate) fn stop_fetch(case: &Case<'_>, race: &Race) -> Option<Outcome> {
-    race.fetching?;
-    let channel = case.facts().filter(|_| case.healthy())?.channel.as_ref()?;
+pub(crate) fn stop_fetch(ctx: &Context<'_>, election: &Election) -> Option<Outcome> {
+    election.fetching?;
+    let channel = ctx.facts().filter(|_| ctx.healthy())?.channel.as_ref()?;
     let outcome = Outcome::wait(Role::Replica, Reason::Repointing, "the election is over; stopping the fetch");
     (channel.io != IoThread::No).then(|| outcome.mysql(MysqlAction::StopIo).urgent())
 }
@@ -111,15 +111,15 @@ pub(crate) fn stop_fetch(case: &Case<'_>, race: &Race) -> Option<Outcome> {
 ///
 /// MySQL resumes only at transaction boundaries, so stopping the thread discards the transaction in transit. Our vote
 /// stays valid meanwhile: the source is a read-only voter, and we acknowledge nothing.
-pub(super) fn is_fetching(case: &Case<'_>, race: &Race) -> bool {
+pub(super) fn is_fetching(ctx: &Context<'_>, election: &Election) -> bool {
     let needed = || {
-        race.fetching?;
-        let facts = case.facts().filter(|facts| !facts.semi_sync.may_acknowledge())?;
+        election.fetching?;
+        let facts = ctx.facts().filter(|facts| !facts.semi_sync.may_acknowledge())?;
         let channel = facts.channel.as_ref().filter(|channel| channel.io != IoThread::No)?;
-        let (counted, topology) = quorum::current_votes(case)?;
-        quorum::leader(&counted).filter(|(_, lock)| lock.record.name == case.me())?;
+        let (counted, topology) = quorum::current_votes(ctx)?;
+        quorum::leader(&counted).filter(|(_, lock)| lock.record.name == ctx.me())?;
         let missing = quorum::received(&counted).subtract(&facts.received());
-        let (_, source) = quorum::best_source(&counted, case.me(), &missing)?;
+        let (_, source) = quorum::best_source(&counted, ctx.me(), &missing)?;
         Some(topology.record.members.get(&source.record.name)?.address == channel.source)
     };
     needed().unwrap_or(false)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::failsafe::Growth;
 use crate::core::local_state::LocalState;
@@ -14,13 +14,13 @@ use crate::model::reason::Reason;
 use crate::model::records::Role;
 
 /// Returns why there is no primary, or `None` if there is one.
-pub(crate) fn cause(case: &Case<'_>, growth: &Growth) -> Option<Reason> {
-    let topology = case.topology()?;
-    let (since, _) = case.connected()?;
-    if case.own_master().is_some() {
+pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
+    let topology = ctx.topology()?;
+    let (since, _) = ctx.connected()?;
+    if ctx.own_master().is_some() {
         return None;
     }
-    let known = topology.record.primary.is_none() && case.lease_node().is_none_or(|lease| lease.record.released);
+    let known = topology.record.primary.is_none() && ctx.lease_node().is_none_or(|lease| lease.record.released);
     let cause = match topology.record.reason {
         _ if !known => Reason::AgentLost,
         // The role was released for a manual promotion, which may have been abandoned. A winner that inherited this
@@ -28,49 +28,49 @@ pub(crate) fn cause(case: &Case<'_>, growth: &Growth) -> Option<Reason> {
         Reason::ReadOnlyByHand => Reason::PromotedByHand,
         reason => reason,
     };
-    if case.view.ensemble.master.here().is_none() {
+    if ctx.view.snapshot.master.present().is_none() {
         return Some(cause);
     }
     // A ZooKeeper election resets session timeouts, so `master` can outlive the lease. The claim checks the lease
     // version, so a late renewal makes it fail.
-    let settled = case.now >= since + grace_period(case, growth, 2) || fell_silent_early(case, growth);
-    (case.now >= case.lease_over_at() && settled).then_some(cause)
+    let settled = ctx.now >= since + grace_period(ctx, growth, 2) || fell_silent_early(ctx, growth);
+    (ctx.now >= ctx.lease_over_at() && settled).then_some(cause)
 }
 
 /// Returns true if the lease has expired and the primary's writes stopped arriving in its first half.
 ///
 /// The primary's host or network has then failed, perhaps with the ZooKeeper leader, and a grace period is pointless. A
 /// primary that only lost ZooKeeper would have written until near the lease's end. False if we never saw it write.
-fn fell_silent_early(case: &Case<'_>, growth: &Growth) -> bool {
-    let Some((lease, ((_, granted), wrote))) = case.lease_node().zip(case.connected().zip(growth.grew())) else {
+fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
+    let Some((lease, ((_, granted), wrote))) = ctx.lease_node().zip(ctx.connected().zip(growth.grew())) else {
         return false;
     };
-    let half = granted.saturating_sub(case.view.own.fencing_budget) / 2;
-    case.now >= case.lease_over_at() && wrote <= lease.first_seen + half
+    let half = granted.saturating_sub(ctx.view.own.fencing_budget) / 2;
+    ctx.now >= ctx.lease_over_at() && wrote <= lease.first_seen + half
 }
 
 /// Returns the grace period that the primary gets after we reconnect, before an election starts.
 ///
 /// Under the failsafe it may still be writable, and stopping IO threads would block its commits. It then gets two call
 /// timeouts, or a full lease TTL while its writes keep arriving.
-fn grace_period(case: &Case<'_>, growth: &Growth, calls: u32) -> Duration {
-    let own = &case.view.own;
-    let failsafe = case.lease_node().is_some_and(|lease| lease.record.proof_ms > 0);
+fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
+    let own = &ctx.view.own;
+    let failsafe = ctx.lease_node().is_some_and(|lease| lease.record.proof_ms > 0);
     let moment = own.renew_interval + own.op_timeout * if failsafe { 2 } else { calls };
-    let lately = own.heartbeat_interval * 3;
-    let writes = growth.grew().is_some_and(|grew| case.now.since(grew) <= lately);
-    match case.connected() {
+    let recent = own.heartbeat_interval * 3;
+    let writes = growth.grew().is_some_and(|grew| ctx.now.since(grew) <= recent);
+    match ctx.connected() {
         Some((_, granted)) if failsafe && writes => moment.max(granted),
         _ => moment,
     }
 }
 
 /// After we reconnect, gives the primary time to recreate `master` before an election starts.
-pub(crate) fn await_renewal(case: &Case<'_>, growth: &Growth) -> Option<Outcome> {
-    let (since, _) = case.connected()?;
-    let released = case.lease_node().is_some_and(|lease| lease.record.released);
-    let settled = case.now >= since + grace_period(case, growth, 1) || fell_silent_early(case, growth);
-    if released || settled || case.last_writer() == Some(case.me()) {
+pub(crate) fn await_renewal(ctx: &Context<'_>, growth: &Growth) -> Option<Outcome> {
+    let (since, _) = ctx.connected()?;
+    let released = ctx.lease_node().is_some_and(|lease| lease.record.released);
+    let settled = ctx.now >= since + grace_period(ctx, growth, 1) || fell_silent_early(ctx, growth);
+    if released || settled || ctx.last_writer() == Some(ctx.me()) {
         return None;
     }
     Some(
@@ -88,17 +88,17 @@ pub(crate) fn await_renewal(case: &Case<'_>, growth: &Growth) -> Option<Outcome>
 /// The transaction also creates and deletes `master`, so that the ZooKeeper leader confirms its absence. An
 /// inconsistent ensemble member can lack a live primary's node yet have the current `topology` (ZOOKEEPER-4712,
 /// observed). If the write is refused, we switch to another member.
-pub(super) fn clear_primary(case: &Case<'_>, cause: Reason) -> Option<Outcome> {
-    let topology = case.topology()?;
+pub(super) fn clear_primary(ctx: &Context<'_>, cause: Reason) -> Option<Outcome> {
+    let topology = ctx.topology()?;
     let lost = topology.record.primary.clone()?;
-    let next = topology::without_primary(&topology.record, case, cause);
+    let next = topology::without_primary(&topology.record, ctx, cause);
     let detail = format!("lost the primary of epoch {}", topology.record.epoch);
-    let mut ops = match case.view.ensemble.master.here() {
+    let mut ops = match ctx.view.snapshot.master.present() {
         Some(_) => Vec::new(),
-        None => check_no_master(case, topology.record.epoch),
+        None => check_no_master(ctx, topology.record.epoch),
     };
-    ops.extend(case.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
-    ops.extend([Op::set_topology(next, topology.version), incident(case, cause, &lost, detail)]);
+    ops.extend(ctx.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
+    ops.extend([Op::set_topology(next, topology.version), incident(ctx, cause, &lost, detail)]);
     Some(
         Outcome::wait(Role::Replica, cause, format!("lost the primary {lost}; publishing that there is no primary"))
             .write(Purpose::Members, ops)
@@ -107,26 +107,26 @@ pub(super) fn clear_primary(case: &Case<'_>, cause: Reason) -> Option<Outcome> {
 }
 
 /// Returns operations that fail if `master` exists. They do not need a reachable MySQL server.
-fn check_no_master(case: &Case<'_>, epoch: u64) -> Vec<Op> {
-    let server_uuid = case.facts().map(|facts| facts.server_uuid.clone()).unwrap_or_default();
-    let passing = master_of(&case.view.own, epoch, server_uuid);
+fn check_no_master(ctx: &Context<'_>, epoch: u64) -> Vec<Op> {
+    let server_uuid = ctx.facts().map(|facts| facts.server_uuid.clone()).unwrap_or_default();
+    let passing = master_of(&ctx.view.own, epoch, server_uuid);
     vec![Op::Create(Path::Master, Record::Master(passing)), Op::Delete(Path::Master, 0)]
 }
 
 /// Prevents an election while a paused lease may be in use, unless an operator requested a promotion.
-pub(crate) fn paused(case: &Case<'_>) -> Option<Outcome> {
-    if !policy::paused_lease(case) || policy::by_hand(case).is_some() {
+pub(crate) fn paused(ctx: &Context<'_>) -> Option<Outcome> {
+    if !policy::paused_lease(ctx) || policy::manual_promotion(ctx).is_some() {
         return None;
     }
-    let role = if case.may_write() { Role::Primary } else { Role::Replica };
-    Some(withdrawing(case, Outcome::wait(role, Reason::Paused, policy::paused(case)?)))
+    let role = if ctx.may_write() { Role::Primary } else { Role::Replica };
+    Some(withdrawing(ctx, Outcome::wait(role, Reason::Paused, policy::paused(ctx)?)))
 }
 
 /// Stays out of the election if the mode, cooldown, a pause or a fence bars us from leading and no other member leads.
-pub(crate) fn await_permission(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
-    let (counted, _) = quorum::current_votes(case)?;
-    let (reason, why) = match policy::by_hand(case) {
-        Some(request) if policy::paused_lease(case) && request.record.to != case.me() => {
+pub(crate) fn await_permission(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
+    let (counted, _) = quorum::current_votes(ctx)?;
+    let (reason, why) = match policy::manual_promotion(ctx) {
+        Some(request) if policy::paused_lease(ctx) && request.record.to != ctx.me() => {
             let to = &request.record.to;
             if counted.iter().any(|(_, lock)| lock.record.name == *to) {
                 return None;
@@ -135,17 +135,17 @@ pub(crate) fn await_permission(case: &Case<'_>, local: &LocalState) -> Option<Ou
             (Reason::Paused, format!("waiting for {to} to fence the old primary before the election"))
         }
         Some(_) => return None,
-        None => policy::barred(case, &local.epochs)?,
+        None => policy::promotion_blocker(ctx, &local.epochs)?,
     };
-    if quorum::leader(&counted).is_some_and(|(_, lock)| lock.record.name != case.me()) {
+    if quorum::leader(&counted).is_some_and(|(_, lock)| lock.record.name != ctx.me()) {
         return None;
     }
-    Some(withdrawing(case, Outcome::wait(Role::Replica, reason, why)))
+    Some(withdrawing(ctx, Outcome::wait(Role::Replica, reason, why)))
 }
 
 /// Adds the withdrawal of our vote, which is valid only while we keep the IO thread stopped.
-fn withdrawing(case: &Case<'_>, outcome: Outcome) -> Outcome {
-    match case.own_locks().next() {
+fn withdrawing(ctx: &Context<'_>, outcome: Outcome) -> Outcome {
+    match ctx.own_locks().next() {
         Some((sequence, lock)) => {
             outcome.write(Purpose::Withdraw, vec![Op::Delete(Path::Lock(sequence), lock.version)]).urgent()
         }

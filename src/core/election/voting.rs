@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use super::applier;
-use super::state::{self, Race};
-use crate::core::context::Case;
+use super::state::{self, Election};
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::{candidates, no_ops, problems};
 use crate::core::local_state::LocalState;
 use crate::core::message::describe_errant;
-use crate::core::quorum::{self, Lock, Standing};
+use crate::core::quorum::{self, Lock, Ranking};
 use crate::core::recovery::restart;
 use crate::core::{failsafe, policy, topology};
 use crate::model::action::{Action, MysqlAction, Op, Path, Purpose, Record};
@@ -19,7 +19,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{Role, ServerRecord, Vote};
 use crate::model::server::{Enabling, Health};
-use crate::model::snapshot::{Seen, Session};
+use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::milliseconds;
 
 /// Voting delay per position in the ranking.
@@ -29,13 +29,13 @@ const RANK_DELAY: Duration = Duration::from_millis(25);
 const KEEP_DELAY_FOR: Duration = Duration::from_secs(2);
 
 /// Returns the priority for this agent's vote, or 0 if it must not lead now.
-fn priority(case: &Case<'_>, local: &LocalState) -> u32 {
-    let own = case.view.own.priority;
-    match policy::by_hand(case) {
-        Some(request) if request.record.to == case.me() => own.max(1),
+fn priority(ctx: &Context<'_>, local: &LocalState) -> u32 {
+    let own = ctx.view.own.priority;
+    match policy::manual_promotion(ctx) {
+        Some(request) if request.record.to == ctx.me() => own.max(1),
         Some(_) => 0,
-        None if policy::barred(case, &local.epochs).is_some()
-            || candidates::steps_back(case, &local.eligibility).is_some() =>
+        None if policy::promotion_blocker(ctx, &local.epochs).is_some()
+            || candidates::deprioritized(ctx, &local.eligibility).is_some() =>
         {
             0
         }
@@ -44,22 +44,22 @@ fn priority(case: &Case<'_>, local: &LocalState) -> u32 {
 }
 
 /// Keeps this server out of the election if it is not a member, is unhealthy, has diverged or cannot be trusted.
-pub(super) fn abstain(case: &Case<'_>) -> Option<Outcome> {
-    let (reason, text) = if case.member().is_none() {
+pub(super) fn abstain(ctx: &Context<'_>) -> Option<Outcome> {
+    let (reason, text) = if ctx.member().is_none() {
         (Reason::NotMember, "not voting: this server is not a cluster member".to_owned())
-    } else if case.exited() {
-        (Reason::Unhealthy, format!("not voting: {}", restart::describe_exit(case)))
-    } else if !case.healthy() {
-        (Reason::Unhealthy, format!("not voting: the local MySQL server is unavailable: {}", why_unhealthy(case)))
-    } else if let Some(extra) = errant_transactions(case) {
+    } else if ctx.exited() {
+        (Reason::Unhealthy, format!("not voting: {}", restart::describe_exit(ctx)))
+    } else if !ctx.healthy() {
+        (Reason::Unhealthy, format!("not voting: the local MySQL server is unavailable: {}", why_unhealthy(ctx)))
+    } else if let Some(extra) = errant_transactions(ctx) {
         (Reason::Diverged, format!("not voting: {}", describe_errant(&extra)))
-    } else if let Some(why) = problems::takes_no_part(case) {
+    } else if let Some(why) = problems::cannot_vote(ctx) {
         (Reason::NotTrusted, format!("not voting: {why}"))
     } else {
         return None;
     };
     let outcome = Outcome::wait(Role::Replica, reason, text).urgent();
-    Some(match case.own_locks().next() {
+    Some(match ctx.own_locks().next() {
         Some((sequence, lock)) => {
             outcome.write(Purpose::Withdraw, vec![Op::Delete(Path::Lock(sequence), lock.version)])
         }
@@ -67,8 +67,8 @@ pub(super) fn abstain(case: &Case<'_>) -> Option<Outcome> {
     })
 }
 
-fn why_unhealthy<'a>(case: &Case<'a>) -> &'a str {
-    match &case.view.server.health {
+fn why_unhealthy<'a>(ctx: &Context<'a>) -> &'a str {
+    match &ctx.view.server.health {
         Health::Failed { why, .. } | Health::Unreachable { why } | Health::Slow { why } => why,
         Health::Unknown | Health::Healthy | Health::Blocked { .. } => "no response yet",
     }
@@ -80,23 +80,23 @@ fn why_unhealthy<'a>(case: &Case<'a>) -> &'a str {
 /// must not fetch an earlier primary's unacknowledged commits. So everything is errant except the floor, the watermark,
 /// no-ops, GTIDs with the last writer's UUID, announced heartbeat copies, and what the last writer's other replicas
 /// also have. The last two cover copies that reached replicas before any watermark.
-fn errant_transactions(case: &Case<'_>) -> Option<GtidSet> {
-    let compared = case.counting_against(&case.view.server.errant);
+fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
+    let compared = ctx.disqualifying_errant(&ctx.view.server.errant);
     if !compared.is_empty() {
         return Some(compared);
     }
-    let topology = &case.topology()?.record;
+    let topology = &ctx.topology()?.record;
     let floor = &topology.durability.floor;
-    let writer = topology.members.get(case.last_writer()?)?;
+    let writer = topology.members.get(ctx.last_writer()?)?;
     // Without a floor, the history from before adoption is unknown.
     if floor.is_empty() {
         return None;
     }
-    let known = topology::acknowledged(topology, case).union(&no_ops::known(case));
-    let extra = case.facts()?.received().subtract(&known).of_others(&writer.server_uuid);
-    let everyone = case.view.ensemble.agents.values().filter_map(|agent| agent.record.server.as_ref());
+    let known = topology::acknowledged(topology, ctx).union(&no_ops::known(ctx));
+    let extra = ctx.facts()?.received().subtract(&known).of_others(&writer.server_uuid);
+    let everyone = ctx.view.snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
     let extra = everyone.fold(extra, |extra, has| extra.subtract(&has.given));
-    let followers = case.others().filter(|agent| topology::follows(agent, &writer.server_uuid));
+    let followers = ctx.others().filter(|agent| topology::follows(agent, &writer.server_uuid));
     let extra =
         followers.filter_map(|agent| agent.server.as_ref()).fold(extra, |extra, has| extra.subtract(&has.received()));
     (!extra.is_empty()).then_some(extra)
@@ -104,11 +104,16 @@ fn errant_transactions(case: &Case<'_>) -> Option<GtidSet> {
 
 /// Stops receiving and acknowledging. Only then is the received set valid as a vote
 /// (`docs/hazards.md#4-ack-after-vote`).
-pub(super) fn stop_io_thread(case: &Case<'_>, race: &Race, local: &LocalState, cause: Reason) -> Option<Outcome> {
-    let facts = case.facts()?;
+pub(super) fn stop_io_thread(
+    ctx: &Context<'_>,
+    election: &Election,
+    local: &LocalState,
+    cause: Reason,
+) -> Option<Outcome> {
+    let facts = ctx.facts()?;
     // A writable server must not vote, because its later commits would be in no vote. That can happen if `master` was
     // deleted externally. If this incarnation was writable, commits may finish until our fence completes.
-    if !facts.super_read_only || local.may_still_commit(case) {
+    if !facts.super_read_only || local.may_still_commit(ctx) {
         let text = "no primary; fencing this server before voting, because it may still commit";
         return Some(Outcome::wait(Role::Replica, cause, text).act(Action::Fence(cause)).urgent());
     }
@@ -118,9 +123,9 @@ pub(super) fn stop_io_thread(case: &Case<'_>, race: &Race, local: &LocalState, c
     // from before the fence completed lacks the commits that the fence waited for, but the last writer's vote must
     // include them (`docs/hazards.md#13-last-writer-lockout`). A pending action that enables semi-sync starts the IO
     // thread last, so a stopped thread proves nothing until that action returns (`docs/hazards.md#4-ack-after-vote`).
-    let settled = case.view.server.enabling == Enabling::No;
-    let fetching = state::is_fetching(case, race);
-    if (stopped || fetching) && settled && case.facts_at()? >= race.noticed && case.read_since_fence() {
+    let settled = ctx.view.server.enabling == Enabling::No;
+    let fetching = state::is_fetching(ctx, election);
+    if (stopped || fetching) && settled && ctx.facts_at()? >= election.noticed && ctx.read_since_fence() {
         return None;
     }
     Some(
@@ -131,33 +136,33 @@ pub(super) fn stop_io_thread(case: &Case<'_>, race: &Race, local: &LocalState, c
 }
 
 /// Casts one vote under the current `topology` version, and withdraws outdated ones.
-pub(super) fn vote(case: &Case<'_>, race: &Race, local: &LocalState) -> Option<Outcome> {
-    let topology = case.topology()?;
-    let mut own: Vec<Lock<'_>> = case.own_locks().collect();
-    let priority = priority(case, local);
-    let valid = |lock: &Seen<Vote>| {
+pub(super) fn vote(ctx: &Context<'_>, election: &Election, local: &LocalState) -> Option<Outcome> {
+    let topology = ctx.topology()?;
+    let mut own: Vec<Lock<'_>> = ctx.own_locks().collect();
+    let priority = priority(ctx, local);
+    let valid = |lock: &Versioned<Vote>| {
         let vote = &lock.record;
         // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
         // (`docs/hazards.md#7-relay-log-loss`).
-        let lives = case.facts().is_none_or(|facts| facts.life() == vote.incarnation);
-        vote.topology_version == topology.version && vote.priority == priority && lives && is_ours(case, lock)
+        let lives = ctx.facts().is_none_or(|facts| facts.data_incarnation() == vote.incarnation);
+        vote.topology_version == topology.version && vote.priority == priority && lives && is_ours(ctx, lock)
     };
     if own.last().is_some_and(|(_, lock)| valid(lock)) {
         own.pop();
     } else {
-        let facts = case.facts()?;
-        let (voted, _) = quorum::current_votes(case)?;
-        let rank = rank(case, facts);
+        let facts = ctx.facts()?;
+        let (voted, _) = quorum::current_votes(ctx)?;
+        let rank = rank(ctx, facts);
         // The delay only orders the votes, so it ends once the higher-ranked members have voted.
         let all_ahead_voted = u32::try_from(voted.len()).is_ok_and(|voted| voted >= rank);
-        if own.is_empty() && !all_ahead_voted && case.now < race.noticed + RANK_DELAY * rank {
+        if own.is_empty() && !all_ahead_voted && ctx.now < election.noticed + RANK_DELAY * rank {
             let text = "waiting briefly for a higher-ranked replica to vote first";
             return Some(Outcome::wait(Role::Replica, Reason::Racing, text).urgent());
         }
         if own.is_empty() {
             return Some(
                 Outcome::wait(Role::Replica, Reason::Racing, "voting in the election")
-                    .write(Purpose::Vote, vote_ops(case, local)?)
+                    .write(Purpose::Vote, vote_ops(ctx, local)?)
                     .urgent(),
             );
         }
@@ -172,42 +177,42 @@ pub(super) fn vote(case: &Case<'_>, race: &Race, local: &LocalState) -> Option<O
 }
 
 /// Returns true if our current session owns the lock. A previous session's lock will disappear.
-fn is_ours(case: &Case<'_>, lock: &Seen<Vote>) -> bool {
-    matches!(case.view.ensemble.session, Session::Connected { id, .. } if id == lock.owner)
+fn is_ours(ctx: &Context<'_>, lock: &Versioned<Vote>) -> bool {
+    matches!(ctx.view.snapshot.session, Session::Connected { id, .. } if id == lock.owner)
 }
 
-fn own_vote(case: &Case<'_>, local: &LocalState, facts: &ServerFacts, priority: u32) -> Option<Vote> {
+fn own_vote(ctx: &Context<'_>, local: &LocalState, facts: &ServerFacts, priority: u32) -> Option<Vote> {
     Some(Vote {
-        name: case.me().to_owned(),
+        name: ctx.me().to_owned(),
         received: facts.received(),
         priority,
-        topology_version: case.topology()?.version,
-        incarnation: facts.life(),
+        topology_version: ctx.topology()?.version,
+        incarnation: facts.data_incarnation(),
         frozen: true,
-        frozen_ms: milliseconds(failsafe::frozen_for(case, &local.receiver)),
+        frozen_ms: milliseconds(failsafe::io_stopped_for(ctx, &local.receiver)),
     })
 }
 
-fn rank(case: &Case<'_>, facts: &ServerFacts) -> u32 {
-    let no_ops = no_ops::known(case);
-    let others: Vec<Standing<'_>> = case
+fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
+    let no_ops = no_ops::known(ctx);
+    let others: Vec<Ranking<'_>> = ctx
         .others()
-        .filter(|agent| candidates::is_likely_voter(case, agent))
-        .filter_map(|agent| Standing::of(agent, &no_ops))
+        .filter(|agent| candidates::is_likely_voter(ctx, agent))
+        .filter_map(|agent| Ranking::of(agent, &no_ops))
         .collect();
-    let published = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
+    let published = ctx.agent(ctx.me()).and_then(|agent| agent.server.as_ref());
     // Compare published sets. Using a fresher local one would make every agent rank itself first.
     let received = published.map_or_else(|| facts.received(), ServerRecord::received).subtract(&no_ops);
-    quorum::rank(&Standing { name: case.me(), priority: case.view.own.priority, received }, &others)
+    quorum::rank(&Ranking { name: ctx.me(), priority: ctx.view.own.priority, received }, &others)
 }
 
 /// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive
 /// after the primary has renewed its lease and re-enabled writes. That does not rewrite `topology`, so the vote would
 /// count although this member has resumed acknowledging (`docs/hazards.md#3-stale-votes`).
-pub(super) fn vote_ops(case: &Case<'_>, local: &LocalState) -> Option<Vec<Op>> {
-    let vote = own_vote(case, local, case.facts()?, priority(case, local))?;
-    let mut ops = vec![Op::Check(Path::Topology, case.topology()?.version)];
-    ops.extend(case.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
+pub(super) fn vote_ops(ctx: &Context<'_>, local: &LocalState) -> Option<Vec<Op>> {
+    let vote = own_vote(ctx, local, ctx.facts()?, priority(ctx, local))?;
+    let mut ops = vec![Op::Check(Path::Topology, ctx.topology()?.version)];
+    ops.extend(ctx.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
     ops.push(Op::Create(Path::NewLock, Record::Vote(vote)));
     Some(ops)
 }
@@ -216,36 +221,36 @@ pub(super) fn vote_ops(case: &Case<'_>, local: &LocalState) -> Option<Vec<Op>> {
 ///
 /// The applier may be stopped after a restart or by an operator. The leader would then wait forever for transactions
 /// that are only in our relay log. Applying receives nothing new, so the vote stays valid.
-pub(super) fn await_leader(case: &Case<'_>, race: &Race, local: &LocalState) -> Option<Outcome> {
-    let (counted, _) = quorum::current_votes(case)?;
+pub(super) fn await_leader(ctx: &Context<'_>, election: &Election, local: &LocalState) -> Option<Outcome> {
+    let (counted, _) = quorum::current_votes(ctx)?;
     let leader = quorum::leader(&counted);
     let text = match leader {
-        Some((_, lock)) if lock.record.name == case.me() => return None,
+        Some((_, lock)) if lock.record.name == ctx.me() => return None,
         Some((_, lock)) => format!("{} leads the election", lock.record.name),
-        None => match candidates::steps_back(case, &local.eligibility) {
+        None => match candidates::deprioritized(ctx, &local.eligibility) {
             Some(why) => format!("no eligible candidate; this server cannot be promoted: {why}"),
             None => "no eligible candidate (failover.priority 0)".to_owned(),
         },
     };
     // Kill blocking sessions, such as a backup, only if that can lead to a promotion.
     let may_end = || {
-        let forced = policy::by_hand(case).is_some_and(|request| request.record.force);
-        forced || quorum::votes_missing(case, &counted).is_none()
+        let forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
+        forced || quorum::votes_missing(ctx, &counted).is_none()
     };
     let reason = match leader {
         Some(_) => Reason::AnotherLeads,
-        None if candidates::steps_back(case, &local.eligibility).is_some() => Reason::NotTrusted,
+        None if candidates::deprioritized(ctx, &local.eligibility).is_some() => Reason::NotTrusted,
         None => Reason::NeverPromoted,
     };
     let outcome = Outcome::wait(Role::Replica, reason, text).urgent();
     Some(
         if leader.is_some()
-            && case.now >= race.noticed + KEEP_DELAY_FOR
-            && applier::delays_unique_transactions(case, &counted)
+            && ctx.now >= election.noticed + KEEP_DELAY_FOR
+            && applier::delays_unique_transactions(ctx, &counted)
         {
             outcome.mysql(MysqlAction::LiftDelay)
-        } else if applier::should_start(case)
-            || (applier::has_unapplied(case) && applier::is_stalled(case, local) && may_end())
+        } else if applier::should_start(ctx)
+            || (applier::has_unapplied(ctx) && applier::is_stalled(ctx, local) && may_end())
         {
             outcome.mysql(MysqlAction::StartApplier)
         } else {

@@ -2,10 +2,10 @@
 //! switchovers and the readiness report all use these functions.
 
 use super::problems::{self, Eligibility};
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::message::describe_errant;
 use crate::model::records::{AgentRecord, MemberState, Mode, ServerRecord, Topology};
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 
 /// The number of transactions that can be fetched or applied in a second or two. A candidate yields if it is this far
 /// behind another, and never yields to one with this much backlog.
@@ -13,25 +13,30 @@ pub(crate) const FAR: u64 = 500;
 
 /// Returns whether an agent's priority, mode and manual fence state allow it to be promoted.
 pub(crate) fn allows_promotion(agent: &AgentRecord) -> bool {
-    agent.priority > 0 && agent.mode != Mode::Observe && !agent.fenced_by_hand
+    agent.priority > 0 && agent.mode != Mode::Observe && !agent.manually_fenced
 }
 
 /// Returns true if this agent is likely to vote. `topology` marks a lost primary `NA` before its own record changes.
-pub(crate) fn is_likely_voter(case: &Case<'_>, agent: &AgentRecord) -> bool {
-    let member = case.topology().and_then(|topology| topology.record.members.get(&agent.name));
-    member.is_some_and(|member| member.state != MemberState::Na) && can_vote(case, agent)
+pub(crate) fn is_likely_voter(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
+    let member = ctx.topology().and_then(|topology| topology.record.members.get(&agent.name));
+    member.is_some_and(|member| member.state != MemberState::Na) && can_vote(ctx, agent)
 }
 
 /// Returns why `to` cannot lead an election. This does not require a primary.
 #[must_use]
-pub fn why_not_promotable(ensemble: &Ensemble, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
+pub fn why_not_promotable(
+    snapshot: &ClusterSnapshot,
+    topology: &Topology,
+    to: &str,
+    allow_newer: bool,
+) -> Option<String> {
     let Some(member) = topology.members.get(to) else {
         return Some(format!(
             "{to} is not a cluster member (members: {})",
             topology.members.keys().cloned().collect::<Vec<_>>().join(", ")
         ));
     };
-    let Some(agent) = ensemble.agents.get(to).map(|seen| &seen.record) else {
+    let Some(agent) = snapshot.agents.get(to).map(|seen| &seen.record) else {
         return Some(format!("the agent on {to} is not running"));
     };
     let Some(server) = agent.server.as_ref() else {
@@ -40,7 +45,7 @@ pub fn why_not_promotable(ensemble: &Ensemble, topology: &Topology, to: &str, al
     if agent.mode == Mode::Observe {
         return Some(format!("{to} is in observe mode (failover.mode: observe)"));
     }
-    if agent.fenced_by_hand {
+    if agent.manually_fenced {
         return Some(format!("{to} was manually fenced; hint: run 'mysql-ha-agent unfence' on {to}"));
     }
     if agent.priority == 0 {
@@ -59,8 +64,8 @@ pub fn why_not_promotable(ensemble: &Ensemble, topology: &Topology, to: &str, al
             server.server_uuid, member.server_uuid
         ));
     }
-    if let Some(unfit) = server.unfit.iter().find(|unfit| !unfit.only_behind_others()) {
-        return Some(format!("{to} cannot be promoted: {}", unfit.why));
+    if let Some(ineligible) = server.ineligible.iter().find(|ineligible| !ineligible.is_last_resort()) {
+        return Some(format!("{to} cannot be promoted: {}", ineligible.why));
     }
     // An election restarts a stopped applier, but one with an error needs an operator.
     let broken = server.source.as_ref().filter(|source| !source.sql_running).and_then(|source| source.error.as_ref());
@@ -68,53 +73,53 @@ pub fn why_not_promotable(ensemble: &Ensemble, topology: &Topology, to: &str, al
         return Some(format!("replication on {to} has failed: {error}"));
     }
     let lost = topology.last_writer.as_deref();
-    let newer = too_new(ensemble, topology, to, lost).filter(|_| !allow_newer);
+    let newer = too_new(snapshot, topology, to, lost).filter(|_| !allow_newer);
     newer.map(|why| format!("{to} cannot be promoted: {why}"))
 }
 
 /// Returns whether an agent's record shows that it can vote. That does not make it promotable, and its vote may not count
 /// towards the quorum (`quorum::quorum_missing`).
-pub(crate) fn can_vote(case: &Case<'_>, agent: &AgentRecord) -> bool {
-    let member = case.topology().and_then(|topology| topology.record.members.get(&agent.name));
+pub(crate) fn can_vote(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
+    let member = ctx.topology().and_then(|topology| topology.record.members.get(&agent.name));
     let usable = agent.server.as_ref().zip(member).is_some_and(|(server, member)| {
         server.healthy && server.errant.is_empty() && server.server_uuid == member.server_uuid
     });
     // The last writer's data is authoritative, whatever its filters are.
-    let complete = !problems::lacks_data(agent) || case.last_writer() == Some(&agent.name);
+    let complete = !problems::lacks_data(agent) || ctx.last_writer() == Some(&agent.name);
     usable && complete && agent.mode != Mode::Observe
 }
 
 /// Returns why this server votes with priority 0, or `None` if it may lead.
-pub(crate) fn steps_back(case: &Case<'_>, state: &Eligibility) -> Option<String> {
+pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
     // The last writer may resume its role, since that changes nothing, unless it just failed to enable writes.
-    if case.last_writer() == Some(case.me()) && problems::could_not_open(case, state).is_none() {
+    if ctx.last_writer() == Some(ctx.me()) && problems::write_enable_failed(ctx, state).is_none() {
         return None;
     }
-    let topology = &case.topology()?.record;
-    let own = problems::local_problems(case, state);
-    if let Some(unfit) = own.iter().find(|unfit| !unfit.only_behind_others()) {
-        return Some(unfit.why.clone());
+    let topology = &ctx.topology()?.record;
+    let own = problems::local_problems(ctx, state);
+    if let Some(ineligible) = own.iter().find(|ineligible| !ineligible.is_last_resort()) {
+        return Some(ineligible.why.clone());
     }
-    if let Some(why) = too_new(&case.view.ensemble, topology, case.me(), case.last_writer()) {
+    if let Some(why) = too_new(&ctx.view.snapshot, topology, ctx.me(), ctx.last_writer()) {
         return Some(why);
     }
-    let unfit = own.first()?;
-    let better = another_could_lead(case, topology)?;
-    Some(format!("{} is preferred over this server: {}", better.name, unfit.why))
+    let ineligible = own.first()?;
+    let better = other_eligible(ctx, topology)?;
+    Some(format!("{} is preferred over this server: {}", better.name, ineligible.why))
 }
 
 /// Returns another agent that is fully eligible for promotion.
-pub(crate) fn another_could_lead<'a>(case: &Case<'a>, topology: &Topology) -> Option<&'a AgentRecord> {
-    case.others().find(|agent| could_lead(case, topology, agent))
+pub(crate) fn other_eligible<'a>(ctx: &Context<'a>, topology: &Topology) -> Option<&'a AgentRecord> {
+    ctx.others().find(|agent| is_eligible(ctx, topology, agent))
 }
 
 /// Returns whether an agent has no eligibility problems and could be promoted automatically.
-fn could_lead(case: &Case<'_>, topology: &Topology, agent: &AgentRecord) -> bool {
+fn is_eligible(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord) -> bool {
     allows_promotion(agent)
         && agent.mode == Mode::Automatic
-        && can_vote(case, agent)
-        && agent.server.as_ref().is_some_and(|server| server.unfit.is_empty() && catches_up(server))
-        && too_new(&case.view.ensemble, topology, &agent.name, case.last_writer()).is_none()
+        && can_vote(ctx, agent)
+        && agent.server.as_ref().is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
+        && too_new(&ctx.view.snapshot, topology, &agent.name, ctx.last_writer()).is_none()
 }
 
 /// Returns whether a server has applied its relay log or soon will. Yielding to one with a stopped applier or a long
@@ -126,9 +131,9 @@ fn catches_up(server: &ServerRecord) -> bool {
 
 /// Describes the members whose MySQL release series is older than that of `to`. MySQL does not support replicating from
 /// a newer series. The failed primary `lost` is ignored, so that it cannot block a failover.
-pub(crate) fn too_new(ensemble: &Ensemble, topology: &Topology, to: &str, lost: Option<&str>) -> Option<String> {
+pub(crate) fn too_new(snapshot: &ClusterSnapshot, topology: &Topology, to: &str, lost: Option<&str>) -> Option<String> {
     let version = |name: &str| {
-        let server = ensemble.agents.get(name)?.record.server.as_ref()?;
+        let server = snapshot.agents.get(name)?.record.server.as_ref()?;
         Some((series(&server.version)?, server.version.as_str()))
     };
     let (own, text) = version(to)?;

@@ -3,20 +3,20 @@
 //! A filter on one replica makes its data incomplete. Filters that every member has define what the cluster
 //! replicates, so they disqualify nobody. The primary records them in `topology`, where they outlive its host.
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::model::facts::ServerFacts;
-use crate::model::filtered::LeftOut;
+use crate::model::filtered::FilteredData;
 use crate::model::records::Topology;
 
 /// Returns the value of `Topology::filters` that the primary should record.
 ///
 /// Filters become shared once all members have them. They stay shared while the primary has them, and under an
 /// unfiltered primary while any member may have them: promoting that server must not disqualify all the others.
-pub(crate) fn to_record(topology: &Topology, case: &Case<'_>) -> Vec<String> {
-    let Some(own) = case.facts().map(ServerFacts::replication_filters) else { return topology.filters.clone() };
+pub(crate) fn to_record(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
+    let Some(own) = ctx.facts().map(ServerFacts::replication_filters) else { return topology.filters.clone() };
     let agrees = |name: &String| {
-        let server = case.agent(name).and_then(|agent| agent.server.as_ref());
-        name == case.me() || server.is_some_and(|server| server.filters == own)
+        let server = ctx.agent(name).and_then(|agent| agent.server.as_ref());
+        name == ctx.me() || server.is_some_and(|server| server.filters == own)
     };
     if topology.members.keys().all(agrees) {
         own.to_vec()
@@ -28,12 +28,12 @@ pub(crate) fn to_record(topology: &Topology, case: &Case<'_>) -> Vec<String> {
 }
 
 /// Returns the replication filters that all members share. Before adoption, compares the running agents.
-pub(crate) fn shared<'a>(case: &Case<'a>) -> &'a [String] {
-    if let Some(topology) = case.topology() {
+pub(crate) fn shared<'a>(ctx: &Context<'a>) -> &'a [String] {
+    if let Some(topology) = ctx.topology() {
         return &topology.record.filters;
     }
-    let own = case.facts().map(ServerFacts::replication_filters).unwrap_or_default();
-    let identical = case.others().filter_map(|agent| agent.server.as_ref()).all(|server| server.filters == own);
+    let own = ctx.facts().map(ServerFacts::replication_filters).unwrap_or_default();
+    let identical = ctx.others().filter_map(|agent| agent.server.as_ref()).all(|server| server.filters == own);
     if identical { own } else { &[] }
 }
 
@@ -108,11 +108,11 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
 
 /// Returns the mark that the previous agent process published, for recovery from a lost `state_dir`.
 #[must_use]
-pub fn taken_over(case: &Case<'_>) -> Option<LeftOut> {
-    let record = case.agent(case.me()).filter(|record| record.instance != case.view.own.instance)?;
+pub fn taken_over(ctx: &Context<'_>) -> Option<FilteredData> {
+    let record = ctx.agent(ctx.me()).filter(|record| record.instance != ctx.view.own.instance)?;
     let server = record.server.as_ref()?;
-    // We may publish before the first reading. That reading drops a mark with another UUID (`LeftOut::after`).
-    server.left_out.as_ref().map(|filters| LeftOut { uuid: server.server_uuid.clone(), filters: filters.clone() })
+    // We may publish before the first reading. That reading drops a mark with another UUID (`FilteredData::after`).
+    server.filtered.as_ref().map(|filters| FilteredData { uuid: server.server_uuid.clone(), filters: filters.clone() })
 }
 
 #[cfg(test)]
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_that_drop_the_heartbeat_are_named() {
+    fn reports_filters_that_drop_the_heartbeat() {
         for (filters, expected) in [
             ("Binlog_Do_DB: app", Some("binlog_do_db=app")),
             ("Binlog_Do_DB: app,mysql_ha;Binlog_Ignore_DB: mysql_ha", None),

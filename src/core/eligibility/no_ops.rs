@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::model::action::MysqlAction;
 use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Master;
 use crate::model::server::Server;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 
 /// Minimum time between two attempts to reconcile.
@@ -33,12 +33,12 @@ impl Scan {
     /// An empty transaction can replace a real one that a filter or an operator skipped. It therefore counts only if
     /// this server is its origin, or if no member is its origin and this server has never filtered.
     #[must_use]
-    pub fn proven(&self, server: &Server, ensemble: &Ensemble) -> GtidSet {
-        let Some(((facts, _), topology)) = server.facts.as_ref().zip(ensemble.topology.record()) else {
+    pub fn proven(&self, server: &Server, snapshot: &ClusterSnapshot) -> GtidSet {
+        let Some(((facts, _), topology)) = server.facts.as_ref().zip(snapshot.topology.record()) else {
             return GtidSet::new();
         };
         let proven = self.maintenance.union(&originating_at(&self.empty, &facts.server_uuid));
-        if server.left_out.is_some() {
+        if server.filtered.is_some() {
             return proven;
         }
         let members = topology.members.values();
@@ -60,14 +60,14 @@ pub fn proofs_survive(before: &ServerFacts, now: &ServerFacts) -> bool {
 ///
 /// GTIDs with the primary's own UUID are excluded: it may assign those numbers to clients at any time.
 #[must_use]
-pub fn candidates(server: &Server, ensemble: &Ensemble) -> Option<GtidSet> {
-    let (facts, _) = server.facts.as_ref().filter(|_| ensemble.is_usable() && server.copy.is_none())?;
-    let topology = ensemble.topology.record()?;
-    let writer = topology.members.get(ensemble.last_writer()?)?;
+pub fn candidates(server: &Server, snapshot: &ClusterSnapshot) -> Option<GtidSet> {
+    let (facts, _) = server.facts.as_ref().filter(|_| snapshot.is_usable() && server.clone_record.is_none())?;
+    let topology = snapshot.topology.record()?;
+    let writer = topology.members.get(snapshot.last_writer()?)?;
     if writer.server_uuid == facts.server_uuid {
         return Some(GtidSet::new());
     }
-    let on_primary = ensemble.lease.record()?.watermark.union(&topology.durability.floor);
+    let on_primary = snapshot.lease.record()?.watermark.union(&topology.durability.floor);
     // Right after adoption the primary has published nothing, and the whole history would be a candidate.
     let unpublished =
         if on_primary.is_empty() { server.no_ops.clone() } else { facts.received().subtract(&on_primary) };
@@ -76,31 +76,31 @@ pub fn candidates(server: &Server, ensemble: &Ensemble) -> Option<GtidSet> {
 
 /// Returns the no-ops that other members have proven. A member is believed only about GTIDs with its own UUID.
 #[must_use]
-pub fn proven_by_peers(ensemble: &Ensemble, own_uuid: &str) -> GtidSet {
-    let peers = ensemble.agents.values().filter_map(|agent| agent.record.server.as_ref());
+pub fn proven_by_peers(snapshot: &ClusterSnapshot, own_uuid: &str) -> GtidSet {
+    let peers = snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
     peers
         .filter(|peer| peer.server_uuid != own_uuid)
         .fold(GtidSet::new(), |all, peer| all.union(&originating_at(&peer.no_ops, &peer.server_uuid)))
 }
 
 /// Returns the no-ops proven by this agent or its peers.
-pub(crate) fn known(case: &Case<'_>) -> GtidSet {
-    let Some(facts) = case.facts() else { return GtidSet::new() };
-    case.view.server.no_ops.union(&proven_by_peers(&case.view.ensemble, &facts.server_uuid))
+pub(crate) fn known(ctx: &Context<'_>) -> GtidSet {
+    let Some(facts) = ctx.facts() else { return GtidSet::new() };
+    ctx.view.server.no_ops.union(&proven_by_peers(&ctx.view.snapshot, &facts.server_uuid))
 }
 
 /// Returns the action that commits this replica's no-ops on the primary, if one is due.
-pub(crate) fn reconcile(case: &Case<'_>, last_attempt: &mut Option<Moment>, primary: &Master) -> Option<MysqlAction> {
-    let set = case.view.server.no_ops.of_others(&primary.server_uuid);
-    let topology = &case.topology()?.record;
+pub(crate) fn reconcile(ctx: &Context<'_>, last_attempt: &mut Option<Moment>, primary: &Master) -> Option<MysqlAction> {
+    let set = ctx.view.server.no_ops.of_others(&primary.server_uuid);
+    let topology = &ctx.topology()?.record;
     let stable = topology.primary.is_some() && !topology.closing;
     // Publish first: if the primary dies right after the commit, the other replicas need our proof.
-    let published = case.agent(case.me())?.server.as_ref()?.no_ops.contains(&set);
-    let due = last_attempt.is_none_or(|at| case.now.since(at) >= RECONCILE_INTERVAL);
+    let published = ctx.agent(ctx.me())?.server.as_ref()?.no_ops.contains(&set);
+    let due = last_attempt.is_none_or(|at| ctx.now.since(at) >= RECONCILE_INTERVAL);
     if set.is_empty() || !stable || !published || !due {
         return None;
     }
-    *last_attempt = Some(case.now);
+    *last_attempt = Some(ctx.now);
     Some(MysqlAction::ReconcileNoOps {
         address: primary.address.clone(),
         server_uuid: primary.server_uuid.clone(),

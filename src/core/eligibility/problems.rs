@@ -5,7 +5,7 @@
 //! priority 0. The leader can fetch from it.
 //!
 //! **Filters are the exception.** A filtered replica acknowledges a whole transaction, but may log an empty one under
-//! that GTID. Fetching from it would silently lose an acknowledged write, so it does not vote ([`takes_no_part`]). If
+//! that GTID. Fetching from it would silently lose an acknowledged write, so it does not vote ([`cannot_vote`]). If
 //! it may be the only member with a write, the quorum fails and no server is promoted. This lasts until its data is
 //! replaced, even if the filter is removed ([`crate::model::filtered`]). Filters that all members share are exempt
 //! ([`crate::core::eligibility::filters`]). The primary never adds such a replica to the sync set, and retires it if it is already there.
@@ -17,14 +17,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::filters;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::model::facts::{IoThread, ServerFacts};
-use crate::model::records::{AgentRecord, DurabilityMode, Fault, Unfit};
-use crate::model::server::Room;
+use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
+use crate::model::server::DiskSpace;
 use crate::model::time::Moment;
 
 /// How long a server defers to other candidates after it failed to enable writes.
-const OPENS_AGAIN: Duration = Duration::from_secs(60);
+const WRITE_ENABLE_PENALTY: Duration = Duration::from_secs(60);
 
 /// How long a running replication thread may go without progress.
 const NO_PROGRESS: Duration = Duration::from_secs(30);
@@ -33,14 +33,14 @@ const NO_PROGRESS: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Eligibility {
     /// The progress of the replication threads.
-    pub progress: Progress,
+    pub progress: ReplicationProgress,
     /// When and why a promotion last failed to enable writes.
-    pub cannot_open: Option<(Moment, String)>,
+    pub write_enable_failure: Option<(Moment, String)>,
 }
 
 /// Tracks the progress of the replication threads across readings.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Progress {
+pub struct ReplicationProgress {
     read: Option<Moment>,
     /// The numbers of received and executed transactions.
     had: (u64, u64),
@@ -53,10 +53,10 @@ pub struct Progress {
     receives_nothing: Option<Moment>,
 }
 
-impl Progress {
+impl ReplicationProgress {
     /// Processes the latest reading, unless it was already processed.
-    pub fn note(&mut self, case: &Case<'_>) {
-        let Some((facts, at)) = &case.view.server.facts else { return };
+    pub fn observe(&mut self, ctx: &Context<'_>) {
+        let Some((facts, at)) = &ctx.view.server.facts else { return };
         if self.read >= Some(*at) {
             return;
         }
@@ -67,9 +67,9 @@ impl Progress {
         let since = |still: bool, before: Option<Moment>| if still { before.or(Some(*at)) } else { None };
         let channel = facts.channel.as_ref();
         let applies = channel.is_some_and(|channel| channel.sql_running && channel.delay.is_zero());
-        let more = case
+        let more = ctx
             .lease_node()
-            .filter(|lease| lease.record.name != case.me() && !received.contains(&lease.record.watermark))
+            .filter(|lease| lease.record.name != ctx.me() && !received.contains(&lease.record.watermark))
             .is_some();
         let receives = channel.is_some_and(|channel| channel.io == IoThread::Yes) && more;
         let (position, rows) = channel.map_or((0, 0), |channel| (channel.read_position, channel.row_operations));
@@ -81,24 +81,24 @@ impl Progress {
     }
 }
 
-impl Progress {
+impl ReplicationProgress {
     /// Returns whether the running applier has been stalled with a backlog for at least `long`.
     #[must_use]
-    pub fn stands_still(&self, long: Duration) -> bool {
+    pub fn is_stalled(&self, long: Duration) -> bool {
         self.applies_nothing.zip(self.read).is_some_and(|(since, read)| read >= since + long)
     }
 }
 
 /// Returns the settings that make a server unsuitable for any role in a cluster.
 #[must_use]
-pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Unfit> {
+pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligibility> {
     let mut all = Vec::new();
     if facts.no_binary_log {
         let why = "binary logging is disabled; hint: remove skip_log_bin from my.cnf and restart mysqld";
-        all.push(Unfit::new(Fault::BinaryLog, why));
+        all.push(Ineligibility::new(IneligibleKind::BinaryLog, why));
     } else if facts.no_replica_updates {
         let why = "log_replica_updates is OFF; hint: set log_replica_updates=ON in my.cnf and restart mysqld";
-        all.push(Unfit::new(Fault::BinaryLog, why));
+        all.push(Ineligibility::new(IneligibleKind::BinaryLog, why));
     }
     if !facts.channels.is_empty() {
         let why = format!(
@@ -106,25 +106,25 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Unfit> {
              hint: run STOP REPLICA FOR CHANNEL and RESET REPLICA ALL FOR CHANNEL on each",
             facts.channels.join(", ")
         );
-        all.push(Unfit::new(Fault::SeveralSources, why));
+        all.push(Ineligibility::new(IneligibleKind::SeveralSources, why));
     }
     if durability == DurabilityMode::Lossless && facts.no_performance_schema {
         let why = "performance_schema is OFF, but lossless durability requires it; \
              hint: set performance_schema=ON in my.cnf and restart mysqld";
-        all.push(Unfit::new(Fault::PerformanceSchema, why));
+        all.push(Ineligibility::new(IneligibleKind::PerformanceSchema, why));
     }
     all
 }
 
 /// Returns the local server's eligibility problems.
-pub(crate) fn local_problems(case: &Case<'_>, state: &Eligibility) -> Vec<Unfit> {
-    let Some(facts) = case.facts() else { return Vec::new() };
-    let mut all = settings(facts, case.view.own.durability);
-    all.extend(filters(case, facts));
+pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Ineligibility> {
+    let Some(facts) = ctx.facts() else { return Vec::new() };
+    let mut all = settings(facts, ctx.view.own.durability);
+    all.extend(filters(ctx, facts));
     if let Some((problem, fix)) = &facts.heartbeat_not_logged {
-        all.push(Unfit::new(Fault::BinaryLog, format!("{problem}; hint: {fix}")));
+        all.push(Ineligibility::new(IneligibleKind::BinaryLog, format!("{problem}; hint: {fix}")));
     }
-    all.extend(anothers_address(case, facts));
+    all.extend(foreign_address(ctx, facts));
     if let Some(delay) = facts.channel.as_ref().map(|channel| channel.delay).filter(|delay| !delay.is_zero()) {
         let why = format!(
             "replication has a delay of {} s; \
@@ -133,33 +133,33 @@ pub(crate) fn local_problems(case: &Case<'_>, state: &Eligibility) -> Vec<Unfit>
              docs/recovery.md#promote-a-delayed-replica)",
             delay.as_secs()
         );
-        all.push(Unfit::new(Fault::SourceDelay, why));
+        all.push(Ineligibility::new(IneligibleKind::SourceDelay, why));
     }
-    all.extend(commits_could_not_wait(case, facts));
-    all.extend(could_not_open(case, state));
-    all.extend(no_progress(case, state));
-    all.extend(case.view.server.room.as_ref().and_then(nearly_full));
-    all.extend(case.view.server.login_refused.as_ref().map(|why| {
+    all.extend(semi_sync_unavailable(ctx, facts));
+    all.extend(write_enable_failed(ctx, state));
+    all.extend(no_progress(ctx, state));
+    all.extend(ctx.view.server.disk_space.as_ref().and_then(nearly_full));
+    all.extend(ctx.view.server.login_refused.as_ref().map(|why| {
         let why = format!("MySQL refuses new connections from the agent: {why}");
-        Unfit::new(Fault::LoginRefused, why)
+        Ineligibility::new(IneligibleKind::LoginRefused, why)
     }));
     all
 }
 
 /// Reports filters that may have dropped data, including past replication filters ([`crate::model::filtered`]). Binary log
 /// filters count only if members differ, because a write that all of them exclude never gets a GTID.
-fn filters(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
-    let shared = filters::shared(case);
+fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
+    let shared = filters::shared(ctx);
     let replication = facts.channel.as_ref().map(|channel| channel.filters.as_slice());
     let replication = replication.filter(|filters| *filters != shared).unwrap_or_default();
-    let known = case.view.server.left_out.as_ref();
+    let known = ctx.view.server.filtered.as_ref();
     let known = known.filter(|known| known.uuid == facts.server_uuid && known.filters != shared.join(", "));
-    let members = case.topology().map(|topology| &topology.record.members);
+    let members = ctx.topology().map(|topology| &topology.record.members);
     let differs = |agent: &AgentRecord| {
         let member = members.is_some_and(|members| members.contains_key(&agent.name));
         member && agent.server.as_ref().is_some_and(|server| server.log_filters != facts.log_filters)
     };
-    let log: &[String] = if case.others().any(differs) { &facts.log_filters } else { &[] };
+    let log: &[String] = if ctx.others().any(differs) { &facts.log_filters } else { &[] };
     let all: BTreeSet<&str> = replication.iter().chain(log).map(String::as_str).collect();
     if let Some(known) = known.filter(|_| all.is_empty()) {
         let why = format!(
@@ -167,7 +167,7 @@ fn filters(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
              hint: run 'rejoin --clone', or 'rejoin --data-complete' if the data is known to be complete",
             known.filters
         );
-        return Some(Unfit::new(Fault::Filters, why));
+        return Some(Ineligibility::new(IneligibleKind::Filters, why));
     }
     (!all.is_empty()).then(|| {
         let list = all.into_iter().collect::<Vec<_>>().join(", ");
@@ -176,62 +176,62 @@ fn filters(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
              hint: remove the filters (CHANGE REPLICATION FILTER and my.cnf), then run 'rejoin --clone', or \
              restore a backup and run 'rejoin --data-complete'"
         );
-        Unfit::new(Fault::Filters, why)
+        Ineligibility::new(IneligibleKind::Filters, why)
     })
 }
 
 /// Detects a `mysql.advertise` that belongs to another server, as in a copied configuration. A promotion would send
 /// replicas and clients there. The address is certainly wrong if it is our source's. If two replicas share it, either
 /// may be right, so both remain a last resort.
-fn anothers_address(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
+fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
     // Replicas have reached the last writer at this address, so the other configuration is the wrong one.
-    if case.last_writer() == Some(case.me()) {
+    if ctx.last_writer() == Some(ctx.me()) {
         return None;
     }
-    let address = &case.view.own.address;
+    let address = &ctx.view.own.address;
     let another = |uuid: &str| !uuid.is_empty() && uuid != facts.server_uuid;
     if facts.channel.as_ref().is_some_and(|channel| channel.source == *address && another(&channel.source_uuid)) {
         let why = format!(
             "mysql.advertise {address} is the address of the server's replication source; \
              hint: set mysql.advertise to the server's own host:port and restart the agent"
         );
-        return Some(Unfit::new(Fault::Address, why));
+        return Some(Ineligibility::new(IneligibleKind::Address, why));
     }
     let has_it = |agent: &&AgentRecord| {
         agent.address == *address && agent.server.as_ref().is_some_and(|server| another(&server.server_uuid))
     };
-    let name = &case.others().find(has_it)?.name;
+    let name = &ctx.others().find(has_it)?.name;
     let why = format!(
         "{name} has the same mysql.advertise {address}; \
          hint: run 'mysql-ha-agent check' on both hosts, fix the wrong address and restart that agent"
     );
-    Some(Unfit::new(Fault::SharedAddress, why))
+    Some(Ineligibility::new(IneligibleKind::SharedAddress, why))
 }
 
 /// In `lossless` mode, `MysqlAction::Open` fails without the semi-sync source plugin.
-fn commits_could_not_wait(case: &Case<'_>, facts: &ServerFacts) -> Option<Unfit> {
-    let durability = &case.topology()?.record.durability;
+fn semi_sync_unavailable(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
+    let durability = &ctx.topology()?.record.durability;
     (durability.mode == DurabilityMode::Lossless && facts.semi_sync.source.is_none()).then(|| {
         let why = "the semi-sync source plugin is not loaded, but failover.durability is lossless; \
              hint: if the agent fails to load it (see its log), include packaging/mysql-ha.cnf in my.cnf and \
              restart mysqld";
-        Unfit::new(Fault::SemiSync, why)
+        Ineligibility::new(IneligibleKind::SemiSync, why)
     })
 }
 
-pub(super) fn could_not_open(case: &Case<'_>, state: &Eligibility) -> Option<Unfit> {
-    let (at, why) = state.cannot_open.as_ref().filter(|(at, _)| case.now < *at + OPENS_AGAIN)?;
-    let ago = case.now.since(*at).as_secs();
-    Some(Unfit::new(
-        Fault::CannotOpen,
+pub(super) fn write_enable_failed(ctx: &Context<'_>, state: &Eligibility) -> Option<Ineligibility> {
+    let (at, why) = state.write_enable_failure.as_ref().filter(|(at, _)| ctx.now < *at + WRITE_ENABLE_PENALTY)?;
+    let ago = ctx.now.since(*at).as_secs();
+    Some(Ineligibility::new(
+        IneligibleKind::CannotOpen,
         format!("the server could not be made writable when promoted {ago} s ago: {why}"),
     ))
 }
 
-fn no_progress(case: &Case<'_>, state: &Eligibility) -> Option<Unfit> {
+fn no_progress(ctx: &Context<'_>, state: &Eligibility) -> Option<Ineligibility> {
     let for_long = |since: Option<Moment>| {
         let since = since?;
-        (state.progress.read? >= since + NO_PROGRESS).then(|| case.now.since(since).as_secs())
+        (state.progress.read? >= since + NO_PROGRESS).then(|| ctx.now.since(since).as_secs())
     };
     let progress = &state.progress;
     let why = match (for_long(progress.applies_nothing), for_long(progress.receives_nothing)) {
@@ -245,43 +245,43 @@ fn no_progress(case: &Case<'_>, state: &Eligibility) -> Option<Unfit> {
         ),
         _ => return None,
     };
-    Some(Unfit::new(Fault::NoProgress, why))
+    Some(Ineligibility::new(IneligibleKind::NoProgress, why))
 }
 
 /// Reports free space below both 5% and 2 GiB, or below 64 MiB.
-fn nearly_full(room: &Room) -> Option<Unfit> {
-    let little = (room.free < room.total / 20 && room.free < 2 << 30) || room.free < 64 << 20;
+fn nearly_full(disk_space: &DiskSpace) -> Option<Ineligibility> {
+    let little = (disk_space.free < disk_space.total / 20 && disk_space.free < 2 << 30) || disk_space.free < 64 << 20;
     little.then(|| {
         let why = format!(
             "the disk for {} is nearly full ({} MiB of {} MiB free); hint: free up disk space",
-            room.path,
-            room.free >> 20,
-            room.total >> 20
+            disk_space.path,
+            disk_space.free >> 20,
+            disk_space.total >> 20
         );
-        Unfit::new(Fault::DiskNearlyFull, why)
+        Ineligibility::new(IneligibleKind::DiskNearlyFull, why)
     })
 }
 
 /// Returns why this server must not vote: its filters may have dropped writes that it acknowledged.
-pub(crate) fn takes_no_part(case: &Case<'_>) -> Option<String> {
+pub(crate) fn cannot_vote(ctx: &Context<'_>) -> Option<String> {
     // The last writer's data is authoritative, whatever its filters are.
-    if case.last_writer() == Some(case.me()) {
+    if ctx.last_writer() == Some(ctx.me()) {
         return None;
     }
-    filters(case, case.facts()?).map(|unfit| unfit.why)
+    filters(ctx, ctx.facts()?).map(|ineligible| ineligible.why)
 }
 
 /// Returns whether an agent reports that filters may have dropped data.
 pub(crate) fn lacks_data(agent: &AgentRecord) -> bool {
-    has(agent, Fault::Filters)
+    has(agent, IneligibleKind::Filters)
 }
 
 /// Returns whether an agent reports that the semi-sync source plugin is missing.
-pub(crate) fn waits_for_nobody(agent: &AgentRecord) -> bool {
-    has(agent, Fault::SemiSync)
+pub(crate) fn lacks_semi_sync_source(agent: &AgentRecord) -> bool {
+    has(agent, IneligibleKind::SemiSync)
 }
 
 /// Returns whether `agent` has published this fault.
-pub(crate) fn has(agent: &AgentRecord, fault: Fault) -> bool {
-    agent.server.as_ref().is_some_and(|server| server.unfit.iter().any(|unfit| unfit.fault == fault))
+pub(crate) fn has(agent: &AgentRecord, fault: IneligibleKind) -> bool {
+    agent.server.as_ref().is_some_and(|server| server.ineligible.iter().any(|ineligible| ineligible.fault == fault))
 }

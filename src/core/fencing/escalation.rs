@@ -22,7 +22,7 @@ use crate::model::time::Moment;
 
 /// The action of a fencing step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Rung {
+pub enum FenceStep {
     /// `SET GLOBAL super_read_only=ON`.
     ReadOnly,
     /// `SET GLOBAL offline_mode=ON`.
@@ -35,48 +35,49 @@ pub enum Rung {
     KillProcess,
 }
 
-impl Rung {
+impl FenceStep {
     /// The label in `fences_total{rung}` and in logs.
     #[must_use]
     pub fn code(self) -> &'static str {
         match self {
-            Rung::Offline => "offline_mode",
-            Rung::ReadOnly => "super_read_only",
-            Rung::KillSessions => "kill_sessions",
-            Rung::Command => "command",
-            Rung::KillProcess => "kill_process",
+            FenceStep::Offline => "offline_mode",
+            FenceStep::ReadOnly => "super_read_only",
+            FenceStep::KillSessions => "kill_sessions",
+            FenceStep::Command => "command",
+            FenceStep::KillProcess => "kill_process",
         }
     }
 }
 
 /// A fencing step and its deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Step {
+pub struct ScheduledStep {
     /// The action.
-    pub rung: Rung,
+    pub fence_step: FenceStep,
     /// The deadline, measured from the start of the fence.
     pub ends: Duration,
 }
 
 /// Each step's deadline as a percentage of the budget.
-const TABLE: [(Rung, u32); 5] = [
-    (Rung::ReadOnly, 20),
-    (Rung::Offline, 45),
-    (Rung::KillSessions, 70),
-    (Rung::Command, 85),
-    (Rung::KillProcess, 100),
+const TABLE: [(FenceStep, u32); 5] = [
+    (FenceStep::ReadOnly, 20),
+    (FenceStep::Offline, 45),
+    (FenceStep::KillSessions, 70),
+    (FenceStep::Command, 85),
+    (FenceStep::KillProcess, 100),
 ];
 
 /// Returns the fencing steps for a budget. Includes SIGKILL if `process_known`, and `fencing.command` if `command`.
 #[must_use]
-pub fn ladder(budget: Duration, process_known: bool, command: bool) -> Vec<Step> {
-    let is_there = |rung: Rung| match rung {
-        Rung::Command => command,
-        Rung::KillProcess => process_known,
-        Rung::ReadOnly | Rung::Offline | Rung::KillSessions => true,
+pub fn escalation(budget: Duration, process_known: bool, command: bool) -> Vec<ScheduledStep> {
+    let is_there = |fence_step: FenceStep| match fence_step {
+        FenceStep::Command => command,
+        FenceStep::KillProcess => process_known,
+        FenceStep::ReadOnly | FenceStep::Offline | FenceStep::KillSessions => true,
     };
-    let rungs = TABLE.iter().filter(|(rung, _)| is_there(*rung));
-    let mut steps: Vec<Step> = rungs.map(|&(rung, percent)| Step { rung, ends: budget * percent / 100 }).collect();
+    let fence_steps = TABLE.iter().filter(|(fence_step, _)| is_there(*fence_step));
+    let mut steps: Vec<ScheduledStep> =
+        fence_steps.map(|&(fence_step, percent)| ScheduledStep { fence_step, ends: budget * percent / 100 }).collect();
     if let Some(last) = steps.last_mut() {
         last.ends = budget;
     }
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fence_takes_what_is_left_of_the_lease_and_never_more_than_a_second_after_it() {
+    fn fence_gets_the_remaining_lease_and_at_most_one_second_after_expiry() {
         let ms = Duration::from_millis;
         let at = |ms: u64| Moment(ms * 1_000_000);
         for (budget, until, now, expected) in [
@@ -123,12 +124,12 @@ mod tests {
         }
     }
 
-    fn rungs(known: bool, command: bool) -> Vec<Rung> {
-        ladder(Duration::from_secs(1), known, command).iter().map(|step| step.rung).collect()
+    fn fence_steps(known: bool, command: bool) -> Vec<FenceStep> {
+        escalation(Duration::from_secs(1), known, command).iter().map(|step| step.fence_step).collect()
     }
 
     #[test]
-    fn rungs_come_in_order_and_within_the_budget() {
+    fn steps_are_ordered_and_fit_the_budget() {
         for (budget, known, command) in [
             (1000, true, false),
             (1000, false, false),
@@ -138,21 +139,24 @@ mod tests {
             (0, true, false),
         ] {
             let budget = Duration::from_millis(budget);
-            let steps = ladder(budget, known, command);
-            assert!(steps.is_sorted_by(|a, b| a.rung < b.rung && a.ends <= b.ends));
+            let steps = escalation(budget, known, command);
+            assert!(steps.is_sorted_by(|a, b| a.fence_step < b.fence_step && a.ends <= b.ends));
             assert_eq!(steps.last().map(|step| step.ends), Some(budget));
         }
     }
 
     #[test]
-    fn commits_under_way_end_first_and_clients_are_cut_before_any_is_killed() {
-        assert_eq!(rungs(true, false), [Rung::ReadOnly, Rung::Offline, Rung::KillSessions, Rung::KillProcess]);
+    fn commits_finish_and_clients_disconnect_before_any_kill() {
+        assert_eq!(
+            fence_steps(true, false),
+            [FenceStep::ReadOnly, FenceStep::Offline, FenceStep::KillSessions, FenceStep::KillProcess]
+        );
     }
 
     #[test]
-    fn the_process_is_killed_only_where_it_is_known_and_after_the_command() {
-        assert_eq!(rungs(false, false).last(), Some(&Rung::KillSessions));
-        assert_eq!(rungs(true, true)[3..], [Rung::Command, Rung::KillProcess]);
-        assert_eq!(rungs(false, true)[3..], [Rung::Command]);
+    fn sigkill_needs_a_known_process_and_follows_the_command() {
+        assert_eq!(fence_steps(false, false).last(), Some(&FenceStep::KillSessions));
+        assert_eq!(fence_steps(true, true)[3..], [FenceStep::Command, FenceStep::KillProcess]);
+        assert_eq!(fence_steps(false, true)[3..], [FenceStep::Command]);
     }
 }

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::escalation;
-use super::tracking::{Killed, LeaseId, Told, Word, WordState};
+use super::tracking::{FenceProgress, FenceReport, GuardReport, Killed, LeaseId};
 use crate::model::reason::Reason;
 use crate::model::time::Moment;
 
@@ -48,7 +48,7 @@ pub enum Answer {
     /// mysqld has exited or is not listening.
     Down,
     /// The server did not answer, or refused. Holds the error message.
-    Silent(String),
+    Unresponsive(String),
 }
 
 impl std::fmt::Display for Answer {
@@ -57,14 +57,14 @@ impl std::fmt::Display for Answer {
             Self::ReadOnly { uuid } => write!(f, "read-only ({uuid})"),
             Self::Writable { uuid } => write!(f, "writable ({uuid})"),
             Self::Down => f.write_str("down"),
-            Self::Silent(why) => f.write_str(why),
+            Self::Unresponsive(why) => f.write_str(why),
         }
     }
 }
 
 /// The inputs of one step.
 #[derive(Debug, Clone)]
-pub struct Sight {
+pub struct GuardInputs {
     /// The lease, or `None` if no lease file from this boot has been seen.
     pub lease: Option<Lease>,
     /// The marker.
@@ -79,7 +79,7 @@ pub struct Sight {
 
 /// The guard's state between steps.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Memory {
+pub struct GuardState {
     /// The last `server_uuid` that the server returned.
     pub uuid: Option<String>,
     /// Whether the last answer was [`Answer::Down`]. `None` before the first answer.
@@ -87,12 +87,12 @@ pub struct Memory {
     /// Whether a fence report existed before the current fence started.
     pub earlier: bool,
     /// The state that is persisted for the agent and the next guard.
-    pub told: Told,
+    pub told: GuardReport,
 }
 
 /// The result of a fence by the guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ended {
+pub enum FenceResult {
     /// The server was already read-only or dead.
     NothingToDo,
     /// The server is now read-only or dead.
@@ -123,34 +123,34 @@ pub enum Action {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
     /// The stable id of the rule that matched.
-    pub row: &'static str,
+    pub rule: &'static str,
     /// The log message.
     pub says: &'static str,
     /// The action to take.
     pub action: Action,
 }
 
-impl Memory {
+impl GuardState {
     /// Records the start of a fence with the deadline `by`. Publish this before the fence's first statement.
     pub fn fence_begins(&mut self, reason: Reason, by: Moment) {
-        self.earlier = self.told.word.is_some();
-        self.told.word = Some(Word { reason, state: WordState::UnderWay(by) });
+        self.earlier = self.told.fence_report.is_some();
+        self.told.fence_report = Some(FenceReport { reason, state: FenceProgress::UnderWay(by) });
     }
 
     /// Records the result of a fence. `lease` is the lease whose expiry caused it.
-    pub fn fence_ended(&mut self, ended: Ended, lease: Option<LeaseId>, now: Moment) {
-        if matches!(ended, Ended::NothingToDo | Ended::Closed) {
+    pub fn fence_ended(&mut self, ended: FenceResult, lease: Option<LeaseId>, now: Moment) {
+        if matches!(ended, FenceResult::NothingToDo | FenceResult::Closed) {
             self.prove(lease);
         }
         match ended {
             // Someone else set read-only, unless an earlier fence of ours failed or was interrupted.
-            Ended::NothingToDo if !self.earlier => self.told.word = None,
-            Ended::NothingToDo | Ended::Closed | Ended::Withdrawn => {
-                if let Some(word) = &mut self.told.word {
-                    word.state = WordState::Returned(now);
+            FenceResult::NothingToDo if !self.earlier => self.told.fence_report = None,
+            FenceResult::NothingToDo | FenceResult::Closed | FenceResult::Withdrawn => {
+                if let Some(fence_report) = &mut self.told.fence_report {
+                    fence_report.state = FenceProgress::Returned(now);
                 }
             }
-            Ended::Failed => {}
+            FenceResult::Failed => {}
         }
     }
 
@@ -161,8 +161,8 @@ impl Memory {
     }
 
     /// Records that a fence killed this mysqld incarnation.
-    pub fn killed(&mut self, life: String, now: Moment) {
-        self.told.killed = Some(Killed { at: now, life });
+    pub fn killed(&mut self, incarnation: String, now: Moment) {
+        self.told.killed = Some(Killed { at: now, incarnation });
     }
 
     fn note(&mut self, answer: &Answer, ended: Option<&LeaseId>, now: Moment) {
@@ -176,46 +176,46 @@ impl Memory {
                 self.uuid = Some(uuid.clone());
                 self.prove(ended.cloned());
                 // An interrupted fence left this report. The query detects waiting statements, and found none.
-                if let Some(word) = &mut self.told.word
-                    && matches!(word.state, WordState::UnderWay(_))
+                if let Some(fence_report) = &mut self.told.fence_report
+                    && matches!(fence_report.state, FenceProgress::UnderWay(_))
                 {
-                    word.state = WordState::Returned(now);
+                    fence_report.state = FenceProgress::Returned(now);
                 }
             }
             Answer::Writable { uuid } => {
                 self.uuid = Some(uuid.clone());
-                self.told.word = None;
+                self.told.fence_report = None;
             }
             Answer::Down => self.prove(ended.cloned()),
-            Answer::Silent(_) => {}
+            Answer::Unresponsive(_) => {}
         }
     }
 }
 
 /// Evaluates the guard's rules in order. The first match decides.
-pub fn step(memory: &mut Memory, sight: &Sight, now: Moment) -> Verdict {
-    let verdict = |row, says, action| Verdict { row, says, action };
-    let until = sight.lease.as_ref().and_then(|lease| lease.until);
+pub fn step(memory: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdict {
+    let verdict = |rule, says, action| Verdict { rule, says, action };
+    let until = inputs.lease.as_ref().and_then(|lease| lease.until);
     let ended =
-        sight.lease.as_ref().zip(until).map(|(lease, until)| LeaseId { until, instance: lease.instance.clone() });
-    if let Some(answer) = &sight.answer {
+        inputs.lease.as_ref().zip(until).map(|(lease, until)| LeaseId { until, instance: lease.instance.clone() });
+    if let Some(answer) = &inputs.answer {
         // An answer during the lease proves nothing about the time after it.
-        let over = until.is_none_or(|until| now >= until - sight.budget);
+        let over = until.is_none_or(|until| now >= until - inputs.budget);
         memory.note(answer, ended.as_ref().filter(|_| over), now);
     }
-    if sight.observe {
+    if inputs.observe {
         return verdict("G1", "failover.mode is observe: fencing is disabled", Action::Rest(None));
     }
-    if let Some(start) = until.map(|until| until - sight.budget).filter(|start| now < *start) {
+    if let Some(start) = until.map(|until| until - inputs.budget).filter(|start| now < *start) {
         return verdict("G2", "the lease is valid", Action::Rest(Some(start)));
     }
-    match (&sight.marker, &memory.uuid) {
+    match (&inputs.marker, &memory.uuid) {
         (Marker::Absent, _) => {
             return verdict("G4", "the server is unmanaged: fencing is disabled", Action::Rest(None));
         }
         // Another server is using the socket. Keep querying, because the managed one may return.
         (Marker::Of(ours), Some(uuid)) if ours != uuid => {
-            let action = if sight.answer.is_some() { Action::Rest(None) } else { Action::Ask };
+            let action = if inputs.answer.is_some() { Action::Rest(None) } else { Action::Ask };
             return verdict(
                 "G5",
                 "server_uuid has changed (normal after a clone): fencing is disabled until the server rejoins",
@@ -225,22 +225,22 @@ pub fn step(memory: &mut Memory, sight: &Sight, now: Moment) -> Verdict {
         _ => {}
     }
     let unproven = ended.filter(|ended| memory.told.proven.as_ref() != Some(ended));
-    let fence = |lease| Action::Fence { within: escalation::time_for(sight.budget, until, now), lease };
-    match (&sight.answer, unproven) {
+    let fence = |lease| Action::Fence { within: escalation::time_for(inputs.budget, until, now), lease };
+    match (&inputs.answer, unproven) {
         // The fence queries the server first anyway, so skip the extra round trip.
         (None, Some(lease)) if memory.down == Some(false) => {
             verdict("G6", "the lease was not renewed in time", fence(Some(lease)))
         }
         (None, _) => verdict("G0", "no lease; checking the server", Action::Ask),
         // The server was writable under that lease, and may still be.
-        (Some(Answer::Silent(_)), Some(lease)) => {
+        (Some(Answer::Unresponsive(_)), Some(lease)) => {
             verdict("G7", "the lease has expired and the server is not responding", fence(Some(lease)))
         }
-        (Some(Answer::Silent(_)), None) => {
+        (Some(Answer::Unresponsive(_)), None) => {
             verdict("G8", "the server is not responding, but was not seen writable without a lease", Action::Rest(None))
         }
         // With an unreadable marker, only a lease shows that the server is managed.
-        (Some(Answer::Writable { .. }), None) if sight.marker == Marker::Unknown && until.is_none() => {
+        (Some(Answer::Writable { .. }), None) if inputs.marker == Marker::Unknown && until.is_none() => {
             verdict("G9", "cannot determine whether the server is managed", Action::Rest(None))
         }
         (Some(Answer::Writable { .. }), lease) => {
@@ -268,8 +268,8 @@ mod tests {
         Lease { until: until.map(at), instance: "agent".into() }
     }
 
-    fn sight(lease: Option<Lease>, answer: Option<Answer>) -> Sight {
-        Sight { lease, marker: Marker::Of(OURS.into()), answer, observe: false, budget: BUDGET }
+    fn inputs(lease: Option<Lease>, answer: Option<Answer>) -> GuardInputs {
+        GuardInputs { lease, marker: Marker::Of(OURS.into()), answer, observe: false, budget: BUDGET }
     }
 
     fn writable() -> Option<Answer> {
@@ -281,146 +281,157 @@ mod tests {
     }
 
     /// A guard that has seen its server answer.
-    fn acquainted() -> Memory {
-        Memory { uuid: Some(OURS.into()), down: Some(false), ..Memory::default() }
+    fn acquainted() -> GuardState {
+        GuardState { uuid: Some(OURS.into()), down: Some(false), ..GuardState::default() }
     }
 
-    fn fenced(memory: &mut Memory, ended: Ended, now: u64) -> Option<WordState> {
+    fn fenced(memory: &mut GuardState, ended: FenceResult, now: u64) -> Option<FenceProgress> {
         memory.fence_begins(Reason::LeaseLost, at(now + 1));
         memory.fence_ended(ended, None, at(now));
-        memory.told.word.as_ref().map(|word| word.state)
+        memory.told.fence_report.as_ref().map(|fence_report| fence_report.state)
     }
 
-    fn row(memory: &mut Memory, sight: &Sight, now: u64) -> &'static str {
-        step(memory, sight, at(now)).row
+    fn rule(memory: &mut GuardState, inputs: &GuardInputs, now: u64) -> &'static str {
+        step(memory, inputs, at(now)).rule
     }
 
-    fn fences(memory: &mut Memory, sight: &Sight, now: u64) -> bool {
-        matches!(step(memory, sight, at(now)).action, Action::Fence { .. })
+    fn fences(memory: &mut GuardState, inputs: &GuardInputs, now: u64) -> bool {
+        matches!(step(memory, inputs, at(now)).action, Action::Fence { .. })
     }
 
     #[test]
-    fn never_before_the_budget_begins_and_always_from_then_on() {
+    fn fences_exactly_from_the_start_of_the_budget() {
         let mut memory = acquainted();
-        let sight = sight(Some(lease(Some(10))), None);
-        let before = step(&mut memory, &sight, Moment(at(9).0 - 1));
-        assert_eq!((before.row, before.action), ("G2", Action::Rest(Some(at(9)))));
-        let then = step(&mut memory, &sight, at(9));
+        let inputs = inputs(Some(lease(Some(10))), None);
+        let before = step(&mut memory, &inputs, Moment(at(9).0 - 1));
+        assert_eq!((before.rule, before.action), ("G2", Action::Rest(Some(at(9)))));
+        let then = step(&mut memory, &inputs, at(9));
         let id = LeaseId { until: at(10), instance: "agent".into() };
-        assert_eq!((then.row, then.action), ("G6", Action::Fence { within: BUDGET, lease: Some(id) }));
+        assert_eq!((then.rule, then.action), ("G6", Action::Fence { within: BUDGET, lease: Some(id) }));
     }
 
     #[test]
-    fn a_renewal_is_another_lease() {
+    fn renewal_counts_as_a_new_lease() {
         let mut memory = acquainted();
-        let ended = step(&mut memory, &sight(Some(lease(Some(10))), read_only()), at(9));
-        assert_eq!(ended.row, "G11");
-        assert_eq!(row(&mut memory, &sight(Some(lease(Some(10))), None), 11), "G0", "proven: asked, not fenced");
-        assert_eq!(row(&mut memory, &sight(Some(lease(Some(20))), None), 11), "G2");
-        assert_eq!(row(&mut memory, &sight(Some(lease(Some(20))), None), 19), "G6");
+        let ended = step(&mut memory, &inputs(Some(lease(Some(10))), read_only()), at(9));
+        assert_eq!(ended.rule, "G11");
+        assert_eq!(rule(&mut memory, &inputs(Some(lease(Some(10))), None), 11), "G0", "proven: asked, not fenced");
+        assert_eq!(rule(&mut memory, &inputs(Some(lease(Some(20))), None), 11), "G2");
+        assert_eq!(rule(&mut memory, &inputs(Some(lease(Some(20))), None), 19), "G6");
     }
 
     #[test]
-    fn read_only_seen_under_the_lease_proves_nothing_of_the_time_after() {
-        let mut memory = Memory::default();
-        assert_eq!(row(&mut memory, &sight(Some(lease(Some(10))), read_only()), 5), "G2");
-        assert_eq!(row(&mut memory, &sight(Some(lease(Some(10))), None), 9), "G6");
+    fn read_only_during_the_lease_proves_nothing_after_expiry() {
+        let mut memory = GuardState::default();
+        assert_eq!(rule(&mut memory, &inputs(Some(lease(Some(10))), read_only()), 5), "G2");
+        assert_eq!(rule(&mut memory, &inputs(Some(lease(Some(10))), None), 9), "G6");
     }
 
     /// The guard fences every time writes are enabled after the deadline (`docs/hazards.md#14-late-write-enable`).
     #[test]
-    fn interleaving_14_a_reopened_server_is_fenced_again_and_again() {
+    fn interleaving_14_server_is_fenced_each_time_it_becomes_writable() {
         let mut memory = acquainted();
         let lease = Some(lease(Some(10)));
-        assert!(fences(&mut memory, &sight(lease.clone(), None), 9));
-        memory.fence_ended(Ended::Closed, Some(LeaseId { until: at(10), instance: "agent".into() }), at(9));
+        assert!(fences(&mut memory, &inputs(lease.clone(), None), 9));
+        memory.fence_ended(FenceResult::Closed, Some(LeaseId { until: at(10), instance: "agent".into() }), at(9));
         for now in [11, 20, 3000] {
-            assert_eq!(row(&mut memory, &sight(lease.clone(), None), now), "G0");
-            assert!(fences(&mut memory, &sight(lease.clone(), writable()), now));
-            assert_eq!(row(&mut memory, &sight(lease.clone(), read_only()), now), "G11");
+            assert_eq!(rule(&mut memory, &inputs(lease.clone(), None), now), "G0");
+            assert!(fences(&mut memory, &inputs(lease.clone(), writable()), now));
+            assert_eq!(rule(&mut memory, &inputs(lease.clone(), read_only()), now), "G11");
         }
     }
 
     #[test]
-    fn without_a_lease_only_an_answer_counts() {
+    fn without_a_lease_only_a_responding_server_is_fenced() {
         for lease in [None, Some(lease(None))] {
             let mut memory = acquainted();
-            assert_eq!(row(&mut memory, &sight(lease.clone(), None), 5), "G0");
-            assert!(fences(&mut memory, &sight(lease.clone(), writable()), 5));
-            assert_eq!(row(&mut memory, &sight(lease.clone(), read_only()), 5), "G11");
-            assert_eq!(row(&mut memory, &sight(lease.clone(), Some(Answer::Down)), 5), "G12");
+            assert_eq!(rule(&mut memory, &inputs(lease.clone(), None), 5), "G0");
+            assert!(fences(&mut memory, &inputs(lease.clone(), writable()), 5));
+            assert_eq!(rule(&mut memory, &inputs(lease.clone(), read_only()), 5), "G11");
+            assert_eq!(rule(&mut memory, &inputs(lease.clone(), Some(Answer::Down)), 5), "G12");
             // The guard ignores a replica that hangs or rejects an outdated password.
-            let silent = Some(Answer::Silent("no answer".into()));
-            assert_eq!(row(&mut memory, &sight(lease, silent), 5), "G8");
+            let silent = Some(Answer::Unresponsive("no answer".into()));
+            assert_eq!(rule(&mut memory, &inputs(lease, silent), 5), "G8");
         }
     }
 
     #[test]
-    fn silence_after_a_lease_is_fenced_unless_it_was_proven_closed() {
-        let silent = Some(Answer::Silent("no answer".into()));
-        let mut memory = Memory::default();
+    fn unresponsive_server_is_fenced_after_expiry_unless_proven_read_only() {
+        let silent = Some(Answer::Unresponsive("no answer".into()));
+        let mut memory = GuardState::default();
         let lease = Some(lease(Some(10)));
-        assert_eq!(row(&mut memory, &sight(lease.clone(), None), 20), "G0", "a guard that has just started asks first");
-        assert_eq!(row(&mut memory, &sight(lease.clone(), silent.clone()), 20), "G7");
-        assert_eq!(row(&mut memory, &sight(lease.clone(), Some(Answer::Down)), 20), "G12");
-        assert_eq!(row(&mut memory, &sight(lease, silent), 20), "G8", "a dead one that starts is read-only");
+        assert_eq!(
+            rule(&mut memory, &inputs(lease.clone(), None), 20),
+            "G0",
+            "a guard that has just started asks first"
+        );
+        assert_eq!(rule(&mut memory, &inputs(lease.clone(), silent.clone()), 20), "G7");
+        assert_eq!(rule(&mut memory, &inputs(lease.clone(), Some(Answer::Down)), 20), "G12");
+        assert_eq!(rule(&mut memory, &inputs(lease, silent), 20), "G8", "a dead one that starts is read-only");
     }
 
     #[test]
-    fn a_server_that_is_not_ours_is_never_touched() {
+    fn unmanaged_server_is_never_fenced() {
         for lease in [None, Some(lease(None)), Some(lease(Some(10)))] {
-            for answer in [None, writable(), Some(Answer::Silent(String::new()))] {
-                let absent = Sight { marker: Marker::Absent, ..sight(lease.clone(), answer.clone()) };
+            for answer in [None, writable(), Some(Answer::Unresponsive(String::new()))] {
+                let absent = GuardInputs { marker: Marker::Absent, ..inputs(lease.clone(), answer.clone()) };
                 assert!(!fences(&mut acquainted(), &absent, 20), "no marker");
-                let observe = Sight { observe: true, ..sight(lease.clone(), answer.clone()) };
+                let observe = GuardInputs { observe: true, ..inputs(lease.clone(), answer.clone()) };
                 assert!(!fences(&mut acquainted(), &observe, 20), "observe");
-                let mut stranger = Memory { uuid: Some("another".into()), ..acquainted() };
+                let mut stranger = GuardState { uuid: Some("another".into()), ..acquainted() };
                 let answer = answer.map(|answer| match answer {
                     Answer::Writable { .. } => Answer::Writable { uuid: "another".into() },
                     other => other,
                 });
-                assert!(!fences(&mut stranger, &sight(lease.clone(), answer), 20), "another server_uuid");
+                assert!(!fences(&mut stranger, &inputs(lease.clone(), answer), 20), "another server_uuid");
             }
         }
-        let mut memory = Memory { uuid: Some("another".into()), ..acquainted() };
-        assert!(fences(&mut memory, &sight(None, writable()), 20), "ours came back");
+        let mut memory = GuardState { uuid: Some("another".into()), ..acquainted() };
+        assert!(fences(&mut memory, &inputs(None, writable()), 20), "ours came back");
     }
 
     #[test]
-    fn a_marker_that_cannot_be_read_leaves_the_lease_to_speak() {
-        let unknown = |lease, answer| Sight { marker: Marker::Unknown, ..sight(lease, answer) };
-        assert_eq!(row(&mut acquainted(), &unknown(None, writable()), 20), "G9");
+    fn lease_decides_if_the_marker_is_unreadable() {
+        let unknown = |lease, answer| GuardInputs { marker: Marker::Unknown, ..inputs(lease, answer) };
+        assert_eq!(rule(&mut acquainted(), &unknown(None, writable()), 20), "G9");
         assert!(fences(&mut acquainted(), &unknown(Some(lease(Some(10))), writable()), 20));
     }
 
     #[test]
-    fn a_fence_is_told_until_the_server_takes_writes_again() {
-        for ended in [Ended::Closed, Ended::Withdrawn] {
+    fn fence_is_reported_until_the_server_is_writable() {
+        for ended in [FenceResult::Closed, FenceResult::Withdrawn] {
             let mut memory = acquainted();
-            assert_eq!(fenced(&mut memory, ended, 5), Some(WordState::Returned(at(5))));
+            assert_eq!(fenced(&mut memory, ended, 5), Some(FenceProgress::Returned(at(5))));
             // The agent holds the lease but has not enabled writes yet.
-            step(&mut memory, &sight(Some(lease(Some(30))), read_only()), at(6));
-            assert!(memory.told.word.is_some());
-            step(&mut memory, &sight(Some(lease(Some(30))), writable()), at(7));
-            assert_eq!(memory.told.word, None);
+            step(&mut memory, &inputs(Some(lease(Some(30))), read_only()), at(6));
+            assert!(memory.told.fence_report.is_some());
+            step(&mut memory, &inputs(Some(lease(Some(30))), writable()), at(7));
+            assert_eq!(memory.told.fence_report, None);
         }
     }
 
     /// The guard does not report an operator's read-only as its own fence (case 6 in `core::fenced`).
     #[test]
-    fn read_only_of_somebody_else_is_not_told_as_ours() {
+    fn external_read_only_is_not_reported_as_a_fence() {
         let mut memory = acquainted();
-        assert_eq!(fenced(&mut memory, Ended::NothingToDo, 5), None);
-        assert_eq!(fenced(&mut memory, Ended::Closed, 6), Some(WordState::Returned(at(6))));
-        assert_eq!(fenced(&mut memory, Ended::NothingToDo, 7), Some(WordState::Returned(at(7))), "ours from before");
+        assert_eq!(fenced(&mut memory, FenceResult::NothingToDo, 5), None);
+        assert_eq!(fenced(&mut memory, FenceResult::Closed, 6), Some(FenceProgress::Returned(at(6))));
+        assert_eq!(
+            fenced(&mut memory, FenceResult::NothingToDo, 7),
+            Some(FenceProgress::Returned(at(7))),
+            "ours from before"
+        );
     }
 
     /// Case 5 in `core::fenced`.
     #[test]
-    fn a_fence_that_was_cut_short_is_told_as_returned_once_it_is_seen() {
+    fn interrupted_fence_is_reported_as_finished_once_confirmed() {
         let mut memory = acquainted();
-        assert_eq!(fenced(&mut memory, Ended::Failed, 5), Some(WordState::UnderWay(at(6))));
-        step(&mut memory, &sight(Some(lease(Some(4))), read_only()), at(8));
-        assert_eq!(memory.told.word.map(|word| word.state), Some(WordState::Returned(at(8))));
+        assert_eq!(fenced(&mut memory, FenceResult::Failed, 5), Some(FenceProgress::UnderWay(at(6))));
+        step(&mut memory, &inputs(Some(lease(Some(4))), read_only()), at(8));
+        assert_eq!(
+            memory.told.fence_report.map(|fence_report| fence_report.state),
+            Some(FenceProgress::Returned(at(8)))
+        );
     }
 }

@@ -7,7 +7,7 @@
 //!
 //! The in-memory state is authoritative. It changes only under the view's lock, in `Server::take_reading` and when a
 //! fence or action ends. Files merely inform other processes, and nothing waits for them. The guard is the only writer
-//! of its file ([`Told`]), which holds a timestamped fence report ([`Word`]).
+//! of its file ([`GuardReport`]), which holds a timestamped fence report ([`FenceReport`]).
 //!
 //! # Race conditions, case by case
 //!
@@ -41,23 +41,23 @@
 
 use crate::core::eligibility::no_ops;
 use crate::model::facts::ServerFacts;
-use crate::model::filtered::LeftOut;
+use crate::model::filtered::FilteredData;
 use crate::model::reason::Reason;
 use crate::model::server::{Enabling, Server};
 use crate::model::time::Moment;
 
 /// The guard's report of its last fence. Cleared when the guard sees the server writable again.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Word {
+pub struct FenceReport {
     /// The reason for the fence.
     pub reason: Reason,
     /// The progress of the fence.
-    pub state: WordState,
+    pub state: FenceProgress,
 }
 
 /// The progress of the guard's fence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WordState {
+pub enum FenceProgress {
     /// In progress, with this deadline.
     UnderWay(Moment),
     /// Completed or cancelled at this time. None of its statements is still waiting.
@@ -66,7 +66,7 @@ pub enum WordState {
 
 /// What a fence report implies for a read-only server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Meaning {
+enum ReadOnlyCause {
     Nothing,
     /// Fenced for this reason, at this time.
     Fenced(Reason, Moment),
@@ -74,19 +74,27 @@ enum Meaning {
     Wait,
 }
 
-impl Word {
-    fn means(&self, lifted: Option<Moment>, now: Moment) -> Meaning {
+impl FenceReport {
+    fn means(&self, lifted: Option<Moment>, now: Moment) -> ReadOnlyCause {
         match self.state {
-            WordState::Returned(at) if lifted.is_none_or(|lifted| lifted < at) => Meaning::Fenced(self.reason, at),
-            WordState::UnderWay(until) if now < until => Meaning::Wait,
-            _ => Meaning::Nothing,
+            FenceProgress::Returned(at) if lifted.is_none_or(|lifted| lifted < at) => {
+                ReadOnlyCause::Fenced(self.reason, at)
+            }
+            FenceProgress::UnderWay(until) if now < until => ReadOnlyCause::Wait,
+            _ => ReadOnlyCause::Nothing,
         }
     }
 }
 
 impl Server {
     /// Applies a reading that started at `asked`. `word` is the guard's report, which must be read after the server.
-    pub fn take_reading(&mut self, mut facts: ServerFacts, asked: Moment, word: Option<&Word>, now: Moment) {
+    pub fn take_reading(
+        &mut self,
+        mut facts: ServerFacts,
+        asked: Moment,
+        fence_report: Option<&FenceReport>,
+        now: Moment,
+    ) {
         if matches!(self.enabling, Enabling::Returned(at) if asked >= at) {
             self.enabling = Enabling::No;
         }
@@ -94,17 +102,17 @@ impl Server {
         if self.facts.as_ref().is_some_and(|(_, at)| *at >= asked) {
             return; // case 7
         }
-        self.holdings.take(&mut facts, asked, now);
+        self.high_water.observe(&mut facts, asked, now);
         if self.facts.as_ref().is_some_and(|(before, _)| !no_ops::proofs_survive(before, &facts)) {
             self.no_ops = Default::default();
         }
-        self.left_out = LeftOut::after(self.left_out.take(), &facts);
+        self.filtered = FilteredData::after(self.filtered.take(), &facts);
         if facts.super_read_only {
             if self.fenced.is_none() {
-                match word.map_or(Meaning::Nothing, |word| word.means(self.lifted, now)) {
-                    Meaning::Nothing => {}
-                    Meaning::Fenced(reason, at) => self.fence_returned(reason, at),
-                    Meaning::Wait => {
+                match fence_report.map_or(ReadOnlyCause::Nothing, |fence_report| fence_report.means(self.lifted, now)) {
+                    ReadOnlyCause::Nothing => {}
+                    ReadOnlyCause::Fenced(reason, at) => self.fence_returned(reason, at),
+                    ReadOnlyCause::Wait => {
                         self.fence_begun = Some(now); // case 9
                         return; // case 4
                     }
@@ -137,7 +145,7 @@ impl Server {
     #[must_use]
     pub fn exit_cause(&self) -> Reason {
         match self.fence_begun.and(self.fence_for) {
-            _ if self.fenced_by_hand => Reason::FencedByHand,
+            _ if self.manually_fenced => Reason::FencedByHand,
             Some(reason) => reason,
             None => Reason::MysqlDown,
         }
@@ -155,7 +163,7 @@ impl Server {
 
     /// Records that a switchover has disabled writes. Leaves `Server::fenced_at` unchanged, because that action
     /// returns the final GTID set itself.
-    pub fn closed_for_switch(&mut self) {
+    pub fn closed_for_switchover(&mut self) {
         (self.fenced, self.fence_begun) = (Some(Reason::Switchover), None);
     }
 
@@ -170,11 +178,11 @@ impl Server {
 
 /// The content of the guard's state file, which the agent and the next guard read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Told {
+pub struct GuardReport {
     /// The expired lease after which the server was seen read-only or dead.
     pub proven: Option<LeaseId>,
     /// The guard's last fence.
-    pub word: Option<Word>,
+    pub fence_report: Option<FenceReport>,
     /// The mysqld that the guard killed during this boot. Cleared once a new one answers.
     pub killed: Option<Killed>,
 }
@@ -185,10 +193,10 @@ pub struct Killed {
     /// When it was killed.
     pub at: Moment,
     /// The incarnation of the process.
-    pub life: String,
+    pub incarnation: String,
 }
 
-impl Told {
+impl GuardReport {
     /// Serializes the state. The boot id comes first, because monotonic times are valid only within one boot.
     #[must_use]
     pub fn text(&self, boot_id: &str) -> String {
@@ -196,22 +204,22 @@ impl Told {
         if let Some(proven) = &self.proven {
             text.push_str(&format!(" proven {} {}", proven.until.0, proven.instance));
         }
-        if let Some(word) = &self.word {
-            let (state, at) = match word.state {
-                WordState::UnderWay(until) => ("fencing", until),
-                WordState::Returned(at) => ("fenced", at),
+        if let Some(fence_report) = &self.fence_report {
+            let (state, at) = match fence_report.state {
+                FenceProgress::UnderWay(until) => ("fencing", until),
+                FenceProgress::Returned(at) => ("fenced", at),
             };
-            text.push_str(&format!(" {state} {} {}", at.0, word.reason.code()));
+            text.push_str(&format!(" {state} {} {}", at.0, fence_report.reason.code()));
         }
         if let Some(killed) = &self.killed {
-            text.push_str(&format!(" killed {} {}", killed.at.0, killed.life));
+            text.push_str(&format!(" killed {} {}", killed.at.0, killed.incarnation));
         }
         text
     }
 
     /// Parses the file, stopping at the first malformed entry. A file from another boot counts as empty.
     #[must_use]
-    pub fn of(text: &str, boot_id: &str) -> Self {
+    pub fn parse(text: &str, boot_id: &str) -> Self {
         let mut words = text.split(' ');
         let mut told = Self::default();
         if words.next() != Some(boot_id) {
@@ -219,12 +227,12 @@ impl Told {
         }
         while let (Some(what), Some(at), Some(name)) = (words.next(), words.next(), words.next()) {
             let Ok(at) = at.parse().map(Moment) else { return told };
-            let word = |state| Some(Word { reason: Reason::from_code(name), state });
+            let fence_report = |state| Some(FenceReport { reason: Reason::from_code(name), state });
             match what {
                 "proven" => told.proven = Some(LeaseId { until: at, instance: name.to_owned() }),
-                "fencing" => told.word = word(WordState::UnderWay(at)),
-                "fenced" => told.word = word(WordState::Returned(at)),
-                "killed" => told.killed = Some(Killed { at, life: name.to_owned() }),
+                "fencing" => told.fence_report = fence_report(FenceProgress::UnderWay(at)),
+                "fenced" => told.fence_report = fence_report(FenceProgress::Returned(at)),
+                "killed" => told.killed = Some(Killed { at, incarnation: name.to_owned() }),
                 _ => return told,
             }
         }
@@ -232,7 +240,7 @@ impl Told {
     }
 }
 
-/// Identifies an expired lease, for [`Told::proven`]. Each renewal has a different id.
+/// Identifies an expired lease, for [`GuardReport::proven`]. Each renewal has a different id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseId {
     /// The expiry time.
@@ -249,8 +257,8 @@ mod tests {
         ServerFacts { super_read_only, read_only: super_read_only, ..ServerFacts::default() }
     }
 
-    fn word(state: WordState) -> Word {
-        Word { reason: Reason::LeaseLost, state }
+    fn fence_report(state: FenceProgress) -> FenceReport {
+        FenceReport { reason: Reason::LeaseLost, state }
     }
 
     /// A server as read at `read`.
@@ -260,38 +268,38 @@ mod tests {
         server
     }
 
-    fn fenced_after(mut server: Server, asked: u64, state: WordState) -> Option<Reason> {
-        server.take_reading(facts(true), Moment(asked), Some(&word(state)), Moment(asked + 1));
+    fn fenced_after(mut server: Server, asked: u64, state: FenceProgress) -> Option<Reason> {
+        server.take_reading(facts(true), Moment(asked), Some(&fence_report(state)), Moment(asked + 1));
         server.fenced
     }
 
     #[test]
-    fn a_fence_of_the_guard_is_ours() {
-        assert_eq!(fenced_after(server(false, 5), 10, WordState::Returned(Moment(9))), Some(Reason::LeaseLost));
-        assert_eq!(fenced_after(Server::default(), 10, WordState::Returned(Moment(9))), Some(Reason::LeaseLost));
+    fn guard_fence_counts_as_our_fence() {
+        assert_eq!(fenced_after(server(false, 5), 10, FenceProgress::Returned(Moment(9))), Some(Reason::LeaseLost));
+        assert_eq!(fenced_after(Server::default(), 10, FenceProgress::Returned(Moment(9))), Some(Reason::LeaseLost));
     }
 
     #[test]
-    fn fences_1_a_word_read_before_an_opening_counts_no_more_after_it() {
+    fn fences_1_report_read_before_enabling_writes_is_ignored_afterwards() {
         let mut opened = server(true, 5);
         opened.lift_fence(Moment(10));
-        assert_eq!(fenced_after(opened, 20, WordState::Returned(Moment(9))), None);
+        assert_eq!(fenced_after(opened, 20, FenceProgress::Returned(Moment(9))), None);
     }
 
     #[test]
-    fn a_fence_that_returned_after_an_opening_had_begun_counts() {
+    fn fence_that_ends_after_enabling_writes_started_counts() {
         let mut opened = server(true, 5);
         opened.lift_fence(Moment(10));
-        assert_eq!(fenced_after(opened, 20, WordState::Returned(Moment(11))), Some(Reason::LeaseLost));
+        assert_eq!(fenced_after(opened, 20, FenceProgress::Returned(Moment(11))), Some(Reason::LeaseLost));
     }
 
     #[test]
-    fn fences_2_a_word_that_still_stands_says_nothing_of_a_later_hand() {
-        assert_eq!(fenced_after(server(false, 10), 20, WordState::Returned(Moment(9))), None);
+    fn fences_2_stale_report_does_not_explain_a_later_manual_change() {
+        assert_eq!(fenced_after(server(false, 10), 20, FenceProgress::Returned(Moment(9))), None);
     }
 
     #[test]
-    fn fences_3_a_server_that_takes_writes_is_not_fenced() {
+    fn fences_3_writable_server_is_not_fenced() {
         let mut server = Server { fenced: Some(Reason::Switchover), ..Server::default() };
         server.take_reading(facts(false), Moment(5), None, Moment(5));
         assert_eq!(server.fenced, None);
@@ -300,25 +308,25 @@ mod tests {
     }
 
     #[test]
-    fn fences_4_a_fence_under_way_is_neither_proof_nor_somebodys_hand() {
+    fn fences_4_running_fence_is_neither_proof_nor_a_manual_change() {
         let mut server = server(false, 5);
-        let under_way = word(WordState::UnderWay(Moment(100)));
+        let under_way = fence_report(FenceProgress::UnderWay(Moment(100)));
         server.take_reading(facts(true), Moment(20), Some(&under_way), Moment(21));
         assert_eq!(server.fenced, None);
         assert!(server.facts.as_ref().is_some_and(|(facts, _)| !facts.super_read_only), "the reading has to wait");
     }
 
     #[test]
-    fn fences_5_a_fence_that_never_ended_counts_as_none_after_its_time() {
+    fn fences_5_unfinished_fence_expires() {
         let mut server = server(false, 5);
-        let under_way = word(WordState::UnderWay(Moment(100)));
+        let under_way = fence_report(FenceProgress::UnderWay(Moment(100)));
         server.take_reading(facts(true), Moment(120), Some(&under_way), Moment(121));
         assert_eq!(server.fenced, None);
         assert!(server.facts.as_ref().is_some_and(|(facts, _)| facts.super_read_only));
     }
 
     #[test]
-    fn a_mysqld_that_a_fence_has_ended_was_not_lost_by_itself() {
+    fn mysqld_killed_by_a_fence_is_not_reported_as_crashed() {
         let mut server = server(false, 5);
         assert_eq!(server.exit_cause(), Reason::MysqlDown);
         server.fence_begins_for(Reason::MysqlSilent, Moment(6));
@@ -328,7 +336,7 @@ mod tests {
         assert_eq!(server.exit_cause(), Reason::MysqlDown);
         server.fence_begins(Moment(8));
         assert_eq!(server.exit_cause(), Reason::MysqlDown);
-        server.fenced_by_hand = true;
+        server.manually_fenced = true;
         assert_eq!(server.exit_cause(), Reason::FencedByHand);
     }
 
@@ -342,23 +350,27 @@ mod tests {
     }
 
     #[test]
-    fn what_the_guard_tells_is_understood() {
+    fn guard_report_round_trips() {
         let proven = Some(LeaseId { until: Moment(7), instance: "agent".into() });
-        let killed = Some(Killed { at: Moment(9), life: "boot/7/9".into() });
-        for state in [WordState::UnderWay(Moment(8)), WordState::Returned(Moment(9))] {
+        let killed = Some(Killed { at: Moment(9), incarnation: "boot/7/9".into() });
+        for state in [FenceProgress::UnderWay(Moment(8)), FenceProgress::Returned(Moment(9))] {
             for told in [
-                Told::default(),
-                Told { proven: proven.clone(), ..Told::default() },
-                Told { word: Some(word(state)), killed: killed.clone(), ..Told::default() },
-                Told { proven: proven.clone(), word: Some(word(state)), killed: killed.clone() },
+                GuardReport::default(),
+                GuardReport { proven: proven.clone(), ..GuardReport::default() },
+                GuardReport {
+                    fence_report: Some(fence_report(state)),
+                    killed: killed.clone(),
+                    ..GuardReport::default()
+                },
+                GuardReport { proven: proven.clone(), fence_report: Some(fence_report(state)), killed: killed.clone() },
             ] {
                 let text = told.text("boot");
-                assert_eq!(Told::of(&text, "boot"), told, "{text}");
-                assert_eq!(Told::of(&text, "another"), Told::default());
+                assert_eq!(GuardReport::parse(&text, "boot"), told, "{text}");
+                assert_eq!(GuardReport::parse(&text, "another"), GuardReport::default());
             }
         }
         for text in ["", "boot", "boot proven x agent", "boot fenced 7", "boot what 7 agent"] {
-            assert_eq!(Told::of(text, "boot"), Told::default(), "{text}");
+            assert_eq!(GuardReport::parse(text, "boot"), GuardReport::default(), "{text}");
         }
     }
 }

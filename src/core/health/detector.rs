@@ -80,7 +80,7 @@ pub enum Next {
 
 /// The failure detector for one server.
 #[derive(Debug, Clone)]
-pub struct Judge {
+pub struct FailureDetector {
     config: Config,
     health: Health,
     process: Process,
@@ -93,7 +93,7 @@ pub struct Judge {
     successes: u32,
 }
 
-impl Judge {
+impl FailureDetector {
     /// Creates a detector in the state `Health::Unknown`.
     #[must_use]
     pub fn new(config: Config) -> Self {
@@ -155,7 +155,7 @@ impl Judge {
         }
     }
 
-    /// Returns when [`Judge::tick`] must be called next.
+    /// Returns when [`FailureDetector::tick`] must be called next.
     #[must_use]
     pub fn wake_at(&self) -> Option<Moment> {
         match self.process {
@@ -274,140 +274,140 @@ mod tests {
         Outcome::Failure { why: "no answer".into() }
     }
 
-    fn healthy(config: Config) -> Judge {
-        let mut judge = Judge::new(config);
-        judge.observe(Outcome::NewProcess, at(0));
-        judge.observe(Outcome::Success, at(0));
-        assert_eq!(judge.health(), &Health::Healthy);
-        judge
+    fn healthy(config: Config) -> FailureDetector {
+        let mut detector = FailureDetector::new(config);
+        detector.observe(Outcome::NewProcess, at(0));
+        detector.observe(Outcome::Success, at(0));
+        assert_eq!(detector.health(), &Health::Healthy);
+        detector
     }
 
     #[test]
     fn fails_after_its_retries_and_not_before() {
-        let mut judge = healthy(CONFIG);
+        let mut detector = healthy(CONFIG);
         for second in 1..=3 {
-            judge.observe(failure(), at(second));
-            assert_eq!((judge.health(), judge.next()), (&Health::Healthy, Next::Retry));
+            detector.observe(failure(), at(second));
+            assert_eq!((detector.health(), detector.next()), (&Health::Healthy, Next::Retry));
         }
-        judge.observe(failure(), at(4));
-        assert_eq!(judge.health(), &Health::Failed { since: at(1), why: "no answer".into() });
-        assert_eq!(judge.next(), Next::Interval);
+        detector.observe(failure(), at(4));
+        assert_eq!(detector.health(), &Health::Failed { since: at(1), why: "no answer".into() });
+        assert_eq!(detector.next(), Next::Interval);
     }
 
     #[test]
     fn the_stall_timeout_runs_from_the_last_progress() {
-        let mut judge = healthy(CONFIG);
+        let mut detector = healthy(CONFIG);
         let why = || "waiting".to_owned();
         for second in 1..=130 {
             let progress = second <= 100 && second % 20 == 0;
-            judge.observe(
+            detector.observe(
                 if progress { Outcome::Slow { why: why() } } else { Outcome::Stalled { why: why() } },
                 at(second),
             );
-            assert_eq!(judge.health(), &Health::Slow { why: why() });
+            assert_eq!(detector.health(), &Health::Slow { why: why() });
         }
-        judge.observe(failure(), at(130));
-        judge.observe(Outcome::Stalled { why: why() }, at(131));
-        assert!(judge.is_failed() && !judge.is_recovering());
+        detector.observe(failure(), at(130));
+        detector.observe(Outcome::Stalled { why: why() }, at(131));
+        assert!(detector.is_failed() && !detector.is_recovering());
     }
 
     #[test]
     fn a_failed_server_recovers_without_acknowledgements() {
-        let mut judge = healthy(Config { retries: 0, ..CONFIG });
-        judge.observe(failure(), at(1));
+        let mut detector = healthy(Config { retries: 0, ..CONFIG });
+        detector.observe(failure(), at(1));
         for recovering in [true, true, false] {
-            judge.observe(Outcome::Blocked { by: "semi-sync".into() }, at(2));
-            assert_eq!(judge.is_recovering(), recovering);
+            detector.observe(Outcome::Blocked { by: "semi-sync".into() }, at(2));
+            assert_eq!(detector.is_recovering(), recovering);
         }
-        assert!(judge.health().is_up());
+        assert!(detector.health().is_up());
     }
 
     #[test]
-    fn a_success_between_clears_the_failures() {
-        let mut judge = healthy(CONFIG);
+    fn success_resets_the_failure_count() {
+        let mut detector = healthy(CONFIG);
         for second in 1..20 {
-            judge.observe(if second % 4 == 0 { Outcome::Success } else { failure() }, at(second));
-            assert_eq!(judge.health(), &Health::Healthy);
+            detector.observe(if second % 4 == 0 { Outcome::Success } else { failure() }, at(second));
+            assert_eq!(detector.health(), &Health::Healthy);
         }
     }
 
     #[test]
-    fn recovers_after_successes_in_a_row() {
-        let mut judge = healthy(CONFIG);
-        judge.observe(Outcome::Exited, at(1));
-        judge.observe(Outcome::NewProcess, at(2));
+    fn recovers_after_consecutive_successes() {
+        let mut detector = healthy(CONFIG);
+        detector.observe(Outcome::Exited, at(1));
+        detector.observe(Outcome::NewProcess, at(2));
         let not_enough = [Outcome::Success, Outcome::Success, failure(), Outcome::Success, Outcome::Success];
         for outcome in not_enough {
-            judge.observe(outcome, at(3));
-            assert!(matches!(judge.health(), Health::Failed { .. }));
+            detector.observe(outcome, at(3));
+            assert!(matches!(detector.health(), Health::Failed { .. }));
         }
-        judge.observe(Outcome::Success, at(4));
-        assert_eq!(judge.health(), &Health::Healthy);
+        detector.observe(Outcome::Success, at(4));
+        assert_eq!(detector.health(), &Health::Healthy);
     }
 
     #[test]
-    fn an_exited_process_needs_no_second_opinion() {
-        let mut judge = healthy(CONFIG);
-        judge.observe(Outcome::Exited, at(7));
-        assert_eq!(judge.health(), &Health::Failed { since: at(7), why: "mysqld has exited".into() });
-        assert_eq!(judge.process(), Process::Exited { at: at(7) });
+    fn exited_process_fails_without_retries() {
+        let mut detector = healthy(CONFIG);
+        detector.observe(Outcome::Exited, at(7));
+        assert_eq!(detector.health(), &Health::Failed { since: at(7), why: "mysqld has exited".into() });
+        assert_eq!(detector.process(), Process::Exited { at: at(7) });
     }
 
     #[test]
-    fn the_grace_of_an_exited_process_is_not_cut_short_by_failing_tries() {
-        let mut judge = healthy(Config { exit_grace: Duration::from_secs(10), ..CONFIG });
-        judge.observe(Outcome::Exited, at(1));
+    fn failed_probes_do_not_shorten_the_exit_grace() {
+        let mut detector = healthy(Config { exit_grace: Duration::from_secs(10), ..CONFIG });
+        detector.observe(Outcome::Exited, at(1));
         for second in 2..11 {
-            judge.observe(failure(), at(second));
-            assert_eq!((judge.health(), judge.next()), (&Health::Healthy, Next::Interval));
+            detector.observe(failure(), at(second));
+            assert_eq!((detector.health(), detector.next()), (&Health::Healthy, Next::Interval));
         }
-        assert_eq!(judge.wake_at(), Some(at(11)));
-        judge.tick(at(11));
-        assert_eq!(judge.health(), &Health::Failed { since: at(1), why: "mysqld has exited".into() });
-        assert_eq!(judge.wake_at(), None);
+        assert_eq!(detector.wake_at(), Some(at(11)));
+        detector.tick(at(11));
+        assert_eq!(detector.health(), &Health::Failed { since: at(1), why: "mysqld has exited".into() });
+        assert_eq!(detector.wake_at(), None);
     }
 
     #[test]
-    fn back_within_the_grace_is_no_failure() {
-        let mut judge = healthy(Config { exit_grace: Duration::from_secs(10), ..CONFIG });
-        judge.observe(Outcome::Exited, at(1));
-        judge.observe(Outcome::NewProcess, at(4));
-        judge.tick(at(60));
-        assert_eq!((judge.health(), judge.process()), (&Health::Healthy, Process::Started));
-        judge.observe(Outcome::Success, at(61));
-        assert_eq!(judge.process(), Process::Alive);
+    fn restart_within_the_grace_is_no_failure() {
+        let mut detector = healthy(Config { exit_grace: Duration::from_secs(10), ..CONFIG });
+        detector.observe(Outcome::Exited, at(1));
+        detector.observe(Outcome::NewProcess, at(4));
+        detector.tick(at(60));
+        assert_eq!((detector.health(), detector.process()), (&Health::Healthy, Process::Started));
+        detector.observe(Outcome::Success, at(61));
+        assert_eq!(detector.process(), Process::Alive);
     }
 
     #[test]
     fn blocked_and_refused_are_reported_and_never_fail() {
-        let mut judge = healthy(CONFIG);
+        let mut detector = healthy(CONFIG);
         for second in 1..100 {
-            judge.observe(Outcome::Blocked { by: "a backup".into() }, at(second));
+            detector.observe(Outcome::Blocked { by: "a backup".into() }, at(second));
         }
-        assert_eq!(judge.health(), &Health::Blocked { by: "a backup".into() });
-        judge.observe(Outcome::Refused { why: "wrong password".into() }, at(100));
-        assert_eq!(judge.health(), &Health::Unreachable { why: "wrong password".into() });
-        judge.observe(Outcome::Success, at(101));
-        assert_eq!(judge.health(), &Health::Healthy);
+        assert_eq!(detector.health(), &Health::Blocked { by: "a backup".into() });
+        detector.observe(Outcome::Refused { why: "wrong password".into() }, at(100));
+        assert_eq!(detector.health(), &Health::Unreachable { why: "wrong password".into() });
+        detector.observe(Outcome::Success, at(101));
+        assert_eq!(detector.health(), &Health::Healthy);
     }
 
     #[test]
     fn a_failed_server_that_refuses_is_still_failed() {
-        let mut judge = healthy(CONFIG);
-        judge.observe(Outcome::Exited, at(1));
-        judge.observe(Outcome::Refused { why: "all connections taken".into() }, at(2));
-        assert!(matches!(judge.health(), Health::Failed { .. }));
-        assert_eq!(judge.process(), Process::Alive);
+        let mut detector = healthy(CONFIG);
+        detector.observe(Outcome::Exited, at(1));
+        detector.observe(Outcome::Refused { why: "all connections taken".into() }, at(2));
+        assert!(matches!(detector.health(), Health::Failed { .. }));
+        assert_eq!(detector.process(), Process::Alive);
     }
 
     #[test]
     fn a_server_never_seen_fails_after_its_retries_too() {
-        let mut judge = Judge::new(CONFIG);
+        let mut detector = FailureDetector::new(CONFIG);
         for second in 1..=3 {
-            judge.observe(failure(), at(second));
-            assert_eq!(judge.health(), &Health::Unknown);
+            detector.observe(failure(), at(second));
+            assert_eq!(detector.health(), &Health::Unknown);
         }
-        judge.observe(failure(), at(4));
-        assert!(matches!(judge.health(), Health::Failed { .. }));
+        detector.observe(failure(), at(4));
+        assert!(matches!(detector.health(), Health::Failed { .. }));
     }
 }

@@ -2,10 +2,10 @@
 //! veto ([`crate::core::hooks::pre_promote`]).
 //!
 //! Hooks are derived from the current state rather than from transitions, so a late check finds the same event and no
-//! hook runs twice. [`Story::term`] is persisted in `state_dir`, so that a restarted agent still releases a virtual IP
-//! that its predecessor acquired.
+//! hook runs twice. [`HookTracker::term`] is persisted in `state_dir`, so that a restarted agent still releases a
+//! virtual IP that its predecessor acquired.
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Decision;
 use crate::core::policy;
 use crate::model::reason::Reason;
@@ -47,14 +47,14 @@ impl Event {
 
 /// A member, as passed to hooks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Party {
+pub struct HookMember {
     /// Its agent's name.
     pub name: String,
     /// `host:port`.
     pub address: String,
 }
 
-impl Party {
+impl HookMember {
     fn of(topology: &Topology, name: &str) -> Self {
         let address = topology.members.get(name).map(|member| member.address.clone());
         Self { name: name.to_owned(), address: address.unwrap_or_default() }
@@ -71,9 +71,9 @@ pub struct Call {
     /// Why the roles change.
     pub reason: Reason,
     /// The previous primary, if known.
-    pub old: Option<Party>,
+    pub old: Option<HookMember>,
     /// The current or designated primary, if any.
-    pub new: Option<Party>,
+    pub new: Option<HookMember>,
 }
 
 impl Call {
@@ -103,14 +103,14 @@ impl Call {
 
 /// Tracks which hooks have run.
 #[derive(Debug, Default)]
-pub struct Story {
+pub struct HookTracker {
     /// The epoch of the last `post_promote`, until `post_demote` runs.
     term: Option<u64>,
     /// The last fence before that `post_promote`. A later fence undoes the hook's effects, so it must run again.
     fenced_at: Option<Moment>,
     /// The last known primary and its epoch. `before` is its predecessor.
-    named: Option<(u64, Party)>,
-    before: Option<Party>,
+    named: Option<(u64, HookMember)>,
+    before: Option<HookMember>,
     /// Set while there is no primary.
     vacant: Option<Vacancy>,
 }
@@ -121,7 +121,7 @@ struct Vacancy {
     told: bool,
 }
 
-impl Story {
+impl HookTracker {
     /// Resumes from the `term` persisted during this boot. The effects of hooks do not survive a reboot.
     #[must_use]
     pub fn new(term: Option<u64>) -> Self {
@@ -135,87 +135,88 @@ impl Story {
     }
 
     /// Updates the state and returns the hook that is due, if any.
-    pub fn note(&mut self, case: &Case<'_>, decision: &Decision) -> Option<Call> {
-        self.note_names(case);
-        self.role(case).or_else(|| self.vacancy(case, decision))
+    pub fn observe(&mut self, ctx: &Context<'_>, decision: &Decision) -> Option<Call> {
+        self.record_names(ctx);
+        self.role(ctx).or_else(|| self.vacancy(ctx, decision))
     }
 
-    fn note_names(&mut self, case: &Case<'_>) {
-        let Some(topology) = case.connected().and_then(|_| case.topology()).map(|seen| &seen.record) else { return };
+    fn record_names(&mut self, ctx: &Context<'_>) {
+        let Some(topology) = ctx.connected().and_then(|_| ctx.topology()).map(|seen| &seen.record) else { return };
         let Some(primary) = &topology.primary else { return };
         let known = self.named.as_ref().map(|(epoch, _)| *epoch);
         if known != Some(topology.epoch) {
-            self.before = self.named.replace((topology.epoch, Party::of(topology, primary))).map(|(_, party)| party);
+            self.before =
+                self.named.replace((topology.epoch, HookMember::of(topology, primary))).map(|(_, party)| party);
         }
     }
 
-    fn role(&mut self, case: &Case<'_>) -> Option<Call> {
-        let topology = &case.topology()?.record;
-        if case.may_write() && case.writable() {
-            let fenced_at = case.view.server.fenced_at;
+    fn role(&mut self, ctx: &Context<'_>) -> Option<Call> {
+        let topology = &ctx.topology()?.record;
+        if ctx.may_write() && ctx.writable() {
+            let fenced_at = ctx.view.server.fenced_at;
             let known = self.term == Some(topology.epoch) && self.fenced_at == fenced_at;
-            return (topology.primary.as_deref() == Some(case.me()) && !known).then(|| {
+            return (topology.primary.as_deref() == Some(ctx.me()) && !known).then(|| {
                 (self.term, self.fenced_at) = (Some(topology.epoch), fenced_at);
-                self.call(case, Event::PostPromote, topology.reason)
+                self.call(ctx, Event::PostPromote, topology.reason)
             });
         }
-        let closed = case.exited() || (!case.unread() && case.facts().is_some_and(|facts| !facts.writable()));
-        if self.term.is_none() || case.may_write() || !closed {
+        let closed = ctx.exited() || (!ctx.reading_is_stale() && ctx.facts().is_some_and(|facts| !facts.writable()));
+        if self.term.is_none() || ctx.may_write() || !closed {
             return None;
         }
-        let named = topology.primary.as_deref() == Some(case.me());
+        let named = topology.primary.as_deref() == Some(ctx.me());
         // Wait for `topology` to show the demotion and its reason.
-        if named && case.connected().is_some() {
+        if named && ctx.connected().is_some() {
             return None;
         }
         self.term = None;
-        let own = case.view.server.fenced.unwrap_or(Reason::LeaseLost);
-        Some(self.call(case, Event::PostDemote, if named { own } else { topology.reason }))
+        let own = ctx.view.server.fenced.unwrap_or(Reason::LeaseLost);
+        Some(self.call(ctx, Event::PostDemote, if named { own } else { topology.reason }))
     }
 
     /// Returns `failover_failed` when due, only on the first agent by name. Waits longer while an agent makes progress.
-    fn vacancy(&mut self, case: &Case<'_>, decision: &Decision) -> Option<Call> {
-        let (_, granted) = case.connected()?;
-        let topology = &case.topology()?.record;
-        let taken = topology.primary.is_some() || case.view.ensemble.master.here().is_some();
-        if taken || policy::paused(case).is_some() {
+    fn vacancy(&mut self, ctx: &Context<'_>, decision: &Decision) -> Option<Call> {
+        let (_, granted) = ctx.connected()?;
+        let topology = &ctx.topology()?.record;
+        let taken = topology.primary.is_some() || ctx.view.snapshot.master.present().is_some();
+        if taken || policy::paused(ctx).is_some() {
             self.vacant = None;
             return None;
         }
-        let vacant = self.vacant.get_or_insert(Vacancy { since: case.now, told: false });
-        let reasons = || case.view.ensemble.agents.values().map(|seen| seen.record.reason);
+        let vacant = self.vacant.get_or_insert(Vacancy { since: ctx.now, told: false });
+        let reasons = || ctx.view.snapshot.agents.values().map(|seen| seen.record.reason);
         let patience = match reasons().any(makes_progress) {
-            true => granted + case.view.own.catch_up_timeout,
+            true => granted + ctx.view.own.catch_up_timeout,
             false => granted,
         };
-        let first = case.view.ensemble.agents.keys().next().is_some_and(|name| name == case.me());
-        if vacant.told || !first || case.now < vacant.since + patience {
+        let first = ctx.view.snapshot.agents.keys().next().is_some_and(|name| name == ctx.me());
+        if vacant.told || !first || ctx.now < vacant.since + patience {
             return None;
         }
         vacant.told = true;
         // The election leader's reason says what blocks the failover.
         let own = Some(decision.outcome.reason).filter(|reason| *reason != Reason::AnotherLeads);
         let reason = own.or_else(|| reasons().find(|reason| *reason != Reason::AnotherLeads));
-        Some(self.call(case, Event::FailoverFailed, reason.unwrap_or(topology.reason)))
+        Some(self.call(ctx, Event::FailoverFailed, reason.unwrap_or(topology.reason)))
     }
 
     /// Returns the reason for promoting this server.
     #[must_use]
-    pub fn cause(case: &Case<'_>) -> Reason {
-        let vacant = case.topology().map(|seen| &seen.record).filter(|topology| topology.primary.is_none());
+    pub fn cause(ctx: &Context<'_>) -> Reason {
+        let vacant = ctx.topology().map(|seen| &seen.record).filter(|topology| topology.primary.is_none());
         vacant.map_or(Reason::Switchover, |topology| topology.reason)
     }
 
     /// Builds the call for an event that the caller has detected.
     #[must_use]
-    pub fn call(&self, case: &Case<'_>, event: Event, reason: Reason) -> Call {
-        let topology = case.topology().map(|seen| &seen.record);
+    pub fn call(&self, ctx: &Context<'_>, event: Event, reason: Reason) -> Call {
+        let topology = ctx.topology().map(|seen| &seen.record);
         let epoch = topology.map_or(0, |topology| topology.epoch);
         let new = match event {
-            Event::PrePromote | Event::PostPromote => Some(case.me()),
+            Event::PrePromote | Event::PostPromote => Some(ctx.me()),
             _ => topology.and_then(|topology| {
                 let heir = topology.handover.as_ref().map(|handover| handover.to.as_str());
-                topology.primary.as_deref().or(heir).filter(|name| *name != case.me())
+                topology.primary.as_deref().or(heir).filter(|name| *name != ctx.me())
             }),
         };
         // If the new primary is already published in this epoch, the old one is its predecessor.
@@ -229,7 +230,7 @@ impl Story {
             epoch: epoch + u64::from(event == Event::PrePromote),
             reason,
             old,
-            new: new.map(|name| topology.map_or_else(Party::default, |topology| Party::of(topology, name))),
+            new: new.map(|name| topology.map_or_else(HookMember::default, |topology| HookMember::of(topology, name))),
         }
     }
 }

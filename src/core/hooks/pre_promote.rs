@@ -9,17 +9,17 @@
 
 use std::time::Duration;
 
-use crate::core::context::Case;
-use crate::model::records::{PermissionRecord, Progress, Topology};
-use crate::model::snapshot::Seen;
+use crate::core::context::Context;
+use crate::model::records::{PrePromoteRecord, Progress, Topology};
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// How long after a veto the hook is retried in an unfinished election, in case the cause has been fixed.
-pub const ASK_AGAIN: Duration = Duration::from_secs(10);
+pub const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether this server may be promoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Permission<'a> {
+pub enum PrePromoteState<'a> {
     /// The promotion is allowed.
     Given,
     /// The hook has not finished yet.
@@ -30,20 +30,20 @@ pub enum Permission<'a> {
 
 /// Returns the id of the promotion attempt for which the hook should run now, if any. `leading` is when the
 /// election began, if this agent leads it with a quorum.
-pub(crate) fn to_ask(case: &Case<'_>, leading: Option<Moment>) -> Option<String> {
-    if !case.view.own.pre_promote {
+pub(crate) fn to_ask(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> {
+    if !ctx.view.own.pre_promote {
         return None;
     }
-    let asked = case.view.server.asked.as_ref();
-    if let Some(operation) = planned(case) {
+    let asked = ctx.view.server.asked.as_ref();
+    if let Some(operation) = planned(ctx) {
         let known = asked.is_some_and(|asked| asked.occasion == operation);
         return (!known).then(|| operation.to_owned());
     }
     let election_start = leading?;
-    let occasion = epoch_to_begin(case).filter(|_| is_promotion(case))?;
+    let occasion = epoch_to_begin(ctx).filter(|_| is_promotion(ctx))?;
     let asked = asked.filter(|asked| asked.occasion == occasion && asked.at >= election_start);
     let due = asked.is_none_or(|asked| {
-        asked.answer.as_ref().is_some_and(|(answer, at)| answer.is_err() && case.now >= *at + ASK_AGAIN)
+        asked.answer.as_ref().is_some_and(|(answer, at)| answer.is_err() && ctx.now >= *at + HOOK_RETRY_INTERVAL)
     });
     due.then_some(occasion)
 }
@@ -52,72 +52,72 @@ pub(crate) fn to_ask(case: &Case<'_>, leading: Option<Moment>) -> Option<String>
 /// any member can be elected, and the request stays `Released` until one is. `None` before the handover or after a
 /// claim.
 #[must_use]
-pub fn held_until(topology: &Seen<Topology>, operation: &str) -> Option<Moment> {
+pub fn held_until(topology: &Versioned<Topology>, operation: &str) -> Option<Moment> {
     let handover = topology.record.handover.as_ref().filter(|handover| handover.operation == operation)?;
     Some(topology.first_seen + Duration::from_millis(handover.hold_ms))
 }
 
 /// Returns the operation id of an active switchover to this server.
-fn planned<'a>(case: &Case<'a>) -> Option<&'a str> {
-    let request = &case.view.ensemble.switchover.here()?.record;
-    let seen = case.topology()?;
+fn planned<'a>(ctx: &Context<'a>) -> Option<&'a str> {
+    let request = &ctx.view.snapshot.switchover.present()?.record;
+    let seen = ctx.topology()?;
     let topology = &seen.record;
     let open = match request.progress {
         Progress::Requested => request.epoch == topology.epoch && topology.primary.as_ref() == Some(&request.from),
         // After the deadline, the target joins a normal election. That would wait forever for the hook if the
         // switchover still counted as active.
-        Progress::Released => held_until(seen, &request.operation).is_some_and(|until| case.now < until),
+        Progress::Released => held_until(seen, &request.operation).is_some_and(|until| ctx.now < until),
         Progress::Done | Progress::Refused | Progress::Undone => false,
     };
-    (open && request.to == case.me() && !request.after_loss).then_some(&request.operation)
+    (open && request.to == ctx.me() && !request.after_loss).then_some(&request.operation)
 }
 
-fn epoch_to_begin(case: &Case<'_>) -> Option<String> {
-    Some(format!("epoch {}", case.topology()?.record.epoch + 1))
+fn epoch_to_begin(ctx: &Context<'_>) -> Option<String> {
+    Some(format!("epoch {}", ctx.topology()?.record.epoch + 1))
 }
 
 /// Returns whether this server neither holds `master` nor is the last writer.
-fn is_promotion(case: &Case<'_>) -> bool {
-    case.own_master().is_none() && case.last_writer() != Some(case.me())
+fn is_promotion(ctx: &Context<'_>) -> bool {
+    ctx.own_master().is_none() && ctx.last_writer() != Some(ctx.me())
 }
 
 /// Returns the hook's result for this election.
-pub(crate) fn of_race<'a>(case: &Case<'a>, election_start: Moment) -> Permission<'a> {
-    match epoch_to_begin(case).filter(|_| is_promotion(case)) {
-        Some(occasion) => said(case, &occasion, election_start),
-        None => Permission::Given,
+pub(crate) fn for_election<'a>(ctx: &Context<'a>, election_start: Moment) -> PrePromoteState<'a> {
+    match epoch_to_begin(ctx).filter(|_| is_promotion(ctx)) {
+        Some(occasion) => said(ctx, &occasion, election_start),
+        None => PrePromoteState::Given,
     }
 }
 
 /// Returns the hook's result for this switchover.
-pub(crate) fn of_switch<'a>(case: &Case<'a>, operation: &str) -> Permission<'a> {
-    said(case, operation, Moment(0))
+pub(crate) fn for_switchover<'a>(ctx: &Context<'a>, operation: &str) -> PrePromoteState<'a> {
+    said(ctx, operation, Moment(0))
 }
 
-fn said<'a>(case: &Case<'a>, occasion: &str, since: Moment) -> Permission<'a> {
-    if !case.view.own.pre_promote {
-        return Permission::Given;
+fn said<'a>(ctx: &Context<'a>, occasion: &str, since: Moment) -> PrePromoteState<'a> {
+    if !ctx.view.own.pre_promote {
+        return PrePromoteState::Given;
     }
-    let asked = case.view.server.asked.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
+    let asked = ctx.view.server.asked.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
     match asked.and_then(|asked| asked.answer.as_ref()) {
-        None => Permission::Awaited,
-        Some((Ok(()), _)) => Permission::Given,
-        Some((Err(why), _)) => Permission::Refused(why),
+        None => PrePromoteState::Awaited,
+        Some((Ok(()), _)) => PrePromoteState::Given,
+        Some((Err(why), _)) => PrePromoteState::Refused(why),
     }
 }
 
 /// Returns the record to publish, or `None` if the hook is not configured.
-pub(crate) fn record(case: &Case<'_>) -> Option<PermissionRecord> {
-    if !case.view.own.pre_promote {
+pub(crate) fn record(ctx: &Context<'_>) -> Option<PrePromoteRecord> {
+    if !ctx.view.own.pre_promote {
         return None;
     }
-    let answered = planned(case).and_then(|operation| {
-        let refused = match of_switch(case, operation) {
-            Permission::Awaited => return None,
-            Permission::Given => None,
-            Permission::Refused(why) => Some(why.to_owned()),
+    let answered = planned(ctx).and_then(|operation| {
+        let refused = match for_switchover(ctx, operation) {
+            PrePromoteState::Awaited => return None,
+            PrePromoteState::Given => None,
+            PrePromoteState::Refused(why) => Some(why.to_owned()),
         };
-        Some(PermissionRecord { operation: operation.to_owned(), refused })
+        Some(PrePromoteRecord { operation: operation.to_owned(), refused })
     });
     Some(answered.unwrap_or_default())
 }

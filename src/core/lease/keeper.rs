@@ -15,7 +15,7 @@ use crate::model::action::Op;
 use crate::model::records::{Lease, Sent};
 use crate::model::time::Moment;
 use crate::model::timing::lease_length;
-use crate::model::view::Held;
+use crate::model::view::LocalLease;
 
 /// The ZooKeeper session in which all requests of an operation are sent.
 #[derive(Debug, Clone, Copy)]
@@ -138,10 +138,10 @@ impl Keeper {
     /// Other agents may see a pending write before we get its response. A release, a shorter TTL or a shorter failsafe
     /// window therefore applies as soon as it is sent.
     #[must_use]
-    pub fn held(&self) -> Option<Held> {
+    pub fn held(&self) -> Option<LocalLease> {
         let confirmed = self.confirmed.as_ref()?;
         let latest = self.pending.as_ref().unwrap_or(confirmed);
-        self.is_ours(&latest.record).then(|| Held {
+        self.is_ours(&latest.record).then(|| LocalLease {
             epoch: confirmed.record.epoch,
             until: confirmed.until().min(latest.until()),
             opened: confirmed.record.opened,
@@ -255,7 +255,7 @@ pub(super) fn describe_loss(node: Option<&LeaseNode>) -> String {
 /// Returns until when the server may be writable: the later of the lease deadline and the failsafe deadline. Without an
 /// `opened` lease, it may not.
 #[must_use]
-pub fn writable_until(lease: Option<&Held>, failsafe: Option<Moment>) -> Option<Moment> {
+pub fn writable_until(lease: Option<&LocalLease>, failsafe: Option<Moment>) -> Option<Moment> {
     let until = lease.filter(|held| held.opened)?.until;
     Some(failsafe.map_or(until, |failsafe| until.max(failsafe)))
 }

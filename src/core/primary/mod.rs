@@ -9,7 +9,7 @@ mod writes;
 
 use std::collections::BTreeMap;
 
-use crate::core::context::{Case, Term};
+use crate::core::context::{Context, Term};
 use crate::core::decision::{Ruling, try_rule};
 use crate::core::durability::counters::Counters;
 use crate::core::durability::eviction::{self, Evictions};
@@ -21,7 +21,7 @@ use crate::core::{switchover, topology};
 use crate::model::action::{Op, Path};
 use crate::model::records::Topology;
 use crate::model::rule::Rule;
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// The role of the published primary. Its state lasts for one term.
@@ -43,75 +43,74 @@ impl Primary {
     }
 
     /// Keeps the primary writable and its commits protected, or gives up the role.
-    pub fn step(&mut self, case: &Case<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
-        if let Some(ruling) = step_down::step(case, local, term).or_else(|| self.switch_over(case, local)) {
+    pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
+        if let Some(ruling) = step_down::step(ctx, local, term).or_else(|| self.switch_over(ctx, local)) {
             return ruling;
         }
-        try_rule!(Rule::Republish, read_only::republish(case, term.topology));
-        try_rule!(Rule::PrimaryReadOnly, read_only::handle(case, local, term));
-        try_rule!(Rule::WithdrawWinningVote, steady::withdraw_vote(case));
-        if let Some(ruling) = self.maintain_sync_set(case, &mut local.unmanaged) {
+        try_rule!(Rule::Republish, read_only::republish(ctx, term.topology));
+        try_rule!(Rule::PrimaryReadOnly, read_only::handle(ctx, local, term));
+        try_rule!(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
+        if let Some(ruling) = self.maintain_sync_set(ctx, &mut local.unmanaged) {
             return ruling;
         }
-        try_rule!(Rule::ExpirePause, steady::expire_pause(case, local));
-        let members = self.update_members(case, term.topology);
-        steady::maintain(case, local, term.topology, members).by(Rule::SteadyPrimary)
+        try_rule!(Rule::ExpirePause, steady::expire_pause(ctx, local));
+        let members = self.update_members(ctx, term.topology);
+        steady::maintain(ctx, local, term.topology, members).by(Rule::SteadyPrimary)
     }
 
-    fn switch_over(&mut self, case: &Case<'_>, local: &mut LocalState) -> Option<Ruling> {
-        if let Some(mut outcome) = switchover::validate(case, &mut local.switchover) {
+    fn switch_over(&mut self, ctx: &Context<'_>, local: &mut LocalState) -> Option<Ruling> {
+        if let Some(mut outcome) = switchover::validate(ctx, &mut local.switchover) {
             // A waiting switchover may depend on a blocked commit that only the durability rules can release.
             if outcome.actions.is_empty() {
-                semi_sync::count_acks(case, &mut self.sync);
-                let release = semi_sync::degrade(case, &mut self.sync)
-                    .or_else(|| semi_sync::write_marker(case, &mut self.sync))
-                    .or_else(|| semi_sync::enforce(case, &local.unmanaged));
+                semi_sync::count_acks(ctx, &mut self.sync);
+                let release = semi_sync::degrade(ctx, &mut self.sync)
+                    .or_else(|| semi_sync::write_marker(ctx, &mut self.sync))
+                    .or_else(|| semi_sync::enforce(ctx, &local.unmanaged));
                 outcome.actions.extend(release.into_iter().flat_map(|release| release.actions));
             }
             return Some(outcome.by(Rule::ValidateSwitchover));
         }
-        try_rule!(Rule::DrainClients, switchover::drain_clients(case, &mut local.switchover));
-        switchover::hand_over(case, &mut local.switchover)
+        try_rule!(Rule::DrainClients, switchover::drain_clients(ctx, &mut local.switchover));
+        switchover::hand_over(ctx, &mut local.switchover)
     }
 
-    fn maintain_sync_set(&mut self, case: &Case<'_>, tracker: &mut Tracker) -> Option<Ruling> {
+    fn maintain_sync_set(&mut self, ctx: &Context<'_>, tracker: &mut Tracker) -> Option<Ruling> {
         let Self { sync, evictions, .. } = self;
-        try_rule!(Rule::Readmit, eviction::readmit(case));
-        semi_sync::count_acks(case, sync);
-        try_rule!(Rule::ChangeDurability, settings::change_mode(case, sync, tracker));
-        try_rule!(Rule::ChangeAckCount, settings::change_ack_count(case, sync, tracker));
-        try_rule!(Rule::Degrade, semi_sync::degrade(case, sync));
-        try_rule!(Rule::DisconnectUnmanaged, unmanaged::disconnect_stalled(case, tracker));
-        try_rule!(Rule::WriteMarker, semi_sync::write_marker(case, sync));
-        try_rule!(Rule::EnforceSemiSync, semi_sync::enforce(case, tracker));
-        try_rule!(Rule::RestoreSemiSync, semi_sync::restore(case, sync, tracker));
-        try_rule!(Rule::RetireMember, sync_set::retire(case, sync));
-        try_rule!(Rule::RemoveRetiredMember, sync_set::remove(case, sync));
-        try_rule!(Rule::RecordIncarnation, sync_set::record_incarnation(case, sync));
-        try_rule!(Rule::RecordAccounts, eviction::record_accounts(case));
-        try_rule!(Rule::Evict, eviction::evict(case, evictions));
-        try_rule!(Rule::RecoverEvictions, eviction::recover_locks(case, evictions));
+        try_rule!(Rule::Readmit, eviction::readmit(ctx));
+        semi_sync::count_acks(ctx, sync);
+        try_rule!(Rule::ChangeDurability, settings::change_mode(ctx, sync, tracker));
+        try_rule!(Rule::ChangeAckCount, settings::change_ack_count(ctx, sync, tracker));
+        try_rule!(Rule::Degrade, semi_sync::degrade(ctx, sync));
+        try_rule!(Rule::DisconnectUnmanaged, unmanaged::disconnect_stalled(ctx, tracker));
+        try_rule!(Rule::WriteMarker, semi_sync::write_marker(ctx, sync));
+        try_rule!(Rule::EnforceSemiSync, semi_sync::enforce(ctx, tracker));
+        try_rule!(Rule::RestoreSemiSync, semi_sync::restore(ctx, sync, tracker));
+        try_rule!(Rule::RetireMember, sync_set::retire(ctx, sync));
+        try_rule!(Rule::RemoveRetiredMember, sync_set::remove(ctx, sync));
+        try_rule!(Rule::RecordIncarnation, sync_set::record_incarnation(ctx, sync));
+        try_rule!(Rule::RecordAccounts, eviction::record_accounts(ctx));
+        try_rule!(Rule::Evict, eviction::evict(ctx, evictions));
+        try_rule!(Rule::RecoverEvictions, eviction::recover_locks(ctx, evictions));
         None
     }
 
     /// Returns the transaction that records changed member states, if any.
-    fn update_members(&mut self, case: &Case<'_>, topology: &Seen<Topology>) -> Option<Vec<Op>> {
+    fn update_members(&mut self, ctx: &Context<'_>, topology: &Versioned<Topology>) -> Option<Vec<Op>> {
         // Only while healthy, or we would flap our own state to NA and back.
-        if !(case.healthy() && case.writable() && case.leased()) {
+        if !(ctx.healthy() && ctx.writable() && ctx.leased()) {
             return None;
         }
-        let elsewhere = zones::enough_in_other_zones(case, &self.sync.degrade);
-        let next = topology::members_changed(&topology.record, case, &mut self.quiet, elsewhere)?;
-        let mut ops = check_new_members(case, &topology.record, &next);
+        let elsewhere = zones::enough_in_other_zones(ctx, &self.sync.degrade);
+        let next = topology::members_changed(&topology.record, ctx, &mut self.quiet, elsewhere)?;
+        let mut ops = check_new_members(ctx, &topology.record, &next);
         ops.push(Op::set_topology(next, topology.version));
         Some(ops)
     }
 }
 
 /// Returns checks that each new member's agent is still registered. A stale snapshot could re-add one that just left.
-fn check_new_members(case: &Case<'_>, before: &Topology, next: &Topology) -> Vec<Op> {
+fn check_new_members(ctx: &Context<'_>, before: &Topology, next: &Topology) -> Vec<Op> {
     let new = next.members.keys().filter(|name| !before.members.contains_key(*name));
-    let agent =
-        |name: &String| Some(Op::Check(Path::Agent(name.clone()), case.view.ensemble.agents.get(name)?.version));
+    let agent = |name: &String| Some(Op::Check(Path::Agent(name.clone()), ctx.view.snapshot.agents.get(name)?.version));
     new.filter_map(agent).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::records::Member;
@@ -25,20 +25,20 @@ pub(super) fn fence_action(old: &Member, limit: Duration) -> MysqlAction {
 }
 
 /// Returns whether the last remote fence since `asked` succeeded, or `None` if there is no result.
-pub(super) fn fence_result(case: &Case<'_>, asked: Moment) -> Option<bool> {
-    case.view.server.came_of(MysqlKind::FenceRemote, asked).map(|came| came.is_ok())
+pub(super) fn fence_result(ctx: &Context<'_>, asked: Moment) -> Option<bool> {
+    ctx.view.server.result_since(MysqlKind::FenceRemote, asked).map(|came| came.is_ok())
 }
 
 /// Returns the old primary's name, and a remote fence if one is due, until its agent or a fence confirms it read-only.
-pub(super) fn retry_fence(case: &Case<'_>, local: &mut LocalState) -> Option<(String, Option<MysqlAction>)> {
-    let name = local.unfenced.clone().filter(|name| name != case.me())?;
-    let by_agent = case.agent(&name).and_then(|agent| agent.server.as_ref()).is_some_and(|server| !server.writable);
-    let member = case.topology()?.record.members.get(&name);
-    let (Some(member), false) = (member, by_agent || fence_result(case, Moment(0)) == Some(true)) else {
+pub(super) fn retry_fence(ctx: &Context<'_>, local: &mut LocalState) -> Option<(String, Option<MysqlAction>)> {
+    let name = local.unfenced.clone().filter(|name| name != ctx.me())?;
+    let by_agent = ctx.agent(&name).and_then(|agent| agent.server.as_ref()).is_some_and(|server| !server.writable);
+    let member = ctx.topology()?.record.members.get(&name);
+    let (Some(member), false) = (member, by_agent || fence_result(ctx, Moment(0)) == Some(true)) else {
         local.unfenced = None;
         return None;
     };
-    let last = case.view.server.failure_of(MysqlKind::FenceRemote);
-    let due = last.is_none_or(|failure| case.now.since(failure.at) >= RETRY_DELAY);
+    let last = ctx.view.server.failure_of(MysqlKind::FenceRemote);
+    let due = last.is_none_or(|failure| ctx.now.since(failure.at) >= RETRY_DELAY);
     Some((name, due.then(|| fence_action(member, RETRY_TIMEOUT))))
 }

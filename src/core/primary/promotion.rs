@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{old_primary, steady, step_down, writes};
-use crate::core::context::{Case, Term};
+use crate::core::context::{Context, Term};
 use crate::core::decision::{Outcome, Ruling, try_rule};
-use crate::core::election::state::Race;
+use crate::core::election::state::Election;
 use crate::core::eligibility::candidates;
 use crate::core::local_state::LocalState;
 use crate::core::message::{incident, plural};
@@ -16,7 +16,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, Phases, Progress, Role, SwitchoverRequest, Topology};
 use crate::model::rule::Rule;
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 use crate::model::time::{Moment, in_ms};
 
 /// Timeout for remotely fencing the old primary when nothing else delays the promotion.
@@ -62,28 +62,28 @@ pub struct Promotion {
 impl Promotion {
     /// Starts the promotion for `term`. Without the election that won it, as after a restart, the full wait applies.
     #[must_use]
-    pub fn new(case: &Case<'_>, term: Term<'_>, race: Option<&Race>) -> Self {
+    pub fn new(ctx: &Context<'_>, term: Term<'_>, election: Option<&Election>) -> Self {
         let topology = &term.topology.record;
-        let claim = race.and_then(|race| race.claim);
-        let proof = Duration::from_millis(case.lease_node().map_or(0, |lease| lease.record.proof_ms));
-        let noticed = race.map_or(case.now, |race| race.noticed);
-        let led = race.and_then(|race| race.led).unwrap_or(noticed);
-        let caught_up = race.and_then(|race| race.caught_up).unwrap_or(led);
+        let claim = election.and_then(|election| election.claim);
+        let proof = Duration::from_millis(ctx.lease_node().map_or(0, |lease| lease.record.proof_ms));
+        let noticed = election.map_or(ctx.now, |election| election.noticed);
+        let led = election.and_then(|election| election.led).unwrap_or(noticed);
+        let caught_up = election.and_then(|election| election.caught_up).unwrap_or(led);
         Self {
             epoch: topology.epoch,
             cause: topology.reason,
-            from: race.and_then(|race| race.from.clone()).or_else(|| topology.last_writer.clone()),
-            received: race.map(|race| race.received.clone()).unwrap_or_default(),
-            expected: race.map_or_else(|| topology.lost.clone(), |race| race.expected.clone()),
-            wait_until: claim.map_or(case.now + term.ttl.max(proof), |claim| claim.wait_until),
-            lease_over: claim.map_or(case.now + term.ttl, |claim| claim.lease_over),
+            from: election.and_then(|election| election.from.clone()).or_else(|| topology.last_writer.clone()),
+            received: election.map(|election| election.received.clone()).unwrap_or_default(),
+            expected: election.map_or_else(|| topology.lost.clone(), |election| election.expected.clone()),
+            wait_until: claim.map_or(ctx.now + term.ttl.max(proof), |claim| claim.wait_until),
+            lease_over: claim.map_or(ctx.now + term.ttl, |claim| claim.lease_over),
             released: claim.is_some_and(|claim| claim.released),
-            heartbeat: newest_heartbeat(case),
-            last: case.now,
+            heartbeat: newest_heartbeat(ctx),
+            last: ctx.now,
             phases: Phases {
-                raced: in_ms(led.since(noticed)),
+                elected: in_ms(led.since(noticed)),
                 caught_up: in_ms(caught_up.since(led)),
-                claimed: in_ms(case.now.since(caught_up)),
+                claimed: in_ms(ctx.now.since(caught_up)),
                 ..Phases::default()
             },
             remote_fence: None,
@@ -104,20 +104,20 @@ impl Promotion {
     }
 
     /// Waits for the old lease, enables writes and publishes the new primary.
-    pub fn step(&mut self, case: &Case<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
+    pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
         // If the role is kept for a restarted mysqld, its promotion starts over.
-        if step_down::has_exited(case) {
-            *self = Self::new(case, term, None);
+        if step_down::has_exited(ctx) {
+            *self = Self::new(ctx, term, None);
         }
-        if let Some(ruling) = step_down::step(case, local, term) {
+        if let Some(ruling) = step_down::step(ctx, local, term) {
             return ruling;
         }
-        try_rule!(Rule::AwaitOldLease, await_old_lease(case, self, local, term));
-        try_rule!(Rule::EnableWrites, enable_writes(case, self, local, term.topology));
-        try_rule!(Rule::Publish, publish(case, self, local, term.topology));
-        try_rule!(Rule::WithdrawWinningVote, steady::withdraw_vote(case));
-        try_rule!(Rule::ExpirePause, steady::expire_pause(case, local));
-        steady::maintain(case, local, term.topology, None).by(Rule::SteadyPrimary)
+        try_rule!(Rule::AwaitOldLease, await_old_lease(ctx, self, local, term));
+        try_rule!(Rule::EnableWrites, enable_writes(ctx, self, local, term.topology));
+        try_rule!(Rule::Publish, publish(ctx, self, local, term.topology));
+        try_rule!(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
+        try_rule!(Rule::ExpirePause, steady::expire_pause(ctx, local));
+        steady::maintain(ctx, local, term.topology, None).by(Rule::SteadyPrimary)
     }
 }
 
@@ -133,21 +133,21 @@ enum Stage {
 }
 
 /// Returns whether the holder of the lease must still enable writes and publish itself.
-pub(crate) fn is_needed(case: &Case<'_>, topology: &Topology) -> bool {
-    !writes::is_published(case, topology) && !writes::is_manually_read_only(topology)
+pub(crate) fn is_needed(ctx: &Context<'_>, topology: &Topology) -> bool {
+    !writes::is_published(ctx, topology) && !writes::is_manually_read_only(topology)
 }
 
 /// Returns when the newest applied heartbeat was written. `None` if that is unknown or predates this host's boot.
-fn newest_heartbeat(case: &Case<'_>) -> Option<Moment> {
-    let (age, read) = case.facts()?.heartbeat_age.zip(case.facts_at())?;
+fn newest_heartbeat(ctx: &Context<'_>) -> Option<Moment> {
+    let (age, read) = ctx.facts()?.heartbeat_age.zip(ctx.facts_at())?;
     (read.since(Moment(0)) > age).then(|| read - age)
 }
 
 /// Returns who requested the promotion that began this epoch.
-fn requested_by(case: &Case<'_>, epoch: u64) -> Option<String> {
-    let request = case.view.ensemble.switchover.record()?;
+fn requested_by(ctx: &Context<'_>, epoch: u64) -> Option<String> {
+    let request = ctx.view.snapshot.switchover.record()?;
     let carried_out = matches!(request.progress, Progress::Released | Progress::Done);
-    request.by.clone().filter(|_| carried_out && request.to == case.me() && request.epoch + 1 == epoch)
+    request.by.clone().filter(|_| carried_out && request.to == ctx.me() && request.epoch + 1 == epoch)
 }
 
 /// Ends a phase of the promotion now.
@@ -174,28 +174,28 @@ fn complete_stage(promotion: &mut Promotion, reached: Stage, now: Moment) {
 /// (`docs/protocol.md#failsafe`). The wait ends early if a fence that began after its lease expired proves it
 /// read-only. Nothing re-enables writes after that.
 fn await_old_lease(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     promotion: &mut Promotion,
     local: &mut LocalState,
     Term { topology, held, .. }: Term<'_>,
 ) -> Option<Outcome> {
-    let proven = proven_after_lease(case, promotion);
-    let waits = !held.opened && case.now < promotion.wait_until && !proven;
-    let for_proof = waits && case.now >= promotion.lease_over;
-    let old = promotion.from.clone().filter(|name| name != case.me());
+    let proven = proven_after_lease(ctx, promotion);
+    let waits = !held.opened && ctx.now < promotion.wait_until && !proven;
+    let for_proof = waits && ctx.now >= promotion.lease_over;
+    let old = promotion.from.clone().filter(|name| name != ctx.me());
     // Time out before the wait ends, so that the executor is free to enable writes.
-    let rest = promotion.wait_until.until(case.now);
+    let rest = promotion.wait_until.until(ctx.now);
     let limit = if waits { (rest * 3 / 4).min(Duration::from_secs(1)) } else { FENCE_TIMEOUT };
     let asked = promotion.remote_fence;
     // A busy executor drops actions, so repeat the request until it completes or times out.
     let tried =
-        asked.is_some_and(|asked| old_primary::fence_result(case, asked).is_some() || case.now >= asked + limit * 2);
+        asked.is_some_and(|asked| old_primary::fence_result(ctx, asked).is_some() || ctx.now >= asked + limit * 2);
     let again =
-        asked.is_some_and(|asked| asked < promotion.lease_over || (tried && case.now >= asked + FENCE_RETRY_DELAY));
+        asked.is_some_and(|asked| asked < promotion.lease_over || (tried && ctx.now >= asked + FENCE_RETRY_DELAY));
     let tried = tried && !(for_proof && again);
     promotion.remote_fence = asked.filter(|_| tried || !(for_proof && again));
     // This includes manual promotions, where the old server may be running without its agent and guard.
-    let unproven = !proven && !promotion.released && !case.writable() && case.healthy();
+    let unproven = !proven && !promotion.released && !ctx.writable() && ctx.healthy();
     let old = old.filter(|_| !tried).and_then(|name| Some((name.clone(), topology.record.members.get(&name)?)));
     if !waits && (old.is_none() || !unproven) {
         return None;
@@ -212,7 +212,7 @@ fn await_old_lease(
     Some(match old {
         // An agent that died may have left it writable.
         Some((name, old)) => {
-            promotion.remote_fence.get_or_insert(case.now);
+            promotion.remote_fence.get_or_insert(ctx.now);
             local.unfenced = Some(name);
             outcome.mysql(old_primary::fence_action(old, limit))
         }
@@ -222,12 +222,12 @@ fn await_old_lease(
 
 /// Returns true if a remote fence that began after the lease expired made the last writer read-only (case 9 in
 /// [`crate::core::failsafe`]).
-fn proven_after_lease(case: &Case<'_>, promotion: &Promotion) -> bool {
-    let last_writer = case.topology().and_then(|topology| {
+fn proven_after_lease(ctx: &Context<'_>, promotion: &Promotion) -> bool {
+    let last_writer = ctx.topology().and_then(|topology| {
         let topology = &topology.record;
         topology.members.get(topology.last_writer.as_ref()?)
     });
-    let proven = case.view.server.fenced_remote.as_ref();
+    let proven = ctx.view.server.fenced_remote.as_ref();
     proven.zip(last_writer).is_some_and(|((uuid, begun), last)| {
         uuid.eq_ignore_ascii_case(&last.server_uuid) && *begun >= promotion.lease_over
     })
@@ -235,26 +235,26 @@ fn proven_after_lease(case: &Case<'_>, promotion: &Promotion) -> bool {
 
 /// Enables writes after `opened` is recorded in the lease. The statement carries the lease's deadline.
 fn enable_writes(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     promotion: &mut Promotion,
     local: &mut LocalState,
-    topology: &Seen<Topology>,
+    topology: &Versioned<Topology>,
 ) -> Option<Outcome> {
-    if case.takes_writes() || !case.healthy() {
+    if ctx.accepts_writes() || !ctx.healthy() {
         return None;
     }
-    let now = case.now;
+    let now = ctx.now;
     complete_stage(promotion, Stage::Waited, now);
     // A switchover target may have claimed with an older probe. Use the one taken after its IO thread stopped.
     if promotion.reached < Stage::Opened {
-        promotion.heartbeat = newest_heartbeat(case);
+        promotion.heartbeat = newest_heartbeat(ctx);
     }
-    let failed = case.view.server.came_of(MysqlKind::Open, promotion.last).and_then(Result::err);
+    let failed = ctx.view.server.result_since(MysqlKind::Open, promotion.last).and_then(Result::err);
     let text = match failed {
         Some(failure) if now >= promotion.last + ENABLE_WRITES_TIMEOUT => {
-            if candidates::another_could_lead(case, &topology.record).is_some() {
-                local.eligibility.cannot_open = Some((now, failure.why.clone()));
-                return give_up(case, topology, &failure.why);
+            if candidates::other_eligible(ctx, &topology.record).is_some() {
+                local.eligibility.write_enable_failure = Some((now, failure.why.clone()));
+                return give_up(ctx, topology, &failure.why);
             }
             format!("cannot enable writes, and no other candidate can take over: {}", failure.why)
         }
@@ -262,40 +262,40 @@ fn enable_writes(
         None => "enabling writes".to_owned(),
     };
     let outcome =
-        writes::enable(case, local, &topology.record, Outcome::wait(Role::Replica, Reason::Opening, text).urgent());
+        writes::enable(ctx, local, &topology.record, Outcome::wait(Role::Replica, Reason::Opening, text).urgent());
     if !outcome.actions.is_empty() {
         // Record it first. Otherwise a restarted agent could vote while this server still has commits in flight.
-        local.opened_incarnation = case.facts().map(|facts| facts.incarnation.clone());
+        local.opened_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
     }
     Some(outcome)
 }
 
 /// Yields the role because writes cannot be enabled. Our statement may still be in flight, so the lease is left to
 /// expire. The statement's deadline passes before it does (`docs/hazards.md#2-early-release`).
-fn give_up(case: &Case<'_>, topology: &Seen<Topology>, why: &str) -> Option<Outcome> {
+fn give_up(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Option<Outcome> {
     let text = format!("cannot enable writes, giving up the primary role: {why}");
-    let ops = release_ops(case, topology, Reason::CannotOpen, false)?;
+    let ops = release_ops(ctx, topology, Reason::CannotOpen, false)?;
     Some(Outcome::wait(Role::Replica, Reason::CannotOpen, text).write(Purpose::Release, ops).urgent())
 }
 
 /// Publishes this server as the primary once it is writable.
 fn publish(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     promotion: &mut Promotion,
     local: &mut LocalState,
-    topology: &Seen<Topology>,
+    topology: &Versioned<Topology>,
 ) -> Option<Outcome> {
     // Require a lease. Under the failsafe alone, other members would keep clearing what we publish.
-    if !case.takes_writes() || !case.leased() {
+    if !ctx.accepts_writes() || !ctx.leased() {
         return None;
     }
-    local.opened_incarnation = case.facts().map(|facts| facts.incarnation.clone());
-    local.switchover.clients_to_end = None;
-    complete_stage(promotion, Stage::Opened, case.now);
-    let next = topology::published(&topology.record, case);
+    local.opened_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
+    local.switchover.demoted_at = None;
+    complete_stage(promotion, Stage::Opened, ctx.now);
+    let next = topology::published(&topology.record, ctx);
     let mut ops = vec![Op::set_topology(next, topology.version)];
-    ops.extend(finished_request(case));
-    ops.extend(case.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
+    ops.extend(finished_request(ctx));
+    ops.extend(ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
     Some(
         Outcome::wait(Role::Primary, Reason::Opening, "writes are enabled; publishing the new primary")
             .write(Purpose::Publish, ops)
@@ -304,14 +304,14 @@ fn publish(
 }
 
 /// Marks a released switchover request as done or undone, in the transaction that publishes the primary.
-fn finished_request(case: &Case<'_>) -> Option<Op> {
-    let seen = case.view.ensemble.switchover.here()?;
+fn finished_request(ctx: &Context<'_>) -> Option<Op> {
+    let seen = ctx.view.snapshot.switchover.present()?;
     if seen.record.progress != Progress::Released {
         return None;
     }
-    let progress = if seen.record.to == case.me() { Progress::Done } else { Progress::Undone };
+    let progress = if seen.record.to == ctx.me() { Progress::Done } else { Progress::Undone };
     let detail = match progress {
-        Progress::Undone => format!("{} did not take over in time; {} is now the primary", seen.record.to, case.me()),
+        Progress::Undone => format!("{} did not take over in time; {} is now the primary", seen.record.to, ctx.me()),
         _ => String::new(),
     };
     let record = SwitchoverRequest { progress, detail, ..seen.record.clone() };
@@ -319,26 +319,30 @@ fn finished_request(case: &Case<'_>) -> Option<Op> {
 }
 
 /// Writes the history record of a completed promotion.
-pub(crate) fn record_history(case: &Case<'_>, promotion: &Promotion, topology: &Seen<Topology>) -> Option<Outcome> {
-    if !writes::is_published(case, &topology.record) || promotion.epoch != topology.record.epoch {
+pub(crate) fn record_history(
+    ctx: &Context<'_>,
+    promotion: &Promotion,
+    topology: &Versioned<Topology>,
+) -> Option<Outcome> {
+    if !writes::is_published(ctx, &topology.record) || promotion.epoch != topology.record.epoch {
         return None;
     }
     let mut promotion = promotion.clone();
-    promotion.phases.published = in_ms(case.now.since(promotion.last));
+    promotion.phases.published = in_ms(ctx.now.since(promotion.last));
     let writes_stopped_ms = promotion.heartbeat.map(|heartbeat| in_ms(promotion.last.since(heartbeat)));
-    let executed = case.facts()?.executed.clone();
+    let executed = ctx.facts()?.executed.clone();
     let record = HistoryRecord {
         epoch: promotion.epoch,
-        at: case.view.wall.clone(),
+        at: ctx.view.wall.clone(),
         cause: promotion.cause,
         from: promotion.from,
-        to: case.me().to_owned(),
+        to: ctx.me().to_owned(),
         phases: promotion.phases,
         received: promotion.received,
         lost: promotion.expected.subtract(&executed),
         executed,
         writes_stopped_ms,
-        asked_by: requested_by(case, promotion.epoch),
+        asked_by: requested_by(ctx, promotion.epoch),
     };
     let text = format!("became primary of epoch {} in {:.0} ms", record.epoch, record.phases.total());
     let lost = (!record.lost.is_empty()).then(|| {
@@ -350,7 +354,7 @@ pub(crate) fn record_history(case: &Case<'_>, promotion: &Promotion, topology: &
             plural(record.lost.count(), "transaction"),
             record.lost
         );
-        incident(case, Reason::TransactionsLost, old, detail)
+        incident(ctx, Reason::TransactionsLost, old, detail)
     });
     let ops = vec![Op::Create(Path::History(record.epoch), Record::History(Box::new(record)))];
     let outcome = Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::History, ops).urgent();

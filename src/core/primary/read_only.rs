@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::writes;
-use crate::core::context::{Case, Term};
+use crate::core::context::{Context, Term};
 use crate::core::decision::Outcome;
 use crate::core::local_state::LocalState;
 use crate::core::ownership::release_ops;
@@ -11,17 +11,17 @@ use crate::core::{policy, topology};
 use crate::model::action::{Action, MysqlKind, Op, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::{MemberState, Role, Topology};
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// How long after writes are enabled a remote fence may still arrive. It times out in 1 s, but its host may be slow.
 const LATE_FENCE: Duration = Duration::from_secs(5);
 
 /// Handles a read-only primary. Re-enables writes after a fence or restart, but respects an operator's setting.
-pub(super) fn handle(case: &Case<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
+pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
     let topology = term.topology;
-    let facts = case.facts()?;
-    if case.takes_writes() || !case.healthy() {
+    let facts = ctx.facts()?;
+    if ctx.accepts_writes() || !ctx.healthy() {
         return None;
     }
     // A switchover has disabled writes, or is about to.
@@ -29,27 +29,24 @@ pub(super) fn handle(case: &Case<'_>, local: &LocalState, term: Term<'_>) -> Opt
         return None;
     }
     if writes::is_manually_read_only(&topology.record)
-        && let Some(request) = policy::by_hand(case).filter(|request| request.record.to != case.me())
+        && let Some(request) = policy::manual_promotion(ctx).filter(|request| request.record.to != ctx.me())
     {
-        return release_for_promotion(case, term, &request.record.to);
+        return release_for_promotion(ctx, term, &request.record.to);
     }
-    let server = &case.view.server;
+    let server = &ctx.view.server;
     // If the process is unknown, the incarnation never changes. Detect a restart from the uptime instead.
-    let younger =
-        facts.uptime.zip(server.lifted).zip(case.facts_at()).is_some_and(|((ran, open), at)| at >= open + ran);
-    let restarted = younger || local.opened_incarnation.as_ref().is_some_and(|life| *life != facts.incarnation);
+    let younger = facts.uptime.zip(server.lifted).zip(ctx.facts_at()).is_some_and(|((ran, open), at)| at >= open + ran);
+    let restarted =
+        younger || local.opened_incarnation.as_ref().is_some_and(|incarnation| *incarnation != facts.incarnation);
     // Only fences set `offline_mode`. Neither an obsolete local fence nor a late remote one from a resumed host may
     // leave the primary read-only for good.
     //
     // While replicas acknowledge, a remote fence starts with read-only alone. If it stops there, it looks like an
     // operator's change. So assume a fence just after enabling writes, and during or just after the failsafe.
-    let lately = |at: Option<Moment>| at.is_some_and(|at| case.now.since(at) < LATE_FENCE);
+    let recent = |at: Option<Moment>| at.is_some_and(|at| ctx.now.since(at) < LATE_FENCE);
     // A write-enable overtaken by a remote fence counts as failed, but has already cleared `offline_mode`.
-    let tried = server.came_of(MysqlKind::Open, case.now - LATE_FENCE).is_some();
-    let late = tried
-        || lately(server.opened)
-        || lately(local.failsafe.resumed)
-        || local.failsafe.on_acknowledgements.is_some();
+    let tried = server.result_since(MysqlKind::Open, ctx.now - LATE_FENCE).is_some();
+    let late = tried || recent(server.opened) || recent(local.failsafe.resumed) || local.failsafe.entered_at.is_some();
     // The fence from [`release_for_promotion`] must not undo the operator's setting. The promotion request may expire
     // before the lease is released.
     let made_way = server.fenced.or(server.fence_begun.and(server.fence_for)) == Some(Reason::ReadOnlyByHand);
@@ -60,11 +57,11 @@ pub(super) fn handle(case: &Case<'_>, local: &LocalState, term: Term<'_>) -> Opt
         let text = "the primary was manually set read-only, so no server is writable; \
              hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
         let outcome = Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text);
-        if !writes::is_published(case, &topology.record) {
+        if !writes::is_published(ctx, &topology.record) {
             return Some(outcome);
         }
-        let mut next = topology::without_primary(&topology.record, case, Reason::ReadOnlyByHand);
-        if let Some(own) = next.members.get_mut(case.me()) {
+        let mut next = topology::without_primary(&topology.record, ctx, Reason::ReadOnlyByHand);
+        if let Some(own) = next.members.get_mut(ctx.me()) {
             own.state = MemberState::Read;
         }
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
@@ -75,29 +72,29 @@ pub(super) fn handle(case: &Case<'_>, local: &LocalState, term: Term<'_>) -> Opt
         "the primary is read-only but still holds the lease; enabling writes",
     )
     .urgent();
-    Some(writes::enable(case, local, &topology.record, outcome))
+    Some(writes::enable(ctx, local, &topology.record, outcome))
 }
 
 /// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our
 /// own fence must complete first, since the variable reads ON while the operator's statement waits for commits.
-fn release_for_promotion(case: &Case<'_>, Term { topology, held, .. }: Term<'_>, to: &str) -> Option<Outcome> {
-    let closed = case.view.server.fenced.is_some() && case.facts().is_some_and(|facts| facts.super_read_only);
+fn release_for_promotion(ctx: &Context<'_>, Term { topology, held, .. }: Term<'_>, to: &str) -> Option<Outcome> {
+    let closed = ctx.view.server.fenced.is_some() && ctx.facts().is_some_and(|facts| facts.super_read_only);
     if !closed {
         let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
         let fence = Action::Fence(Reason::ReadOnlyByHand);
         return Some(Outcome::wait(Role::Primary, Reason::ReadOnlyByHand, text).act(fence).urgent());
     }
     let text = format!("manually set read-only; releasing the lease so that {to} can be promoted");
-    let ops = release_ops(case, topology, Reason::ReadOnlyByHand, case.stays_closed(held))?;
+    let ops = release_ops(ctx, topology, Reason::ReadOnlyByHand, ctx.stays_fenced(held))?;
     Some(Outcome::wait(Role::Replica, Reason::ReadOnlyByHand, text).write(Purpose::Release, ops).urgent())
 }
 
 /// Publishes this server as the primary again after an operator clears read-only.
-pub(super) fn republish(case: &Case<'_>, topology: &Seen<Topology>) -> Option<Outcome> {
-    if !writes::is_manually_read_only(&topology.record) || !case.takes_writes() || !case.leased() {
+pub(super) fn republish(ctx: &Context<'_>, topology: &Versioned<Topology>) -> Option<Outcome> {
+    if !writes::is_manually_read_only(&topology.record) || !ctx.accepts_writes() || !ctx.leased() {
         return None;
     }
-    let mut next = topology::published(&topology.record, case);
+    let mut next = topology::published(&topology.record, ctx);
     next.reason = Reason::Primary;
     let ops = vec![Op::set_topology(next, topology.version)];
     Some(

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::old_primary::{self, RETRY_DELAY};
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::durability::{eviction, plugins, semi_sync, settings};
 use crate::core::local_state::LocalState;
@@ -14,12 +14,12 @@ use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Role, Topology};
 use crate::model::server::Health;
-use crate::model::snapshot::Seen;
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// Removes our votes from the election that we won.
-pub(super) fn withdraw_vote(case: &Case<'_>) -> Option<Outcome> {
-    let (sequence, lock) = case.own_locks().next()?;
+pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
+    let (sequence, lock) = ctx.own_locks().next()?;
     let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
     Some(
         Outcome::wait(Role::Primary, Reason::Primary, "the election is over; withdrawing this server's vote")
@@ -29,18 +29,18 @@ pub(super) fn withdraw_vote(case: &Case<'_>) -> Option<Outcome> {
 
 /// The primary's steady state: persists settings, updates the members and reports status.
 pub(super) fn maintain(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     local: &mut LocalState,
-    topology: &Seen<Topology>,
+    topology: &Versioned<Topology>,
     members: Option<Vec<Op>>,
 ) -> Outcome {
     // There are no facts if the agent could never log in (see `after_restart`).
-    if let Some(facts) = case.facts()
-        && case.writable()
+    if let Some(facts) = ctx.facts()
+        && ctx.writable()
     {
         local.opened_incarnation = Some(facts.incarnation.clone());
     }
-    let (reason, text) = match &case.view.server.health {
+    let (reason, text) = match &ctx.view.server.health {
         Health::Blocked { by } => {
             (Reason::Blocked, format!("the primary keeps its role, but a write is blocked: {by}"))
         }
@@ -51,14 +51,14 @@ pub(super) fn maintain(
             (Reason::Primary, format!("primary of epoch {}", topology.record.epoch))
         }
     };
-    let (reason, text) = match semi_sync::describe(case) {
+    let (reason, text) = match semi_sync::describe(ctx) {
         Some(note) if reason == Reason::Primary => (Reason::Degraded, join(&text, &note)),
         Some(note) => (reason, join(&text, &note)),
         None => (reason, text),
     };
-    let text = settings::describe(case).map_or_else(|| text.clone(), |note| join(&text, &note));
-    let text = eviction::describe(case).map_or_else(|| text.clone(), |note| join(&text, &note));
-    let unfenced = old_primary::retry_fence(case, local);
+    let text = settings::describe(ctx).map_or_else(|| text.clone(), |note| join(&text, &note));
+    let text = eviction::describe(ctx).map_or_else(|| text.clone(), |note| join(&text, &note));
+    let unfenced = old_primary::retry_fence(ctx, local);
     let (reason, text) = match &unfenced {
         Some((old, _)) => (
             if reason == Reason::Primary { Reason::OldPrimaryUnfenced } else { reason },
@@ -74,18 +74,17 @@ pub(super) fn maintain(
         None => (reason, text),
     };
     let mut outcome = Outcome::wait(Role::Primary, reason, text);
-    if let Some(since) = local.failsafe.on_acknowledgements.take_if(|_| case.leased()) {
-        local.failsafe.resumed = Some(case.now);
-        outcome = outcome.write(Purpose::Incident, vec![failsafe_incident(case, since)]);
+    if let Some(since) = local.failsafe.entered_at.take_if(|_| ctx.leased()) {
+        local.failsafe.resumed = Some(ctx.now);
+        outcome = outcome.write(Purpose::Incident, vec![failsafe_incident(ctx, since)]);
     }
     if let Some(ops) = members {
         outcome = outcome.write(Purpose::Members, ops);
     }
-    let retry = case.view.server.failed_at().is_none_or(|at| case.now.since(at) > Duration::from_secs(10));
-    let missing =
-        case.facts().filter(|_| case.healthy() && retry).and_then(|facts| pending_setup(case, topology, facts));
-    let load = if case.takes_writes() {
-        plugins::load(case, &mut local.loading, &local.eligibility.progress, false)
+    let retry = ctx.view.server.failed_at().is_none_or(|at| ctx.now.since(at) > Duration::from_secs(10));
+    let missing = ctx.facts().filter(|_| ctx.healthy() && retry).and_then(|facts| pending_setup(ctx, topology, facts));
+    let load = if ctx.accepts_writes() {
+        plugins::load(ctx, &mut local.loading, &local.eligibility.progress, false)
     } else {
         None
     };
@@ -97,26 +96,26 @@ pub(super) fn maintain(
 }
 
 /// Returns the next outstanding setup or cleanup action for a primary.
-fn pending_setup(case: &Case<'_>, topology: &Seen<Topology>, facts: &ServerFacts) -> Option<MysqlAction> {
+fn pending_setup(ctx: &Context<'_>, topology: &Versioned<Topology>, facts: &ServerFacts) -> Option<MysqlAction> {
     if !facts.persisted_read_only {
         Some(MysqlAction::PersistReadOnly)
     } else if !facts.heartbeat_table {
         Some(MysqlAction::CreateHeartbeatTable)
     } else {
-        (case.writable() && has_leftover_channel(&topology.record, facts)).then_some(MysqlAction::ForgetSource)
+        (ctx.writable() && has_leftover_channel(&topology.record, facts)).then_some(MysqlAction::ForgetSource)
     }
 }
 
 /// Returns an incident that records how long the failsafe kept the primary writable.
-fn failsafe_incident(case: &Case<'_>, since: Moment) -> Op {
-    let length = case.now.since(since).as_secs_f64();
+fn failsafe_incident(ctx: &Context<'_>, since: Moment) -> Op {
+    let length = ctx.now.since(since).as_secs_f64();
     Op::Create(
         Path::NewIncident,
         Record::Incident(Incident {
-            at: case.view.wall.clone(),
+            at: ctx.view.wall.clone(),
             kind: Reason::Failsafe,
-            subject: case.me().to_owned(),
-            noticed_by: case.me().to_owned(),
+            subject: ctx.me().to_owned(),
+            noticed_by: ctx.me().to_owned(),
             detail: format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s"),
         }),
     )
@@ -132,11 +131,11 @@ fn has_leftover_channel(topology: &Topology, facts: &ServerFacts) -> bool {
 }
 
 /// Removes an expired pause. The primary that acknowledged it, or its successor, does this.
-pub(super) fn expire_pause(case: &Case<'_>, local: &LocalState) -> Option<Outcome> {
-    let pause = case.view.ensemble.pause.here()?;
+pub(super) fn expire_pause(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
+    let pause = ctx.view.snapshot.pause.present()?;
     // If the lease carries the pause but `local` does not, `policy::acknowledge` has expired it.
-    let carried = case.lease_node().is_some_and(|lease| lease.record.paused.as_ref() == Some(&pause.record.operation));
-    let ended = pause.record.for_ms.is_some() && (carried || policy::is_over(case, pause));
+    let carried = ctx.lease_node().is_some_and(|lease| lease.record.paused.as_ref() == Some(&pause.record.operation));
+    let ended = pause.record.for_ms.is_some() && (carried || policy::is_over(ctx, pause));
     if !ended || local.pause.is_some() {
         return None;
     }

@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::local_state::LocalState;
 use crate::core::policy::{self, OPEN_WITHIN};
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, Topology};
-use crate::model::view::Held;
+use crate::model::view::LocalLease;
 
 /// Delay between attempts to enable writes. Immediate failures would otherwise repeat 300 times a second.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-pub(super) fn is_published(case: &Case<'_>, topology: &Topology) -> bool {
-    topology.primary.as_deref() == Some(case.me())
+pub(super) fn is_published(ctx: &Context<'_>, topology: &Topology) -> bool {
+    topology.primary.as_deref() == Some(ctx.me())
 }
 
 /// Returns true if an operator made the primary read-only.
@@ -24,17 +24,17 @@ pub(super) fn is_manually_read_only(topology: &Topology) -> bool {
 }
 
 /// Adds the write-enable action once a renewal has recorded `opened` (`Decision::want_opened`) and no retry delay runs.
-pub(super) fn enable(case: &Case<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
-    let failed = case.view.server.failure_of(MysqlKind::Open);
-    let rests = failed.is_some_and(|failure| case.now.since(failure.at) < RETRY_DELAY);
+pub(super) fn enable(ctx: &Context<'_>, local: &LocalState, topology: &Topology, outcome: Outcome) -> Outcome {
+    let failed = ctx.view.server.failure_of(MysqlKind::Open);
+    let rests = failed.is_some_and(|failure| ctx.now.since(failure.at) < RETRY_DELAY);
     let outcome = Outcome { opens_lease: true, ..outcome };
-    match case.lease() {
-        Some(held) if held.opened && !rests => outcome.mysql(enable_action(case, local, held, topology)),
+    match ctx.lease() {
+        Some(held) if held.opened && !rests => outcome.mysql(enable_action(ctx, local, held, topology)),
         _ => outcome,
     }
 }
 
-fn enable_action(case: &Case<'_>, local: &LocalState, held: &Held, topology: &Topology) -> MysqlAction {
+fn enable_action(ctx: &Context<'_>, local: &LocalState, held: &LocalLease, topology: &Topology) -> MysqlAction {
     let durability = &topology.durability;
     let acknowledgements = match durability.mode {
         DurabilityMode::Lossless if !durability.degraded => local.unmanaged.ack_count(durability.sync_replicas),
@@ -42,7 +42,7 @@ fn enable_action(case: &Case<'_>, local: &LocalState, held: &Held, topology: &To
     };
     // A paused lease is long. Limit the deadline so that an old decision cannot take effect
     // (`docs/hazards.md#14-late-write-enable`).
-    let end = held.until - case.view.own.fencing_budget;
-    let not_after = if policy::paused_lease(case) { end.min(case.now + OPEN_WITHIN) } else { end };
+    let end = held.until - ctx.view.own.fencing_budget;
+    let not_after = if policy::paused_lease(ctx) { end.min(ctx.now + OPEN_WITHIN) } else { end };
     MysqlAction::Open { not_after, acknowledgements }
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use super::preconditions;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::message::{describe_errant, incident};
 use crate::model::action::{Action, MysqlKind, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Role};
-use crate::model::rejoin::Ended;
+use crate::model::rejoin::RejoinResult;
 use crate::model::time::Moment;
 
 /// A clone attempt.
@@ -32,51 +32,51 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(700);
 
 /// Returns true if `super_read_only` may be off for a clone, which ends when CLONE does. CLONE keeps dropping tables
 /// across an agent restart, and a fence by the new process would kill mysqld midway.
-pub(crate) fn may_clear_super_read_only(case: &Case<'_>, last: Option<&Attempt>) -> bool {
-    let server = &case.view.server;
-    let goes_on = || server.copying.as_ref().is_none_or(|seen| seen.said.running);
-    let of_before = server.copy.is_some() && last.is_none();
-    is_starting(case, last) || (of_before && goes_on())
+pub(crate) fn may_clear_super_read_only(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
+    let server = &ctx.view.server;
+    let goes_on = || server.cloning.as_ref().is_none_or(|seen| seen.said.running);
+    let of_before = server.clone_record.is_some() && last.is_none();
+    is_starting(ctx, last) || (of_before && goes_on())
 }
 
 /// Returns true if the action that starts a clone may be running.
-pub(crate) fn is_starting(case: &Case<'_>, last: Option<&Attempt>) -> bool {
-    let Some(asked) = last.filter(|_| case.view.server.copy.is_some()) else { return false };
-    let came = case.view.server.came_of(MysqlKind::Clone, asked.asked);
-    came.is_none() && case.now.since(asked.asked) < START_TIMEOUT
+pub(crate) fn is_starting(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
+    let Some(asked) = last.filter(|_| ctx.view.server.clone_record.is_some()) else { return false };
+    let came = ctx.view.server.result_since(MysqlKind::Clone, asked.asked);
+    came.is_none() && ctx.now.since(asked.asked) < START_TIMEOUT
 }
 
 pub(crate) fn start(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     last: &mut Option<Attempt>,
     donor: &AgentRecord,
     operation: &str,
     from: Option<&str>,
 ) -> Outcome {
-    let failed = last.as_ref().and_then(|known| case.view.server.came_of(MysqlKind::Clone, known.asked));
+    let failed = last.as_ref().and_then(|known| ctx.view.server.result_since(MysqlKind::Clone, known.asked));
     // The action failed before writing its state file (a `state_dir` disk error). Retry after a delay.
     if let Some(Err(failure)) = failed {
-        if case.now.since(failure.at) < RETRY_DELAY {
+        if ctx.now.since(failure.at) < RETRY_DELAY {
             return waiting(format!("cannot clone yet: {}", failure.why));
         }
         *last = None;
     }
     let new = last.is_none();
-    record_attempt(case, last, operation, 1);
-    let errant = &case.view.server.errant;
+    record_attempt(ctx, last, operation, 1);
+    let errant = &ctx.view.server.errant;
     let lost = if errant.is_empty() { String::new() } else { format!(", including {},", describe_errant(errant)) };
     let text = format!("dropping this server's data{lost} and cloning from {}", donor.name);
     let outcome = waiting(text.clone()).mysql(preconditions::begin(donor, operation, from, 1, false)).urgent();
     match new {
-        true => outcome.write(Purpose::Incident, vec![incident(case, Reason::Rebuilding, case.me(), text)]),
+        true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Rebuilding, ctx.me(), text)]),
         false => outcome,
     }
 }
 
 /// Records when an attempt was first requested.
-pub(crate) fn record_attempt(case: &Case<'_>, last: &mut Option<Attempt>, operation: &str, number: u32) {
+pub(crate) fn record_attempt(ctx: &Context<'_>, last: &mut Option<Attempt>, operation: &str, number: u32) {
     let known = last.as_ref().filter(|attempt| attempt.number == number && attempt.operation == operation);
-    let asked = known.map_or(case.now, |known| known.asked);
+    let asked = known.map_or(ctx.now, |known| known.asked);
     *last = Some(Attempt { operation: operation.to_owned(), number, asked });
 }
 
@@ -85,12 +85,12 @@ pub(crate) fn waiting(text: impl Into<String>) -> Outcome {
 }
 
 pub(crate) fn finish(operation: &str, done: bool, detail: impl Into<String>) -> Action {
-    Action::Rejoined(Ended { operation: operation.to_owned(), done, detail: detail.into() })
+    Action::Rejoined(RejoinResult { operation: operation.to_owned(), done, detail: detail.into() })
 }
 
 /// Clears the state of a finished clone.
-pub(crate) fn clear_if_finished(case: &Case<'_>, last: &mut Option<Attempt>) {
-    if case.view.server.copy.is_none() && preconditions::wanted(case).is_none() {
+pub(crate) fn clear_if_finished(ctx: &Context<'_>, last: &mut Option<Attempt>) {
+    if ctx.view.server.clone_record.is_none() && preconditions::wanted(ctx).is_none() {
         *last = None;
     }
 }

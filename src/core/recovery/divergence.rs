@@ -8,8 +8,8 @@
 //!   log order, and MySQL rotates the log only after everything in it has committed.
 //! - That file was not closed. A clean shutdown releases waiting commits without an acknowledgement.
 //! - The GTID has this server's UUID. Replicated transactions commit without waiting.
-//! - The state file shows that this process was the primary: `Former::log` is one of its files. An unobserved process
-//!   with manual writes has other files.
+//! - The state file shows that this process was the primary: `FormerIncarnation::log` is one of its files. An
+//!   unobserved process with manual writes has other files.
 //! - The state file shows undegraded `lossless` mode, semi-sync without a timeout at the last reading, and no unmanaged
 //!   replica that could acknowledge.
 //! - The state file shows that mysqld responded until it exited. A shutdown cut short by SIGKILL releases commits but
@@ -29,7 +29,7 @@
 //! If a fenced primary is still running, its transactions count as possibly acknowledged, because nothing shows when
 //! they committed.
 
-use super::rewind::Former;
+use super::rewind::FormerIncarnation;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Topology;
 use crate::model::server::Verdict;
@@ -48,16 +48,16 @@ pub struct Trace {
 /// Classifies the errant set `extra`, which must come from reading the local GTIDs before the primary's. `formers` are
 /// the agent's records of earlier mysqld processes.
 #[must_use]
-pub fn judge(
+pub fn classify(
     extra: &GtidSet,
     server_uuid: &str,
     topology: Option<&Topology>,
-    formers: &[Former],
+    formers: &[FormerIncarnation],
     traces: &[Trace],
 ) -> Verdict {
     let (mut unacknowledged, mut why) = (GtidSet::new(), None);
     for trace in traces {
-        match died_unanswered(trace, topology, formers) {
+        match check_unacknowledged(trace, topology, formers) {
             Ok(()) => {
                 // A replicated transaction commits without waiting, so one in the tail invalidates the proof.
                 let suffix = &trace.suffix;
@@ -78,7 +78,11 @@ pub fn judge(
 }
 
 /// Checks that no client got an OK for the last transactions of this process. The error says why one may have.
-fn died_unanswered(trace: &Trace, topology: Option<&Topology>, formers: &[Former]) -> Result<(), &'static str> {
+fn check_unacknowledged(
+    trace: &Trace,
+    topology: Option<&Topology>,
+    formers: &[FormerIncarnation],
+) -> Result<(), &'static str> {
     if trace.closed {
         return Err("mysqld shut down cleanly, which releases commits waiting for semi-sync");
     }
@@ -91,7 +95,7 @@ fn died_unanswered(trace: &Trace, topology: Option<&Topology>, formers: &[Former
     if !former.wrote.waited {
         return Err("commits were not waiting for semi-sync when mysqld exited");
     }
-    if former.strangers {
+    if former.unmanaged_replicas {
         return Err("an unmanaged replica was connected and may have acknowledged them");
     }
     if !former.answers {
@@ -107,9 +111,9 @@ fn died_unanswered(trace: &Trace, topology: Option<&Topology>, formers: &[Former
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::recovery::rewind::Wrote;
+    use crate::core::recovery::rewind::WriteConditions;
     use crate::model::reason::Reason;
-    use crate::model::records::{Durability, DurabilityMode, Terms};
+    use crate::model::records::{Durability, DurabilityMode, DurabilitySettings};
     use crate::model::time::Wall;
 
     const ME: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
@@ -120,7 +124,7 @@ mod tests {
     }
 
     fn topology() -> Topology {
-        let terms = Terms { durability: DurabilityMode::Lossless, sync_replicas: 1 };
+        let durability_settings = DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 };
         Topology {
             format: 1,
             cluster: "c".into(),
@@ -130,7 +134,7 @@ mod tests {
             reason: Reason::MysqlDown,
             members: Default::default(),
             last_writer: None,
-            durability: Durability::without_members(terms),
+            durability: Durability::without_members(durability_settings),
             handover: None,
             forced: None,
             kept_since: Some(5),
@@ -140,9 +144,9 @@ mod tests {
         }
     }
 
-    fn former() -> Former {
-        let wrote = Wrote { epoch: 7, lossless: true, waited: true };
-        Former { log: "binlog.2".into(), wrote, answers: true, strangers: false }
+    fn former() -> FormerIncarnation {
+        let wrote = WriteConditions { epoch: 7, lossless: true, waited: true };
+        FormerIncarnation { log: "binlog.2".into(), wrote, answers: true, unmanaged_replicas: false }
     }
 
     fn trace() -> Trace {
@@ -150,23 +154,23 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_lossless_primary_ended_with_was_answered_to_nobody() {
-        let verdict = judge(&set("me:8-9"), ME, Some(&topology()), &[former()], &[trace()]);
+    fn final_commits_of_a_killed_lossless_primary_are_unacknowledged() {
+        let verdict = classify(&set("me:8-9"), ME, Some(&topology()), &[former()], &[trace()]);
         assert_eq!(verdict, Verdict { unacknowledged: set("me:8-9"), why: String::new() });
-        let more = judge(&set("me:7-9,other:4"), ME, Some(&topology()), &[former()], &[trace()]);
+        let more = classify(&set("me:7-9,other:4"), ME, Some(&topology()), &[former()], &[trace()]);
         assert_eq!(more.unacknowledged, set("me:8-9"));
         assert!(more.why.contains("no sign of a crash"), "{}", more.why);
     }
 
     #[test]
-    fn whatever_is_not_shown_may_have_been() {
-        type Change = fn(&mut Topology, &mut Former, &mut Trace);
+    fn unproven_transactions_may_have_been_acknowledged() {
+        type Change = fn(&mut Topology, &mut FormerIncarnation, &mut Trace);
         let cases: [(Change, &str); 11] = [
             (|_, _, trace| trace.closed = true, "shut down cleanly"),
             (|_, _, trace| trace.files = vec!["binlog.9".into()], "no record"),
             (|_, former, _| former.wrote.lossless = false, "degraded"),
             (|_, former, _| former.wrote.waited = false, "not waiting"),
-            (|_, former, _| former.strangers = true, "unmanaged replica"),
+            (|_, former, _| former.unmanaged_replicas = true, "unmanaged replica"),
             (|_, former, _| former.answers = false, "stopped responding"),
             (|topology, _, _| topology.epoch = 7, "a later promotion"),
             (|topology, _, _| topology.kept_since = None, "a later promotion"),
@@ -177,12 +181,12 @@ mod tests {
         for (change, part) in cases {
             let (mut topology, mut former, mut trace) = (topology(), former(), trace());
             change(&mut topology, &mut former, &mut trace);
-            let verdict = judge(&set("me:8-9,other:4"), ME, Some(&topology), &[former], &[trace]);
+            let verdict = classify(&set("me:8-9,other:4"), ME, Some(&topology), &[former], &[trace]);
             assert!(verdict.unacknowledged.is_empty() && verdict.why.contains(part), "{part}: {verdict:?}");
         }
         let forced_before = Topology { forced: Some(7), ..topology() };
-        let verdict = judge(&set("me:8-9"), ME, Some(&forced_before), &[former()], &[trace()]);
+        let verdict = classify(&set("me:8-9"), ME, Some(&forced_before), &[former()], &[trace()]);
         assert_eq!(verdict.unacknowledged, set("me:8-9"), "it held all that was acknowledged when it began");
-        assert!(judge(&set("me:8-9"), ME, None, &[former()], &[trace()]).unacknowledged.is_empty());
+        assert!(classify(&set("me:8-9"), ME, None, &[former()], &[trace()]).unacknowledged.is_empty());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::model::gtid::GtidSet;
 use crate::model::time::Moment;
 
@@ -25,20 +25,20 @@ pub struct Diverged {
 
 /// Returns true if the divergence incident is due. It is written once per errant set, after the binlog scan finishes or
 /// times out.
-pub(crate) fn incident_is_due(case: &Case<'_>, last: &mut Option<Diverged>, examined: bool) -> bool {
-    let errant = &case.view.server.errant;
-    let fresh = Diverged { extra: errant.clone(), since: case.now, told: false };
+pub(crate) fn incident_is_due(ctx: &Context<'_>, last: &mut Option<Diverged>, examined: bool) -> bool {
+    let errant = &ctx.view.server.errant;
+    let fresh = Diverged { extra: errant.clone(), since: ctx.now, told: false };
     let known = last.take().filter(|known| known.extra == *errant).unwrap_or(fresh);
-    let tells = !known.told && (examined || case.now.since(known.since) > SCAN_TIMEOUT);
+    let tells = !known.told && (examined || ctx.now.since(known.since) > SCAN_TIMEOUT);
     *last = Some(Diverged { told: known.told || tells, ..known });
     tells
 }
 
 /// Returns true if all errant transactions are heartbeats that can be copied to the primary.
-pub(crate) fn are_only_heartbeats(case: &Case<'_>) -> bool {
-    let server = &case.view.server;
+pub(crate) fn are_only_heartbeats(ctx: &Context<'_>) -> bool {
+    let server = &ctx.view.server;
     let errant = &server.errant;
     let examined = server.examined.as_ref().filter(|examined| examined.extra == *errant);
-    let of_others = || case.other_primary().is_some_and(|primary| errant.of_others(&primary.server_uuid) == *errant);
+    let of_others = || ctx.other_primary().is_some_and(|primary| errant.of_others(&primary.server_uuid) == *errant);
     examined.is_some_and(|examined| examined.heartbeats) && errant.count() <= MAX_ERRANT_HEARTBEATS && of_others()
 }

@@ -6,11 +6,11 @@
 //! - The server may hold the last copy of an acknowledged write. It first stops receiving and publishes that it no
 //!   longer acknowledges. In undegraded `lossless` mode it must also leave the sync set, which requires the others to
 //!   acknowledge a later heartbeat.
-//! - Commits block if too few other replicas acknowledge. The clone waits until enough do ([`hindered`]).
+//! - Commits block if too few other replicas acknowledge. The clone waits until enough do ([`clone_blocker`]).
 //! - A stale request could wipe a server that has been the primary since. A request is valid only in its epoch.
 //! - If the primary fails before any data is dropped, the request waits and the server joins the election as usual.
 //! - If the primary fails later, the clone continues and the server stays out of the election, whatever its GTIDs say.
-//!   A state file (`Copy`) exists from before the first statement until the clone is complete.
+//!   A state file (`CloneRecord`) exists from before the first statement until the clone is complete.
 //! - CLONE survives an agent restart. The state file and `performance_schema.clone_status` show its progress.
 //! - A failed clone (donor lost, mysqld killed) leaves a running server with accounts but no data or GTIDs. The state
 //!   file keeps it from replicating from scratch. The agent makes `ATTEMPTS` attempts, preferring another donor, and
@@ -34,59 +34,59 @@
 //!   the sync set.
 
 use super::errant;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::eligibility::{candidates, problems};
 use crate::core::topology;
 use crate::model::action::MysqlAction;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
 use crate::model::records::{AgentRecord, DurabilityMode, Progress, RejoinProgress, SwitchoverRequest, Topology};
-use crate::model::rejoin::{Begin, Copy, CopyState, Policy};
+use crate::model::rejoin::{CloneParams, CloneRecord, CloneState, Policy};
 use crate::model::server::Server;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 
 /// Maximum replication lag of a clone donor, in milliseconds.
 const DONOR_LAG_MS: u64 = 30_000;
 
 /// A pending clone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted<'a> {
+pub struct PendingClone<'a> {
     /// The operation id.
     pub operation: &'a str,
     /// The required donor, if any.
     pub from: Option<&'a str>,
     /// An operator has asked for it.
-    pub by_hand: bool,
+    pub manual: bool,
 }
 
 /// The operation id of a clone started by `rejoin.policy`.
 const BY_POLICY: &str = "policy";
 
 /// Returns the clone that an operator or `rejoin.policy` calls for, if any.
-pub(crate) fn wanted<'a>(case: &Case<'a>) -> Option<Wanted<'a>> {
-    let server = &case.view.server;
-    if let Some(wish) = &server.rejoin {
-        let from = wish.from.as_deref();
-        return wish.clone.then_some(Wanted { operation: &wish.operation, from, by_hand: true });
+pub(crate) fn wanted<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
+    let server = &ctx.view.server;
+    if let Some(request) = &server.rejoin {
+        let from = request.from.as_deref();
+        return request.clone.then_some(PendingClone { operation: &request.operation, from, manual: true });
     }
-    let purged = || case.facts().and_then(|facts| facts.channel.as_ref()).is_some_and(Channel::is_purged);
+    let purged = || ctx.facts().and_then(|facts| facts.channel.as_ref()).is_some_and(Channel::is_purged);
     // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
-    let apart = (!server.errant.is_empty() && !errant::are_only_heartbeats(case)) || purged();
-    (case.view.own.rejoin == Policy::Clone && apart && case.member().is_some()).then_some(Wanted {
+    let apart = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
+    (ctx.view.own.rejoin == Policy::Clone && apart && ctx.member().is_some()).then_some(PendingClone {
         operation: BY_POLICY,
         from: None,
-        by_hand: false,
+        manual: false,
     })
 }
 
 /// Returns true if this server must stop acknowledging because its data is about to be replaced.
-pub(crate) fn leaving(case: &Case<'_>) -> bool {
-    case.view.server.copy.is_some() || wanted(case).is_some_and(|wanted| hindered(case, &wanted).is_none())
+pub(crate) fn leaving(ctx: &Context<'_>) -> bool {
+    ctx.view.server.clone_record.is_some() || wanted(ctx).is_some_and(|wanted| clone_blocker(ctx, &wanted).is_none())
 }
 
 /// Returns true if this server may be the only replica that has an acknowledged write.
-pub(crate) fn counted_on(case: &Case<'_>, topology: &Topology) -> bool {
+pub(crate) fn counted_on(ctx: &Context<'_>, topology: &Topology) -> bool {
     let durability = &topology.durability;
-    let listed = |names: &[String]| names.iter().any(|name| name == case.me());
+    let listed = |names: &[String]| names.iter().any(|name| name == ctx.me());
     // While degraded, replica votes cannot elect anyone, and the primary has everything.
     durability.mode == DurabilityMode::Lossless
         && !durability.degraded
@@ -95,61 +95,61 @@ pub(crate) fn counted_on(case: &Case<'_>, topology: &Topology) -> bool {
 
 /// Returns why a clone cannot start yet. The server is left unchanged meanwhile.
 #[must_use]
-pub fn hindered(case: &Case<'_>, wanted: &Wanted<'_>) -> Option<String> {
-    let Some(topology) = case.topology() else { return Some("the cluster has no topology".to_owned()) };
+pub fn clone_blocker(ctx: &Context<'_>, wanted: &PendingClone<'_>) -> Option<String> {
+    let Some(topology) = ctx.topology() else { return Some("the cluster has no topology".to_owned()) };
     let topology = &topology.record;
-    if topology.primary.as_deref() == Some(case.me()) || case.own_master().is_some() {
+    if topology.primary.as_deref() == Some(ctx.me()) || ctx.own_master().is_some() {
         return Some("this server is the primary; hint: promote another member first".to_owned());
     }
-    let master = case.others_master().filter(|master| master.record.epoch == topology.epoch);
+    let master = ctx.others_master().filter(|master| master.record.epoch == topology.epoch);
     if master.is_none() || topology.primary.is_none() {
         return Some("the cluster has no primary".to_owned());
     }
-    let switch = case.view.ensemble.switchover.record().filter(|request| request.epoch == topology.epoch);
+    let switch = ctx.view.snapshot.switchover.record().filter(|request| request.epoch == topology.epoch);
     let asked = |request: &&SwitchoverRequest| matches!(request.progress, Progress::Requested | Progress::Released);
     if topology.handover.is_some() || switch.filter(asked).is_some() {
         return Some("a switchover is in progress".to_owned());
     }
-    if !wanted.by_hand && case.view.ensemble.pause.here().is_some() {
+    if !wanted.manual && ctx.view.snapshot.pause.present().is_some() {
         return Some("failover is paused".to_owned());
     }
-    if case.facts().is_some_and(ServerFacts::writable) {
+    if ctx.facts().is_some_and(ServerFacts::writable) {
         return Some("this server is writable; hint: SET GLOBAL super_read_only=ON".to_owned());
     }
-    if case.own_locks().next().is_some() {
+    if ctx.own_locks().next().is_some() {
         return Some("an election is in progress".to_owned());
     }
-    if let Some(why) = only_copy(case).filter(|_| !wanted.by_hand) {
+    if let Some(why) = holds_only_copy(ctx).filter(|_| !wanted.manual) {
         return Some(why);
     }
-    if !counted_on(case, topology) {
+    if !counted_on(ctx, topology) {
         return None;
     }
-    let others = others_acknowledge(&case.view.ensemble, topology, case.me());
+    let others = others_acknowledge(&ctx.view.snapshot, topology, ctx.me());
     (!topology.durability.is_enough(others)).then(|| {
         format!(
             "commits need {} semi-sync acknowledgement(s), but only {others} other replica(s) acknowledge; \
              hint: add or repair another replica first",
-            topology.durability.k()
+            topology.durability.ack_count()
         )
     })
 }
 
 /// Counts the sync set members, other than `me`, that report that they acknowledge.
 #[must_use]
-pub fn others_acknowledge(ensemble: &Ensemble, topology: &Topology, me: &str) -> usize {
+pub fn others_acknowledge(snapshot: &ClusterSnapshot, topology: &Topology, me: &str) -> usize {
     let acknowledges = |name: &&String| {
-        let server = ensemble.agents.get(*name).and_then(|agent| agent.record.server.as_ref());
+        let server = snapshot.agents.get(*name).and_then(|agent| agent.record.server.as_ref());
         name.as_str() != me && server.is_some_and(|server| server.acknowledging)
     };
     topology.durability.sync.iter().filter(acknowledges).count()
 }
 
 /// Returns why an automatic clone might destroy the only copy of an acknowledged write.
-fn only_copy(case: &Case<'_>) -> Option<String> {
-    let server = &case.view.server;
+fn holds_only_copy(ctx: &Context<'_>) -> Option<String> {
+    let server = &ctx.view.server;
     // The errant set may be stale. A server that lacks purged transactions has usually never been compared.
-    if !topology::held_beyond_published(case).is_some_and(|extra| server.errant.contains(&extra)) {
+    if !topology::held_beyond_published(ctx).is_some_and(|extra| server.errant.contains(&extra)) {
         return Some("the server has not been checked for errant transactions yet".to_owned());
     }
     if server.errant.is_empty() {
@@ -160,11 +160,11 @@ fn only_copy(case: &Case<'_>) -> Option<String> {
     else {
         return Some("the binlog scan for the errant transactions has not finished".to_owned());
     };
-    (!examined.can_be_spared()).then(|| {
+    (!examined.can_be_discarded()).then(|| {
         format!(
             "the errant transactions may have been acknowledged and no complete copy was saved; \
              hint: run 'rejoin --clone' on {} to discard them",
-            case.me()
+            ctx.me()
         )
     })
 }
@@ -173,29 +173,29 @@ fn only_copy(case: &Case<'_>) -> Option<String> {
 ///
 /// A clone that fails while dropping tables leaves the GTID set unchanged. The clone status, which is stored with the
 /// data, distinguishes that case.
-pub(crate) fn holds_other_data(server: &Server, copy: &Copy) -> bool {
-    let Some(((facts, _), seen)) = server.facts.as_ref().zip(server.copying.as_ref()) else { return false };
+pub(crate) fn holds_other_data(server: &Server, copy: &CloneRecord) -> bool {
+    let Some(((facts, _), seen)) = server.facts.as_ref().zip(server.cloning.as_ref()) else { return false };
     // The UUID is discarded along with the old data.
     let another = copy.server_uuid.as_ref().is_some_and(|uuid| *uuid != facts.server_uuid);
-    let no_copy_known = seen.said.state == CopyState::None && seen.said.error.is_empty();
+    let no_clone_known = seen.said.state == CloneState::None && seen.said.error.is_empty();
     // A status from an earlier incarnation may describe a clone that has since completed.
-    (another || (copy.dropped && no_copy_known)) && seen.life == facts.incarnation && !facts.executed.is_empty()
+    (another || (copy.dropped && no_clone_known)) && seen.incarnation == facts.incarnation && !facts.executed.is_empty()
 }
 
 /// Chooses a clone donor. Prefers a healthy replica to the primary, and uses `avoid` only as a last resort.
 ///
 /// # Errors
 /// No member qualifies. The message gives the reason for each.
-pub fn donor<'a>(case: &Case<'a>, from: Option<&str>, avoid: Option<&str>) -> Result<&'a AgentRecord, String> {
-    let Some(topology) = case.topology() else { return Err("the cluster has no topology".to_owned()) };
+pub fn donor<'a>(ctx: &Context<'a>, from: Option<&str>, avoid: Option<&str>) -> Result<&'a AgentRecord, String> {
+    let Some(topology) = ctx.topology() else { return Err("the cluster has no topology".to_owned()) };
     let topology = &topology.record;
     let mut fit = Vec::new();
     let mut against = Vec::new();
-    for name in topology.members.keys().filter(|name| *name != case.me()) {
+    for name in topology.members.keys().filter(|name| *name != ctx.me()) {
         if from.is_some_and(|from| from != name) {
             continue;
         }
-        match unfit(case, topology, name) {
+        match ineligible(ctx, topology, name) {
             Ok(agent) => fit.push(agent),
             Err(why) => against.push(format!("{name}: {why}")),
         }
@@ -211,8 +211,8 @@ pub fn donor<'a>(case: &Case<'a>, from: Option<&str>, avoid: Option<&str>) -> Re
 }
 
 /// Returns the member's record, or the reason it cannot be a donor.
-fn unfit<'a>(case: &Case<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'static str> {
-    let agent = case.agent(name).ok_or("the agent is not running")?;
+fn ineligible<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'static str> {
+    let agent = ctx.agent(name).ok_or("the agent is not running")?;
     // MySQL would reject the address only after we had disabled `super_read_only`.
     if agent.address.starts_with('[') {
         return Err("mysql.advertise is an IPv6 address, but CLONE needs a host name or IPv4 address");
@@ -229,7 +229,7 @@ fn unfit<'a>(case: &Case<'a>, topology: &Topology, name: &str) -> Result<&'a Age
         return Err("data may be missing because of a replication filter");
     }
     // CLONE works only within a release series. MySQL 8.0 itself enforces its stricter same-version rule.
-    if case.facts().is_some_and(|facts| candidates::series(&facts.version) != candidates::series(&server.version)) {
+    if ctx.facts().is_some_and(|facts| candidates::series(&facts.version) != candidates::series(&server.version)) {
         return Err("the server runs a different MySQL release series");
     }
     if topology.primary.as_deref() == Some(name) {
@@ -254,7 +254,7 @@ pub(crate) fn begin(
     attempt: u32,
     dropped: bool,
 ) -> MysqlAction {
-    MysqlAction::Clone(Box::new(Begin {
+    MysqlAction::Clone(Box::new(CloneParams {
         donor: donor.name.clone(),
         address: donor.address.clone(),
         server_uuid: donor.server.as_ref().map(|server| server.server_uuid.clone()).unwrap_or_default(),
@@ -267,8 +267,8 @@ pub(crate) fn begin(
 
 /// Returns true if our record in ZooKeeper says that we neither receive nor acknowledge. The `topology` in the same
 /// snapshot is at least as recent.
-pub(crate) fn said_stopped(case: &Case<'_>) -> bool {
-    let server = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
+pub(crate) fn published_stopped(ctx: &Context<'_>) -> bool {
+    let server = ctx.agent(ctx.me()).and_then(|agent| agent.server.as_ref());
     server.is_some_and(|server| {
         server.acknowledges == Some(false) && server.source.as_ref().is_none_or(|source| !source.io_running)
     })

@@ -33,8 +33,8 @@
 
 use std::time::Duration;
 
-use crate::core::backoff::{Bounds, TRIES};
-use crate::core::context::Case;
+use crate::core::backoff::{Backoff, TRIES};
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::message::{incident, join};
 use crate::core::policy;
@@ -42,7 +42,7 @@ use crate::model::action::{Action, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::time::Moment;
-use crate::model::unit::{Hand, OwnEnd, Start, Unit};
+use crate::model::unit::{Start, Termination, Terminator, Unit};
 
 /// How long systemd gets to restart mysqld first. Also the initial retry delay, which then doubles.
 pub const INITIAL_DELAY: Duration = Duration::from_secs(5);
@@ -59,49 +59,49 @@ pub struct Restart {
     /// When this agent noticed it.
     pub since: Moment,
     /// The backoff for starting the unit.
-    pub bounds: Bounds,
+    pub backoff: Backoff,
 }
 
 /// A mysqld that is down because of a fence or a clone.
 struct Down<'a> {
     unit: &'a str,
-    end: &'a OwnEnd,
+    end: &'a Termination,
 }
 
-fn down<'a>(case: &Case<'a>) -> Option<Down<'a>> {
-    case.connected()?;
-    let server = &case.view.server;
-    let (unit, end) = (case.view.own.service_unit.as_deref()?, server.own_end.as_ref()?);
+fn down<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
+    ctx.connected()?;
+    let server = &ctx.view.server;
+    let (unit, end) = (ctx.view.own.service_unit.as_deref()?, server.termination.as_ref()?);
     // Let other rules withdraw our vote first.
-    let takes_part = case.member().is_some() && case.own_locks().next().is_none();
+    let takes_part = ctx.member().is_some() && ctx.own_locks().next().is_none();
     (takes_part && server.is_down()).then_some(Down { unit, end })
 }
 
 /// Starts mysqld after it exited at the end of a clone.
-pub(crate) fn after_clone(case: &Case<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
-    let copy = case.view.server.copy.as_ref()?;
-    let down = down(case).filter(|down| down.end.hand == Hand::Copy)?;
+pub(crate) fn after_clone(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
+    let copy = ctx.view.server.clone_record.as_ref()?;
+    let down = down(ctx).filter(|down| down.end.hand == Terminator::Clone)?;
     let what = format!("the clone from {} is complete and mysqld has exited", copy.donor);
-    Some(start(case, state, &down, INITIAL_DELAY, Reason::Rebuilding, &what))
+    Some(start(ctx, state, &down, INITIAL_DELAY, Reason::Rebuilding, &what))
 }
 
 /// Starts a mysqld that a fence killed, while there is no primary.
-pub(crate) fn without_primary(case: &Case<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
-    let down = down_by_fence(case)?;
-    Some(start(case, state, &down, DELAY_WITHOUT_PRIMARY, Reason::Unhealthy, FENCED))
+pub(crate) fn without_primary(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
+    let down = down_by_fence(ctx)?;
+    Some(start(ctx, state, &down, DELAY_WITHOUT_PRIMARY, Reason::Unhealthy, FENCED))
 }
 
 /// Starts a mysqld that a fence killed, while another member is primary.
-pub(crate) fn as_replica(case: &Case<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
-    let down = down_by_fence(case)?;
-    Some(start(case, state, &down, INITIAL_DELAY, Reason::Unhealthy, FENCED))
+pub(crate) fn as_replica(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
+    let down = down_by_fence(ctx)?;
+    Some(start(ctx, state, &down, INITIAL_DELAY, Reason::Unhealthy, FENCED))
 }
 
 /// Starts a mysqld that a fence killed, on a primary that keeps its role (`stays`). There is no election to wait for.
-pub(crate) fn as_primary(case: &Case<'_>, state: &mut Option<Restart>, stays: Outcome) -> Outcome {
+pub(crate) fn as_primary(ctx: &Context<'_>, state: &mut Option<Restart>, stays: Outcome) -> Outcome {
     // Let `stays` publish first that no server is writable.
-    let Some(down) = down_by_fence(case).filter(|_| stays.actions.is_empty()) else { return stays };
-    let started = start(case, state, &down, INITIAL_DELAY, stays.reason, FENCED);
+    let Some(down) = down_by_fence(ctx).filter(|_| stays.actions.is_empty()) else { return stays };
+    let started = start(ctx, state, &down, INITIAL_DELAY, stays.reason, FENCED);
     Outcome { role: stays.role, detail: join(&stays.detail, &started.detail), ..started }
 }
 
@@ -110,14 +110,14 @@ const FENCED: &str = "mysqld was stopped by a fence";
 const EXITED: &str = "mysqld is not running";
 
 /// Returns a message that mysqld is down, with a hint on how to start it.
-pub(crate) fn describe_exit(case: &Case<'_>) -> String {
+pub(crate) fn describe_exit(ctx: &Context<'_>) -> String {
     // The agent will start it, and reports that separately.
-    if down_by_fence(case).is_some() {
+    if down_by_fence(ctx).is_some() {
         return EXITED.to_owned();
     }
-    let by_fence = case.view.server.own_end.as_ref().is_some_and(|end| end.hand == Hand::Fence);
+    let by_fence = ctx.view.server.termination.as_ref().is_some_and(|end| end.hand == Terminator::Fence);
     let what = if by_fence { FENCED } else { EXITED };
-    if let Some(unit) = &case.view.own.service_unit {
+    if let Some(unit) = &ctx.view.own.service_unit {
         return format!("{what}; hint: run 'systemctl start {unit}' unless systemd restarts it");
     }
     // `mysql.service_unit` would only help after a fence.
@@ -125,13 +125,13 @@ pub(crate) fn describe_exit(case: &Case<'_>) -> String {
     format!("{what}; hint: start mysqld unless its service manager does{why}")
 }
 
-fn down_by_fence<'a>(case: &Case<'a>) -> Option<Down<'a>> {
-    down(case).filter(|down| down.end.hand == Hand::Fence)
+fn down_by_fence<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
+    down(ctx).filter(|down| down.end.hand == Terminator::Fence)
 }
 
 /// Starts the unit when an attempt is due, or reports why not.
 fn start(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     state: &mut Option<Restart>,
     down: &Down<'_>,
     patience: Duration,
@@ -139,41 +139,41 @@ fn start(
     what: &str,
 ) -> Outcome {
     let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{what}; {text}"));
-    let fresh = Restart { since: case.now, bounds: Bounds::new(case.now, INITIAL_DELAY) };
+    let fresh = Restart { since: ctx.now, backoff: Backoff::new(ctx.now, INITIAL_DELAY) };
     let restart = state.get_or_insert(fresh);
-    restart.bounds.see(case.now);
-    if let Some(why) = why_not_start(case, down) {
+    restart.backoff.record_fault(ctx.now);
+    if let Some(why) = why_not_start(ctx, down) {
         return wait(why);
     }
     let settled = restart.since + patience;
-    let left = restart.bounds.left(case.now).max((case.now < settled).then(|| settled.since(case.now)));
+    let left = restart.backoff.left(ctx.now).max((ctx.now < settled).then(|| settled.since(ctx.now)));
     if let Some(left) = left {
-        return wait(match restart.bounds.given_up() {
-            true => describe_failure(case, down.unit),
-            false => describe_wait(case, down.unit, left, restart.bounds.tries + 1),
+        return wait(match restart.backoff.is_exhausted() {
+            true => describe_failure(ctx, down.unit),
+            false => describe_wait(ctx, down.unit, left, restart.backoff.tries + 1),
         });
     }
-    let tries = restart.bounds.count(case.now, INITIAL_DELAY);
-    let (starts, given_up) = (format!("starting {}", down.unit), describe_failure(case, down.unit));
+    let tries = restart.backoff.count(ctx.now, INITIAL_DELAY);
+    let (starts, given_up) = (format!("starting {}", down.unit), describe_failure(ctx, down.unit));
     let outcome = wait(if tries > TRIES { given_up.clone() } else { starts.clone() }).act(Action::StartUnit);
     let told = match tries {
-        1..=TRIES => format!("{what}; {starts}, attempt {tries} of {TRIES}{}", last_error(case)),
+        1..=TRIES => format!("{what}; {starts}, attempt {tries} of {TRIES}{}", last_error(ctx)),
         _ if tries == TRIES + 1 => format!("{what}; {given_up}"),
         _ => return outcome,
     };
-    outcome.write(Purpose::Incident, vec![incident(case, Reason::Repaired, case.me(), told)])
+    outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Repaired, ctx.me(), told)])
 }
 
 /// Returns why the unit must not be started now.
-fn why_not_start(case: &Case<'_>, down: &Down<'_>) -> Option<String> {
-    let server = &case.view.server;
+fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<String> {
+    let server = &ctx.view.server;
     let unit = down.unit;
-    if policy::asked_to_pause(case) || policy::paused_lease(case) {
+    if policy::pause_requested(ctx) || policy::paused_lease(ctx) {
         return Some(format!(
             "not restarting during the pause; hint: run 'mysql-ha-agent resume' or 'systemctl start {unit}'"
         ));
     }
-    if server.fenced_by_hand {
+    if server.manually_fenced {
         return Some(format!(
             "not restarting a manually fenced server; hint: run 'mysql-ha-agent unfence' or 'systemctl start {unit}'"
         ));
@@ -185,13 +185,13 @@ fn why_not_start(case: &Case<'_>, down: &Down<'_>) -> Option<String> {
     };
     // A state read before the last start completed is stale.
     let seen =
-        server.unit.as_ref().filter(|seen| Some(seen.at) >= answered && case.now.since(seen.at) < MAX_UNIT_STATE_AGE);
+        server.unit.as_ref().filter(|seen| Some(seen.at) >= answered && ctx.now.since(seen.at) < MAX_UNIT_STATE_AGE);
     let Some(seen) = seen else { return Some(format!("querying systemd for the state of {unit}")) };
     if seen.unit.may_start(down.end.hand) {
         return None;
     }
     Some(match &seen.unit {
-        Unit::Silent(why) => {
+        Unit::Unresponsive(why) => {
             format!("cannot get the state of {unit} from systemd ({why}); hint: start mysqld manually")
         }
         Unit::Unusable(load) => format!(
@@ -206,21 +206,21 @@ fn why_not_start(case: &Case<'_>, down: &Down<'_>) -> Option<String> {
     })
 }
 
-fn last_error(case: &Case<'_>) -> String {
-    match &case.view.server.start {
+fn last_error(ctx: &Context<'_>) -> String {
+    match &ctx.view.server.start {
         Start::Answered { answer: Err(why), .. } => format!(" (last error: {why})"),
         _ => String::new(),
     }
 }
 
-fn describe_wait(case: &Case<'_>, unit: &str, left: Duration, next: u32) -> String {
+fn describe_wait(ctx: &Context<'_>, unit: &str, left: Duration, next: u32) -> String {
     let left = left.as_secs_f64().ceil();
-    let last = last_error(case);
+    let last = last_error(ctx);
     format!("starting {unit} in {left} s unless systemd restarts it (attempt {next} of {TRIES}){last}")
 }
 
-fn describe_failure(case: &Case<'_>, unit: &str) -> String {
-    let last = last_error(case);
+fn describe_failure(ctx: &Context<'_>, unit: &str) -> String {
+    let last = last_error(ctx);
     format!(
         "repeated starts of {unit} failed{last}, retrying every 10 minutes; \
          hint: check 'journalctl -u {unit}', fix the cause, then run 'systemctl start {unit}'"
@@ -228,8 +228,8 @@ fn describe_failure(case: &Case<'_>, unit: &str) -> String {
 }
 
 /// Resets the backoff once mysqld has been healthy for a while.
-pub(crate) fn reset_backoff(case: &Case<'_>, state: &mut Option<Restart>) {
-    if case.healthy() {
-        *state = state.take().filter(|restart| !restart.bounds.is_over(case.now));
+pub(crate) fn reset_backoff(ctx: &Context<'_>, state: &mut Option<Restart>) {
+    if ctx.healthy() {
+        *state = state.take().filter(|restart| !restart.backoff.is_over(ctx.now));
     }
 }

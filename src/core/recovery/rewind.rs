@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
 use crate::model::records::ServerRecord;
-use crate::model::snapshot::Ensemble;
+use crate::model::snapshot::ClusterSnapshot;
 
 /// `state_dir/server.json`: facts recorded while mysqld ran, for use when it is down.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,13 +37,15 @@ pub struct LastSeen {
     pub files: ServerFiles,
     /// The InnoDB temporary tablespace. Each start recreates it before binlog recovery, so it identifies the
     /// incarnation.
-    pub life: FileId,
+    #[serde(rename = "life")]
+    pub incarnation: FileId,
     /// `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1.
     pub synced: bool,
     /// The last period in which this incarnation was writable, if any.
-    pub wrote: Option<Wrote>,
+    pub wrote: Option<WriteConditions>,
     /// UUIDs of the unmanaged replicas connected at the last probe.
-    pub strangers: Vec<String>,
+    #[serde(rename = "strangers")]
+    pub unmanaged_replicas: Vec<String>,
     /// The name of a binlog file written by this incarnation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<String>,
@@ -56,18 +58,18 @@ pub struct LastSeen {
     pub ending: bool,
     /// The most recent earlier incarnation that was writable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub former: Option<Former>,
+    pub former: Option<FormerIncarnation>,
 }
 
 impl LastSeen {
     /// Returns the summary to keep after a restart: of this incarnation if it was writable, otherwise the previous one.
     #[must_use]
-    pub fn as_former(&self) -> Option<Former> {
-        let of_this = self.wrote.zip(self.log.clone()).map(|(wrote, log)| Former {
+    pub fn as_former(&self) -> Option<FormerIncarnation> {
+        let of_this = self.wrote.zip(self.log.clone()).map(|(wrote, log)| FormerIncarnation {
             log,
             wrote,
             answers: self.answers,
-            strangers: !self.strangers.is_empty(),
+            unmanaged_replicas: !self.unmanaged_replicas.is_empty(),
         });
         of_this.or_else(|| self.former.clone())
     }
@@ -75,15 +77,16 @@ impl LastSeen {
 
 /// What the agent observed of an earlier mysqld incarnation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Former {
+pub struct FormerIncarnation {
     /// The name of one of its binary log files.
     pub log: String,
     /// The last period in which it was writable.
-    pub wrote: Wrote,
+    pub wrote: WriteConditions,
     /// The final value of [`LastSeen::answers`].
     pub answers: bool,
     /// An unmanaged replica was connected at the last probe.
-    pub strangers: bool,
+    #[serde(rename = "strangers")]
+    pub unmanaged_replicas: bool,
 }
 
 /// Distinguishes a file from others that had the same path.
@@ -107,7 +110,7 @@ pub struct StartedOn {
 
 /// The conditions under which an incarnation was last the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Wrote {
+pub struct WriteConditions {
     /// The epoch.
     pub epoch: u64,
     /// `topology` said `lossless`, not degraded.
@@ -162,18 +165,18 @@ pub const XA_SINCE: (u16, u16, u16) = (8, 0, 30);
 
 /// A decision not to rewind.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Leave {
+pub struct NoRewind {
     /// The id of the deciding rule.
-    pub row: &'static str,
+    pub rule: &'static str,
     /// The category.
-    pub kind: Kind,
+    pub kind: NoRewindKind,
     /// A human-readable explanation.
     pub why: String,
 }
 
 /// Why no rewind took place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum NoRewindKind {
     /// There is nothing to roll back.
     Nothing,
     /// A rewind cannot be proven safe.
@@ -186,23 +189,23 @@ pub enum Kind {
     Unknown,
 }
 
-impl Leave {
+impl NoRewind {
     /// Reports that there is nothing to roll back.
     #[must_use]
-    pub fn nothing(row: &'static str, why: impl Into<String>) -> Self {
-        Self { row, kind: Kind::Nothing, why: why.into() }
+    pub fn nothing(rule: &'static str, why: impl Into<String>) -> Self {
+        Self { rule, kind: NoRewindKind::Nothing, why: why.into() }
     }
 
     /// Reports that a rewind cannot be proven safe.
     #[must_use]
-    pub fn refused(row: &'static str, why: impl Into<String>) -> Self {
-        Self { row, kind: Kind::Refused, why: why.into() }
+    pub fn refused(rule: &'static str, why: impl Into<String>) -> Self {
+        Self { rule, kind: NoRewindKind::Refused, why: why.into() }
     }
 }
 
 /// The local state while mysqld is stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Site<'a> {
+pub struct StoppedServer<'a> {
     /// The agent's state file.
     pub seen: &'a LastSeen,
     /// The configured `cluster`.
@@ -210,7 +213,7 @@ pub struct Site<'a> {
     /// `server-uuid` in the data directory's `auto.cnf`.
     pub server_uuid: Option<&'a str>,
     /// The temporary tablespace as it is now.
-    pub life: Option<FileId>,
+    pub incarnation: Option<FileId>,
     /// The newest binary log file's path.
     pub file: &'a str,
     /// That file's identity.
@@ -223,7 +226,7 @@ pub struct Site<'a> {
     pub copied: bool,
 }
 
-impl Site<'_> {
+impl StoppedServer<'_> {
     /// Returns true if `prestart` has already let mysqld start on this binlog. The name is not enough, because
     /// numbering restarts after `RESET BINARY LOGS AND GTIDS` or a restore.
     fn tried(&self) -> bool {
@@ -236,23 +239,23 @@ impl Site<'_> {
 ///
 /// # Errors
 /// The first rule that fails.
-pub fn on_this_host(site: &Site<'_>) -> Result<Wrote, Leave> {
+pub fn on_this_host(site: &StoppedServer<'_>) -> Result<WriteConditions, NoRewind> {
     let seen = site.seen;
     if seen.cluster != site.cluster || site.server_uuid != Some(&seen.server_uuid) {
         // The agent discards the UUID only after CLONE has dropped the data.
         if site.copied && seen.cluster == site.cluster {
-            return Err(Leave::nothing("L18", "the data directory is a fresh clone (rejoin --clone)"));
+            return Err(NoRewind::nothing("L18", "the data directory is a fresh clone (rejoin --clone)"));
         }
         let text = format!(
             "the state file (server {}, cluster '{}') does not match this cluster or the data directory {}",
             seen.server_uuid, seen.cluster, seen.files.datadir
         );
-        return Err(Leave::refused("L4", text));
+        return Err(NoRewind::refused("L4", text));
     }
     // A clean shutdown, crash recovery, or a rotation that hit a full disk clears the flag. In each case the
     // transactions are committed, or about to be.
     if !site.in_use {
-        return Err(Leave::nothing(
+        return Err(NoRewind::nothing(
             "L6",
             format!("{} was closed cleanly, so all its transactions are committed", site.file),
         ));
@@ -260,41 +263,41 @@ pub fn on_this_host(site: &Site<'_>) -> Result<Wrote, Leave> {
     // A shutdown releases waiting commits, yet leaves the flag set if SIGKILL interrupts it.
     if seen.ending {
         let text = "mysqld was killed during shutdown, which may have released commits waiting for semi-sync";
-        return Err(Leave::refused("L17", text));
+        return Err(NoRewind::refused("L17", text));
     }
     let Some(wrote) = seen.wrote else {
-        return Err(Leave::nothing(
+        return Err(NoRewind::nothing(
             "L7",
             "the agent has no record that this server was writable since mysqld last started",
         ));
     };
     // An interrupted crash recovery leaves the flag set, but may have committed transactions.
     if site.tried() {
-        return Err(Leave::refused(
+        return Err(NoRewind::refused(
             "L8",
             format!("an earlier mysqld start may already have committed the transactions in {}", site.file),
         ));
     }
     // Catches a start that bypassed `prestart`, and an incarnation that the agent never observed.
-    if site.life != Some(seen.life) {
+    if site.incarnation != Some(seen.incarnation) {
         let text = format!("mysqld was restarted since the agent last saw it ({} has changed)", seen.files.temporary);
-        return Err(Leave::refused("L9", text));
+        return Err(NoRewind::refused("L9", text));
     }
     if !wrote.lossless || !wrote.waited {
         let text = "commits may have returned without a semi-sync acknowledgement (durability was async or degraded, \
              or semi-sync was off)";
-        return Err(Leave::refused("L10", text));
+        return Err(NoRewind::refused("L10", text));
     }
     // Without syncing, a host crash can leave files that are not a prefix of the acknowledged writes.
     if !seen.synced {
-        return Err(Leave::refused("L11", "sync_binlog or innodb_flush_log_at_trx_commit was not 1"));
+        return Err(NoRewind::refused("L11", "sync_binlog or innodb_flush_log_at_trx_commit was not 1"));
     }
-    if !seen.strangers.is_empty() {
+    if !seen.unmanaged_replicas.is_empty() {
         let text = format!(
             "unmanaged replicas were connected and may have received the in-flight commits: {}",
-            seen.strangers.join(", ")
+            seen.unmanaged_replicas.join(", ")
         );
-        return Err(Leave::refused("L12", text));
+        return Err(NoRewind::refused("L12", text));
     }
     Ok(wrote)
 }
@@ -323,32 +326,32 @@ pub fn cut(
     tail: &Tail,
     seen: &LastSeen,
     executed: &GtidSet,
-    ensemble: &Ensemble,
+    snapshot: &ClusterSnapshot,
     version: (u16, u16, u16),
-) -> Result<Cut, Leave> {
+) -> Result<Cut, NoRewind> {
     let committed = tail.previous.subtract(executed);
     if !committed.is_empty() {
         // MySQL rotates the binlog only after everything in it is committed.
-        return Err(Leave::refused(
+        return Err(NoRewind::refused(
             "T2",
             format!("the new primary lacks {committed}, already committed in an earlier binlog file"),
         ));
     }
     let Some(first) = tail.transactions.first() else {
-        return Err(Leave::nothing("T3", "the new primary has every transaction in this server's binlog"));
+        return Err(NoRewind::nothing("T3", "the new primary has every transaction in this server's binlog"));
     };
     for transaction in &tail.transactions {
         let gtid = &transaction.gtid;
         // Acknowledgements follow binlog order, so the new primary cannot have got this from our file.
         if !transaction.missing {
-            return Err(Leave::refused(
+            return Err(NoRewind::refused(
                 "T4",
                 format!("the new primary has {gtid} but lacks the earlier transaction {}", first.gtid),
             ));
         }
         // Replicated transactions commit without waiting for semi-sync.
         if !gtid.of_others(&seen.server_uuid).is_empty() {
-            return Err(Leave::refused(
+            return Err(NoRewind::refused(
                 "T5",
                 format!("the new primary lacks {gtid}, which this server has applied and committed"),
             ));
@@ -358,24 +361,24 @@ pub fn cut(
             Ending::XaPrepare if version >= XA_SINCE => {}
             Ending::XaPrepare => {
                 let (a, b, c) = version;
-                return Err(Leave::refused(
+                return Err(NoRewind::refused(
                     "T7",
                     format!("{gtid} is an XA PREPARE, which MySQL {a}.{b}.{c} would not roll back"),
                 ));
             }
             Ending::Other(what) => {
-                return Err(Leave::refused("T6", format!("{gtid} is {what}: MySQL might not roll it back")));
+                return Err(NoRewind::refused("T6", format!("{gtid} is {what}: MySQL might not roll it back")));
             }
         }
     }
     let gtids = tail.transactions.iter().fold(GtidSet::new(), |all, transaction| all.union(&transaction.gtid));
     let received = |server: &ServerRecord| !gtids.subtract(&server.received()).eq(&gtids);
-    let holder = ensemble.agents.values().find(|agent| {
+    let holder = snapshot.agents.values().find(|agent| {
         let server = agent.record.server.as_ref();
         server.is_some_and(|server| server.server_uuid != seen.server_uuid && received(server))
     });
     if let Some(holder) = holder {
-        return Err(Leave::refused("T8", format!("{} has received some of {gtids}", holder.record.name)));
+        return Err(NoRewind::refused("T8", format!("{} has received some of {gtids}", holder.record.name)));
     }
     let cut = Cut { at: first.at, head: tail.head, whole: tail.whole, count: tail.transactions.len(), gtids };
     // Checked in release builds too: only a suffix that the new primary lacks may be truncated.

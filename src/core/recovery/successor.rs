@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::rewind::{LastSeen, Leave, Wrote};
+use super::rewind::{LastSeen, NoRewind, WriteConditions};
 use crate::core::eligibility::candidates;
 use crate::core::quorum;
 use crate::core::readiness::Forecast;
 use crate::model::records::{Master, MemberState, ServerRecord, SourceRecord, Topology};
-use crate::model::snapshot::{Ensemble, Node, Seen};
+use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::Moment;
 
 /// How far the failover from this server has progressed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Roles {
+pub enum TakeoverProgress {
     /// Another server is the primary, and the received set of every other server is known.
     Settled(NewPrimary),
     /// Another server is the primary, but some server's received set is unknown, so a rewind is not yet safe. No rewind
     /// is needed if the new primary has all local transactions.
-    Doubtful(NewPrimary, Leave),
+    Doubtful(NewPrimary, NoRewind),
     /// The failover may still complete. Holds the result to report on a timeout.
-    Unsettled(Leave),
+    Unsettled(NoRewind),
     /// Waiting will not make a rewind possible.
-    Never(Leave),
+    Never(NoRewind),
 }
 
 /// The server that took over.
@@ -40,13 +40,13 @@ pub struct NewPrimary {
 
 /// Our server, which is down.
 #[derive(Debug, Clone, Copy)]
-pub struct Ours<'a> {
+pub struct DownServer<'a> {
     /// Our agent's name.
     pub name: &'a str,
     /// What the agent last persisted about the server.
     pub seen: &'a LastSeen,
     /// The server's last term as primary.
-    pub wrote: Wrote,
+    pub wrote: WriteConditions,
     /// Agent records published from this time on were read after our server exited.
     pub told_from: Moment,
 }
@@ -64,12 +64,12 @@ pub struct Down {
     /// The known time since the exit.
     pub ago: Duration,
     /// What was known when the exit was recorded.
-    pub noted: Noted,
+    pub noted: ExitCause,
 }
 
 /// What was known when mysqld's exit was recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Noted {
+pub enum ExitCause {
     /// A local fence killed it.
     Fenced,
     /// It was not fenced, and ZooKeeper was unreachable.
@@ -78,24 +78,24 @@ pub enum Noted {
     Asked,
 }
 
-impl Noted {
+impl ExitCause {
     /// Classifies an exit that no fence caused.
     #[must_use]
-    pub fn by(leave: &Leave) -> Self {
-        if leave.row == "C1" { Self::Unasked } else { Self::Asked }
+    pub fn by(leave: &NoRewind) -> Self {
+        if leave.rule == "C1" { Self::Unasked } else { Self::Asked }
     }
 }
 
 /// Whether the recorded exit time still applies. Waiting for ZooKeeper must not use up the time allowed for a failover.
 /// After a zone loses power, the failover can start only once ZooKeeper is back.
 #[must_use]
-pub fn still_counts(leave: &Leave, down: Down) -> bool {
-    down.noted != Noted::Unasked || Noted::by(leave) == Noted::Unasked
+pub fn still_counts(leave: &NoRewind, down: Down) -> bool {
+    down.noted != ExitCause::Unasked || ExitCause::by(leave) == ExitCause::Unasked
 }
 
 /// Time limits derived from the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Patience {
+pub struct TakeoverTimeouts {
     /// One candidate's time to take over: `failover.catch_up_timeout`.
     pub catch_up: Duration,
     /// The time until an election starts: `zookeeper.session_timeout` plus a margin.
@@ -123,9 +123,9 @@ pub struct Patience {
 /// The delay normally costs only stale reads, because mysqld starts read-only. If this server is the last writer and
 /// has no successor (C5), writes may be waiting for it.
 #[must_use]
-pub fn held(leave: &Leave, down: Down, patience: Patience) -> Option<Duration> {
-    let fenced = down.noted == Noted::Fenced;
-    let bound = match leave.row {
+pub fn held(leave: &NoRewind, down: Down, patience: TakeoverTimeouts) -> Option<Duration> {
+    let fenced = down.noted == ExitCause::Fenced;
+    let bound = match leave.rule {
         "C1" | "C7" | "C11" if fenced => HOLD,
         "C5" if fenced => patience.catch_up,
         "C1" | "C7" | "C8" | "C9" | "L14" | "X1" => patience.catch_up,
@@ -139,35 +139,35 @@ pub fn held(leave: &Leave, down: Down, patience: Patience) -> Option<Duration> {
 /// Turns `leave` (rule C3, no successor yet) into C10 if a failover is forecast. Our agent died with mysqld or lost
 /// ZooKeeper, so the others are waiting for its lease to expire.
 #[must_use]
-pub fn about_to(leave: Leave, forecast: &Forecast) -> Leave {
-    if forecast.ready { Leave::refused("C10", forecast.text.clone()) } else { leave }
+pub fn about_to(leave: NoRewind, forecast: &Forecast) -> NoRewind {
+    if forecast.ready { NoRewind::refused("C10", forecast.text.clone()) } else { leave }
 }
 
 /// Determines from the ZooKeeper snapshot whether another server has replaced ours.
 #[must_use]
-pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
-    let Ours { name: me, seen, wrote, .. } = ours;
-    let topology = match &ensemble.topology {
-        Node::Here(topology) => topology,
-        _ => return Roles::Never(Leave::refused("C2", "the topology znode is missing or unreadable")),
+pub fn roles(snapshot: &ClusterSnapshot, ours: DownServer<'_>, may_move: MayMove) -> TakeoverProgress {
+    let DownServer { name: me, seen, wrote, .. } = ours;
+    let topology = match &snapshot.topology {
+        Node::Present(topology) => topology,
+        _ => return TakeoverProgress::Never(NoRewind::refused("C2", "the topology znode is missing or unreadable")),
     };
     let record = &topology.record;
     if record.members.get(me).is_none_or(|member| member.server_uuid != seen.server_uuid) {
-        return Roles::Never(Leave::refused(
+        return TakeoverProgress::Never(NoRewind::refused(
             "C2",
             format!("the topology has no member {me} with server_uuid {}", seen.server_uuid),
         ));
     }
     let other = record.primary.as_deref().filter(|primary| *primary != me);
     if record.epoch <= wrote.epoch {
-        if let Some(leave) = taking_over(ensemble, topology, me) {
-            return Roles::Unsettled(leave);
+        if let Some(leave) = taking_over(snapshot, topology, me) {
+            return TakeoverProgress::Unsettled(leave);
         }
         // No other server has been promoted. If none ever is, the local data is authoritative.
         let leave =
-            Leave::nothing("C3", "no other server has been promoted, so this server keeps its in-flight commits");
-        let paused = ensemble.lease.record().is_some_and(|lease| lease.paused.is_some());
-        return if may_move.0 && !paused { Roles::Unsettled(leave) } else { Roles::Never(leave) };
+            NoRewind::nothing("C3", "no other server has been promoted, so this server keeps its in-flight commits");
+        let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
+        return if may_move.0 && !paused { TakeoverProgress::Unsettled(leave) } else { TakeoverProgress::Never(leave) };
     }
     if !record.has_kept_all_since(wrote.epoch) {
         let text = format!(
@@ -175,59 +175,61 @@ pub fn roles(ensemble: &Ensemble, ours: Ours<'_>, may_move: MayMove) -> Roles {
              commits",
             wrote.epoch
         );
-        return Roles::Never(Leave::refused("C4", text));
+        return TakeoverProgress::Never(NoRewind::refused("C4", text));
     }
     let not_yet = |why: String| {
         // An attempt that ends between a claim and the first write must not let mysqld start. This was seen with a
         // repeatedly killed primary.
-        let taking = taking_over(ensemble, topology, me);
-        let writer = ensemble.last_writer().filter(|writer| *writer != me && another_could(ensemble, me));
+        let taking = taking_over(snapshot, topology, me);
+        let writer = snapshot.last_writer().filter(|writer| *writer != me && has_other_candidate(snapshot, me));
         let gone = writer.map(|writer| {
-            Leave::refused("C11", format!("{writer} was promoted after this server but is not writable now"))
+            NoRewind::refused("C11", format!("{writer} was promoted after this server but is not writable now"))
         });
-        Roles::Unsettled(taking.or(gone).unwrap_or_else(|| Leave::refused("C5", why)))
+        TakeoverProgress::Unsettled(taking.or(gone).unwrap_or_else(|| NoRewind::refused("C5", why)))
     };
     let Some((name, member)) = other.and_then(|other| record.members.get_key_value(other)) else {
         return not_yet("no server is writable yet".to_owned());
     };
-    let holds = |master: &Seen<Master>| master.record.name == *name && master.record.epoch == record.epoch;
-    if member.state != MemberState::ReadWrite || !ensemble.master.here().is_some_and(holds) || record.handover.is_some()
+    let holds = |master: &Versioned<Master>| master.record.name == *name && master.record.epoch == record.epoch;
+    if member.state != MemberState::ReadWrite
+        || !snapshot.master.present().is_some_and(holds)
+        || record.handover.is_some()
     {
         return not_yet(format!("{name} is recorded as the primary but is not active"));
     }
     let primary =
         NewPrimary { name: name.clone(), address: member.address.clone(), server_uuid: member.server_uuid.clone() };
-    match unknown_server(ensemble, record, name, ours) {
-        None => Roles::Settled(primary),
+    match unknown_server(snapshot, record, name, ours) {
+        None => TakeoverProgress::Settled(primary),
         Some(unknown) => {
             let text = format!(
                 "cannot determine whether {unknown} received the in-flight commits, whose GTIDs would be reused"
             );
-            Roles::Doubtful(primary, Leave::refused("C9", text))
+            TakeoverProgress::Doubtful(primary, NoRewind::refused("C9", text))
         }
     }
 }
 
 /// Whether another server is a candidate. One whose mysqld is down counts, since it may be back soon.
-fn another_could(ensemble: &Ensemble, me: &str) -> bool {
-    ensemble.agents.values().any(|agent| agent.record.name != me && candidates::allows_promotion(&agent.record))
+fn has_other_candidate(snapshot: &ClusterSnapshot, me: &str) -> bool {
+    snapshot.agents.values().any(|agent| agent.record.name != me && candidates::allows_promotion(&agent.record))
 }
 
 /// Returns C8 if another server has claimed the role, or leads the election with a quorum and is applying its relay
 /// log.
-fn taking_over(ensemble: &Ensemble, topology: &Seen<Topology>, me: &str) -> Option<Leave> {
+fn taking_over(snapshot: &ClusterSnapshot, topology: &Versioned<Topology>, me: &str) -> Option<NoRewind> {
     let durability = &topology.record.durability;
-    let holds = |master: &&Seen<Master>| master.record.name != me && master.record.epoch == topology.record.epoch;
-    if let Some(master) = ensemble.master.here().filter(holds) {
+    let holds = |master: &&Versioned<Master>| master.record.name != me && master.record.epoch == topology.record.epoch;
+    if let Some(master) = snapshot.master.present().filter(holds) {
         let why = format!("{} is being promoted and is not writable yet", master.record.name);
-        return Some(Leave::refused("C8", why));
+        return Some(NoRewind::refused("C8", why));
     }
-    let locks = ensemble.locks.iter().map(|(sequence, lock)| (*sequence, lock));
+    let locks = snapshot.locks.iter().map(|(sequence, lock)| (*sequence, lock));
     let counted = quorum::counted(locks, topology.version);
     let (_, leader) = quorum::leader(&counted).filter(|(_, lock)| lock.record.name != me)?;
     quorum::quorum_missing(&counted, durability, topology.record.last_writer.as_deref()).is_none().then(|| {
         let name = &leader.record.name;
-        Leave::refused("C8", format!("{name} has won the election and is applying its relay log"))
+        NoRewind::refused("C8", format!("{name} has won the election and is applying its relay log"))
     })
 }
 
@@ -248,11 +250,16 @@ fn taking_over(ensemble: &Ensemble, topology: &Seen<Topology>, me: &str) -> Opti
 /// received when it claimed the role. That set became the floor, which every later leader had to have (C4 excludes
 /// forced promotions). The current primary lacks the transactions to roll back, so no leader after us had them or can
 /// pass them on. Without this rule, primaries killed in succession would wait for each other, time out and diverge.
-fn unknown_server(ensemble: &Ensemble, topology: &Topology, primary: &str, ours: Ours<'_>) -> Option<String> {
-    let Ours { name: me, seen, wrote, told_from } = ours;
-    let server = |name: &String| ensemble.agents.get(name).and_then(|agent| agent.record.server.as_ref());
+fn unknown_server(
+    snapshot: &ClusterSnapshot,
+    topology: &Topology,
+    primary: &str,
+    ours: DownServer<'_>,
+) -> Option<String> {
+    let DownServer { name: me, seen, wrote, told_from } = ours;
+    let server = |name: &String| snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref());
     let read_since = |server: &ServerRecord| server.read_in >= Some(topology.epoch);
-    let told_since = |name: &String| ensemble.agents.get(name).is_some_and(|agent| agent.first_seen >= told_from);
+    let told_since = |name: &String| snapshot.agents.get(name).is_some_and(|agent| agent.first_seen >= told_from);
     let our_address = topology.members.get(me).map(|member| &member.address);
     let from_us = |source: &SourceRecord| match &source.server_uuid {
         Some(uuid) => uuid.eq_ignore_ascii_case(&seen.server_uuid),
@@ -269,11 +276,12 @@ fn unknown_server(ensemble: &Ensemble, topology: &Topology, primary: &str, ours:
         })
     };
     let members = topology.members.iter().filter(|(name, member)| !known(name, &member.server_uuid));
-    let strangers = ensemble.agents.keys().filter(|name| !topology.members.contains_key(*name));
-    let strangers = strangers.filter(|name| server(name).is_some_and(|server| !read_since(server)));
-    // An eviction (`Durability::shut_out`) does not limit what a member has received. It is recorded before the account
+    let unmanaged_replicas = snapshot.agents.keys().filter(|name| !topology.members.contains_key(*name));
+    let unmanaged_replicas = unmanaged_replicas.filter(|name| server(name).is_some_and(|server| !read_since(server)));
+    // An eviction (`Durability::evicted`) does not limit what a member has received. It is recorded before the account
     // is locked, and the next primary counts the member in the sync set again.
-    let unknown = members.map(|(name, _)| name).chain(strangers).filter(|name| *name != me && *name != primary);
+    let unknown =
+        members.map(|(name, _)| name).chain(unmanaged_replicas).filter(|name| *name != me && *name != primary);
     // Prefer a server without a published observation: it may never report.
     unknown.min_by_key(|name| server(name).is_some()).cloned()
 }

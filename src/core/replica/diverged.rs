@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::source;
 use super::state::{Comparison, Replica};
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::local_state::LocalState;
 use crate::core::message::{describe_errant, incident, join, with_hint};
@@ -20,38 +20,38 @@ pub(super) const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Reports errant transactions and keeps the server read-only. Repeats the comparison periodically.
 pub(super) fn report(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     replica: &mut Replica,
     local: &mut LocalState,
     primary: &Master,
 ) -> Option<Outcome> {
-    let errant = &case.view.server.errant;
+    let errant = &ctx.view.server.errant;
     if errant.is_empty() {
         return None;
     }
-    let examined = case.view.server.examined.as_ref().filter(|examined| examined.extra == *errant);
+    let examined = ctx.view.server.examined.as_ref().filter(|examined| examined.extra == *errant);
     let known = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
     let holds = format!("{} not on {}{known}", describe_errant(errant), primary.name);
-    let waits = preconditions::wanted(case)
-        .filter(|wanted| !wanted.by_hand)
-        .and_then(|wanted| preconditions::hindered(case, &wanted));
+    let waits = preconditions::wanted(ctx)
+        .filter(|wanted| !wanted.manual)
+        .and_then(|wanted| preconditions::clone_blocker(ctx, &wanted));
     let waits = waits.map(|why| format!("; rejoin.policy cannot rebuild it now: {why}")).unwrap_or_default();
-    let channel = case.facts().and_then(|facts| facts.channel.as_ref());
+    let channel = ctx.facts().and_then(|facts| facts.channel.as_ref());
     let stopped = channel.filter(|channel| !channel.sql_running && channel.sql_errno != 0);
     let applier = stopped.map(|channel| format!("the applier stopped with error {}; ", channel.sql_errno));
     let text = with_hint(
         &join(&holds, &format!("{}this server cannot be promoted{waits}", applier.unwrap_or_default())),
-        &format!("run 'mysql-ha-agent rejoin --clone' on {0}, which deletes all data on {0}", case.me()),
+        &format!("run 'mysql-ha-agent rejoin --clone' on {0}, which deletes all data on {0}", ctx.me()),
     );
-    let manual = case.view.own.rejoin == Policy::Manual;
-    let due = !manual && source::last_attempt_age(case, replica, primary).is_none_or(|age| age > COMPARE_INTERVAL);
+    let manual = ctx.view.own.rejoin == Policy::Manual;
+    let due = !manual && source::last_attempt_age(ctx, replica, primary).is_none_or(|age| age > COMPARE_INTERVAL);
     let outcome = if due {
-        source::change(case, replica, primary, Reason::Diverged, text)
+        source::change(ctx, replica, primary, Reason::Diverged, text)
     } else {
         Outcome::wait(Role::Replica, Reason::Diverged, text)
     };
-    Some(match errant::incident_is_due(case, &mut local.diverged, examined.is_some()) {
-        true => outcome.write(Purpose::Incident, vec![incident(case, Reason::Diverged, case.me(), holds)]),
+    Some(match errant::incident_is_due(ctx, &mut local.diverged, examined.is_some()) {
+        true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Diverged, ctx.me(), holds)]),
         false => outcome,
     })
 }
@@ -61,18 +61,18 @@ pub(super) fn report(
 ///
 /// This precedes enabling semi-sync, since a diverged member cannot vote. The published set may be stale, for example
 /// after an operator injects an empty transaction, so we query the primary directly.
-pub(super) fn compare(case: &Case<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
+pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
     // Changing the source includes its own comparison.
-    let replicates = case.facts().is_some_and(|facts| case.healthy() && !source::needs_change(facts, primary));
-    let extra = topology::held_beyond_published(case).filter(|extra| replicates && !extra.is_empty());
+    let replicates = ctx.facts().is_some_and(|facts| ctx.healthy() && !source::needs_change(facts, primary));
+    let extra = topology::held_beyond_published(ctx).filter(|extra| replicates && !extra.is_empty());
     let Some(extra) = extra else {
         replica.compared = None;
         return None;
     };
-    let rested = |known: &Comparison| known.ended.is_some_and(|ended| case.now.since(ended) > COMPARE_INTERVAL);
-    let known = replica.compared.take().filter(|known| known.extra == extra && !rested(known));
-    let mut known = known.unwrap_or_else(|| Comparison { extra: extra.clone(), asked: case.now, ended: None });
-    let came = || case.view.server.came_of(MysqlKind::Compare, known.asked);
+    let retry_due = |known: &Comparison| known.ended.is_some_and(|ended| ctx.now.since(ended) > COMPARE_INTERVAL);
+    let known = replica.compared.take().filter(|known| known.extra == extra && !retry_due(known));
+    let mut known = known.unwrap_or_else(|| Comparison { extra: extra.clone(), asked: ctx.now, ended: None });
+    let came = || ctx.view.server.result_since(MysqlKind::Compare, known.asked);
     known.ended = known.ended.or_else(|| Some(came()?.unwrap_or_else(|failure| failure.at)));
     let ended = replica.compared.insert(known).ended;
     let text = format!("checking whether {} also has {extra}", primary.name);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::source;
 use super::state::Replica;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::model::facts::{Channel, IoThread, has_data_conflict};
 use crate::model::reason::Reason;
@@ -15,19 +15,19 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Reports broken replication from the correct source. Retries after a purged binlog or a rejected login, since the
 /// configuration may have a newer password than the channel.
-pub(super) fn report(case: &Case<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
-    let channel = case.facts()?.channel.as_ref()?;
+pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
+    let channel = ctx.facts()?.channel.as_ref()?;
     let mut text = describe(channel)?;
-    let durability = &case.topology()?.record.durability;
-    if channel.io != IoThread::Yes && durability.is_locked_at(case.me(), &primary.name) {
+    let durability = &ctx.topology()?.record.durability;
+    if channel.io != IoThread::Yes && durability.is_locked_at(ctx.me(), &primary.name) {
         text = format!(
             "this replica was evicted while its agent was down; waiting for {} to unlock its account: {text}",
             primary.name
         );
     }
-    let rested = source::last_attempt_age(case, replica, primary).is_none_or(|age| age > RETRY_DELAY);
-    if channel.sql_running && (is_refused(channel) || channel.is_purged()) && rested {
-        return Some(source::change(case, replica, primary, Reason::ReplicationBroken, text));
+    let retry_due = source::last_attempt_age(ctx, replica, primary).is_none_or(|age| age > RETRY_DELAY);
+    if channel.sql_running && (is_refused(channel) || channel.is_purged()) && retry_due {
+        return Some(source::change(ctx, replica, primary, Reason::ReplicationBroken, text));
     }
     Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
 }
@@ -50,13 +50,13 @@ pub(super) fn describe(channel: &Channel) -> Option<String> {
         return Some(text);
     }
     if channel.io == IoThread::Connecting && !channel.io_error.is_empty() {
-        let mend = if is_refused(channel) {
+        let hint = if is_refused(channel) {
             "; hint: check the account on the primary and the user and password in mysql.replication; restart the \
              agent after a change"
         } else {
             ""
         };
-        return Some(format!("cannot connect to the primary: {}{mend}", channel.io_error));
+        return Some(format!("cannot connect to the primary: {}{hint}", channel.io_error));
     }
     None
 }

@@ -26,7 +26,7 @@
 
 use std::time::Duration;
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::local_state::LocalState;
 use crate::core::message::{incident, plural};
@@ -43,51 +43,51 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Copies errant heartbeats to the primary.
-pub(super) fn copy_to_primary(case: &Case<'_>, local: &mut LocalState, primary: &Master) -> Option<Outcome> {
-    let server = &case.view.server;
+pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary: &Master) -> Option<Outcome> {
+    let server = &ctx.view.server;
     let errant = &server.errant;
-    let rebuilt = server.rejoin.as_ref().is_some_and(|wish| wish.clone);
-    if errant.is_empty() || rebuilt || !case.healthy() {
+    let rebuilt = server.rejoin.as_ref().is_some_and(|request| request.clone);
+    if errant.is_empty() || rebuilt || !ctx.healthy() {
         return None;
     }
-    if !errant::are_only_heartbeats(case) {
-        return await_scan(case);
+    if !errant::are_only_heartbeats(ctx) {
+        return await_scan(ctx);
     }
     let what = format!("{} ({errant}) to {}", plural(errant.count(), "errant heartbeat"), primary.name);
     let failure = server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::GiveHeartbeats);
-    if let Some(failure) = failure.filter(|failure| case.now.since(failure.at) < RETRY_DELAY) {
+    if let Some(failure) = failure.filter(|failure| ctx.now.since(failure.at) < RETRY_DELAY) {
         let text = format!("cannot copy {what}, retrying: {}", failure.why);
         // Let a pending `rejoin` request report the failure and finish.
         return server.rejoin.is_none().then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));
     }
-    let published = case.agent(case.me()).and_then(|agent| agent.server.as_ref());
+    let published = ctx.agent(ctx.me()).and_then(|agent| agent.server.as_ref());
     if !published.is_some_and(|server| server.given.contains(errant)) {
         let text = format!("notifying the other agents before copying {what}");
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text));
     }
     let text = format!("copying {what} before rejoining");
-    let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone()).mysql(action(primary, case)).urgent();
-    Some(match errant::incident_is_due(case, &mut local.diverged, true) {
-        true => outcome.write(Purpose::Incident, vec![incident(case, Reason::Diverged, case.me(), text)]),
+    let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone()).mysql(action(primary, ctx)).urgent();
+    Some(match errant::incident_is_due(ctx, &mut local.diverged, true) {
+        true => outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Diverged, ctx.me(), text)]),
         false => outcome,
     })
 }
 
-fn action(primary: &Master, case: &Case<'_>) -> MysqlAction {
+fn action(primary: &Master, ctx: &Context<'_>) -> MysqlAction {
     MysqlAction::GiveHeartbeats {
         address: primary.address.clone(),
         server_uuid: primary.server_uuid.clone(),
-        set: case.view.server.errant.clone(),
+        set: ctx.view.server.errant.clone(),
     }
 }
 
 /// Makes `rejoin` wait for the binlog scan, which may show that the errant transactions are only heartbeats.
-fn await_scan(case: &Case<'_>) -> Option<Outcome> {
-    let server = &case.view.server;
+fn await_scan(ctx: &Context<'_>) -> Option<Outcome> {
+    let server = &ctx.view.server;
     if server.rejoin.is_none() || server.examined.as_ref().is_some_and(|examined| examined.extra == server.errant) {
         return None;
     }
     let (_, compared) = server.done.filter(|(kind, _)| *kind == MysqlKind::Follow)?;
     let text = "inspecting errant transactions in the binlog";
-    (case.now.since(compared) < SCAN_TIMEOUT).then(|| Outcome::wait(Role::Replica, Reason::Diverged, text))
+    (ctx.now.since(compared) < SCAN_TIMEOUT).then(|| Outcome::wait(Role::Replica, Reason::Diverged, text))
 }

@@ -10,7 +10,7 @@ pub(super) mod source;
 pub(super) mod state;
 mod steady;
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::{Ruling, try_rule};
 use crate::core::durability::acks;
 use crate::core::local_state::LocalState;
@@ -20,26 +20,31 @@ use crate::model::records::Master;
 use crate::model::rule::Rule;
 
 /// Replicates from `primary`, or reports why not.
-pub(super) fn step(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState, primary: &Master) -> Option<Ruling> {
+pub(super) fn step(
+    ctx: &Context<'_>,
+    replica: &mut Replica,
+    local: &mut LocalState,
+    primary: &Master,
+) -> Option<Ruling> {
     try_rule!(
         Rule::LeaveElection,
-        steady::disconnect_clients(case, &mut local.switchover).or_else(|| steady::withdraw_vote(case))
+        steady::disconnect_clients(ctx, &mut local.switchover).or_else(|| steady::withdraw_vote(ctx))
     );
-    try_rule!(Rule::StartAsReplica, restart::as_replica(case, &mut local.restart));
-    try_rule!(Rule::ReplicaUnavailable, steady::unavailable(case));
-    try_rule!(Rule::ProbePrimary, probe::check_primary(case, replica, local));
-    try_rule!(Rule::StartClone, rejoining::start_clone(case, local));
-    try_rule!(Rule::DisableAcks, acks::disable(case));
-    try_rule!(Rule::CopyHeartbeats, heartbeats::copy_to_primary(case, local, primary));
-    try_rule!(Rule::Rejoin, rejoining::on_request(case, replica, local, primary));
-    try_rule!(Rule::NonMember, rejoining::non_member(case, primary));
-    try_rule!(Rule::Diverged, diverged::report(case, replica, local, primary));
-    try_rule!(Rule::CompareGtids, diverged::compare(case, replica, primary));
-    try_rule!(Rule::AwaitRejoin, rejoining::await_request(case, replica, local, primary));
-    try_rule!(Rule::RepairReplication, repair::repair_replication(case, replica, local, primary));
-    try_rule!(Rule::ChangeSource, source::change_if_needed(case, replica, local, primary));
-    try_rule!(Rule::ReconcileAcks, acks::reconcile(case));
-    try_rule!(Rule::ReplicationBroken, errors::report(case, replica, primary));
-    try_rule!(Rule::SteadyReplica, steady::maintain(case, replica, local, primary));
+    try_rule!(Rule::StartAsReplica, restart::as_replica(ctx, &mut local.restart));
+    try_rule!(Rule::ReplicaUnavailable, steady::unavailable(ctx));
+    try_rule!(Rule::ProbePrimary, probe::check_primary(ctx, replica, local));
+    try_rule!(Rule::StartClone, rejoining::start_clone(ctx, local));
+    try_rule!(Rule::DisableAcks, acks::disable(ctx));
+    try_rule!(Rule::CopyHeartbeats, heartbeats::copy_to_primary(ctx, local, primary));
+    try_rule!(Rule::Rejoin, rejoining::on_request(ctx, replica, local, primary));
+    try_rule!(Rule::NonMember, rejoining::non_member(ctx, primary));
+    try_rule!(Rule::Diverged, diverged::report(ctx, replica, local, primary));
+    try_rule!(Rule::CompareGtids, diverged::compare(ctx, replica, primary));
+    try_rule!(Rule::AwaitRejoin, rejoining::await_request(ctx, replica, local, primary));
+    try_rule!(Rule::RepairReplication, repair::repair_replication(ctx, replica, local, primary));
+    try_rule!(Rule::ChangeSource, source::change_if_needed(ctx, replica, local, primary));
+    try_rule!(Rule::ReconcileAcks, acks::reconcile(ctx));
+    try_rule!(Rule::ReplicationBroken, errors::report(ctx, replica, primary));
+    try_rule!(Rule::SteadyReplica, steady::maintain(ctx, replica, local, primary));
     None
 }

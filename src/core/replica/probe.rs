@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use super::source;
 use super::state::Replica;
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::failsafe::{Early, Receiver};
+use crate::core::failsafe::{ReachabilityChecks, Receiver};
 use crate::core::local_state::LocalState;
 use crate::core::policy::{self, Epochs};
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
 use crate::model::records::{Lease, Role};
-use crate::model::snapshot::{Seen, Session};
+use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::Moment;
 
 /// Connection timeout for a reachability check. It allows a round trip on any network fit for replication.
@@ -30,60 +30,66 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// acknowledgements, and no renewal will show that. So this rule requires a longer silence and two consecutive failed
 /// checks. It starts only before the lease expires, since nothing is gained later. Replication resumes as soon as the
 /// host responds (`resume`).
-pub(crate) fn without_session(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
-    let Session::Lost { .. } = case.view.ensemble.session else { return None };
-    let ours = case.agent(case.me()).is_some_and(|agent| agent.instance == case.view.own.instance);
-    let late = case.now >= case.lease_over_at() && local.receiver.early.is_none_or(|early| !early.silent);
-    if !ours || late || case.writable() || case.lease().is_some() {
+pub(crate) fn without_session(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
+    let Session::Lost { .. } = ctx.view.snapshot.session else { return None };
+    let ours = ctx.agent(ctx.me()).is_some_and(|agent| agent.instance == ctx.view.own.instance);
+    let late = ctx.now >= ctx.lease_over_at() && local.receiver.early.is_none_or(|early| !early.silent);
+    if !ours || late || ctx.writable() || ctx.lease().is_some() {
         return None;
     }
-    check_primary(case, replica, local)
+    check_primary(ctx, replica, local)
 }
 
 /// Stops the IO thread if the primary is unreachable and only the failsafe window remains of its lease.
 ///
 /// This is not a vote. It lets the window elapse while the session expires, and a renewal undoes it. The received set
 /// must also have stopped growing, so one lost packet does not trigger it.
-pub(super) fn check_primary(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
-    let Some(lease) = ageing_lease(case, &local.epochs) else {
+pub(super) fn check_primary(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
+    let Some(lease) = ageing_lease(ctx, &local.epochs) else {
         local.receiver.early = None;
         return None;
     };
-    let stopped = case.facts()?.channel.as_ref().is_none_or(|channel| channel.io == IoThread::No);
+    let stopped = ctx.facts()?.channel.as_ref().is_none_or(|channel| channel.io == IoThread::No);
     // An old renewal that only becomes visible after a reconnect must not reset the state.
     let known = local.receiver.early.filter(|early| early.lease == lease.version || (early.silent && stopped));
     if stopped && known.is_none_or(|early| !early.silent) {
         return None; // we did not stop it
     }
-    let due = Early { lease: lease.version, asked: case.now, missed: 0, silent: false, blind: has_no_session(case) };
-    local.receiver.early = Some(Early { lease: lease.version, ..known.unwrap_or(due) });
+    let due = ReachabilityChecks {
+        lease: lease.version,
+        asked: ctx.now,
+        missed: 0,
+        silent: false,
+        blind: has_no_session(ctx),
+    };
+    local.receiver.early = Some(ReachabilityChecks { lease: lease.version, ..known.unwrap_or(due) });
     let name = &lease.record.name;
-    match probe_state(case, &mut local.receiver)? {
+    match probe_state(ctx, &mut local.receiver)? {
         ProbeState::Silent if !stopped => Some(stopped_early(name).mysql(MysqlAction::StopIo)),
-        ProbeState::Silent => while_stopped(case, replica, local, name),
-        ProbeState::NotYet => Some(probing(case, lease)),
+        ProbeState::Silent => while_stopped(ctx, replica, local, name),
+        ProbeState::NotYet => Some(probing(ctx, lease)),
         ProbeState::Rests => None,
         ProbeState::Again { missed } => {
             let early = local.receiver.early.as_mut()?;
-            (early.asked, early.missed) = (case.now, missed);
-            reach(case, name, probing(case, lease))
+            (early.asked, early.missed) = (ctx.now, missed);
+            reach(ctx, name, probing(ctx, lease))
         }
-        ProbeState::AsksStill => reach(case, name, probing(case, lease)),
+        ProbeState::AsksStill => reach(ctx, name, probing(ctx, lease)),
     }
 }
 
 /// Returns true if we have no session, and so cannot see renewals.
-fn has_no_session(case: &Case<'_>) -> bool {
-    case.connected().is_none()
+fn has_no_session(ctx: &Context<'_>) -> bool {
+    ctx.connected().is_none()
 }
 
 /// Returns true if we have stayed connected since the last renewal, and so would have seen a newer one.
 ///
 /// Otherwise ZooKeeper may be the cause of the silence, and the stricter checks of `without_session` apply. A brief
 /// network fault would else cost a healthy primary its acknowledgements (simulation seed 504397).
-fn would_have_seen_renewal(case: &Case<'_>) -> bool {
-    let renewed = case.lease_node().map(|lease| lease.first_seen);
-    case.connected().zip(renewed).is_some_and(|((since, _), renewed)| since <= renewed)
+fn would_have_seen_renewal(ctx: &Context<'_>) -> bool {
+    let renewed = ctx.lease_node().map(|lease| lease.first_seen);
+    ctx.connected().zip(renewed).is_some_and(|((since, _), renewed)| since <= renewed)
 }
 
 /// The result of the reachability checks on the primary's host.
@@ -103,24 +109,24 @@ enum ProbeState {
     AsksStill,
 }
 
-fn probe_state(case: &Case<'_>, receiver: &mut Receiver) -> Option<ProbeState> {
+fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState> {
     let grew = receiver.growth.grew();
     let early = receiver.early.as_mut()?;
     if early.silent {
         return Some(ProbeState::Silent);
     }
-    let (silence, misses) = if would_have_seen_renewal(case) { (1, 1) } else { (2, 2) };
+    let (silence, misses) = if would_have_seen_renewal(ctx) { (1, 1) } else { (2, 2) };
     let rests_until = |at: Moment, missed| {
-        if case.now < at + PROBE_INTERVAL { ProbeState::Rests } else { ProbeState::Again { missed } }
+        if ctx.now < at + PROBE_INTERVAL { ProbeState::Rests } else { ProbeState::Again { missed } }
     };
-    let failed = match case.view.server.came_of(MysqlKind::Reach, early.asked) {
+    let failed = match ctx.view.server.result_since(MysqlKind::Reach, early.asked) {
         None => return Some(ProbeState::AsksStill),
         Some(Ok(at)) => return Some(rests_until(at, 0)),
         Some(Err(failure)) => failure.at,
     };
-    let lately = grew.is_some_and(|grew| case.now.since(grew) < case.view.own.heartbeat_interval * silence);
-    if !lately && early.missed + 1 >= misses {
-        (early.silent, early.blind) = (true, has_no_session(case));
+    let recent = grew.is_some_and(|grew| ctx.now.since(grew) < ctx.view.own.heartbeat_interval * silence);
+    if !recent && early.missed + 1 >= misses {
+        (early.silent, early.blind) = (true, has_no_session(ctx));
         return Some(ProbeState::Silent);
     }
     Some(match grew.is_some_and(|grew| grew > failed) {
@@ -135,35 +141,35 @@ fn probe_state(case: &Case<'_>, receiver: &mut Receiver) -> Option<ProbeState> {
 /// see a renewal instead. The host may have been briefly unreachable just as the ensemble returned, and its agent may
 /// be the last to reconnect (simulation seed 21007386). Without a session, this applies only to a stop made without
 /// one. A candidate never gets here, because the leader may rely on its stop (`docs/hazards.md#3-stale-votes`).
-fn while_stopped(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState, name: &str) -> Option<Outcome> {
+fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, name: &str) -> Option<Outcome> {
     let early = local.receiver.early.as_mut()?;
-    let stays = if has_no_session(case) { !early.blind } else { would_have_seen_renewal(case) };
+    let stays = if has_no_session(ctx) { !early.blind } else { would_have_seen_renewal(ctx) };
     if stays {
         return Some(stopped_early(name));
     }
-    match case.view.server.came_of(MysqlKind::Reach, early.asked) {
-        Some(Ok(_)) => resume(case, replica, local),
-        Some(Err(failure)) if case.now < failure.at + PROBE_INTERVAL => Some(stopped_early(name)),
+    match ctx.view.server.result_since(MysqlKind::Reach, early.asked) {
+        Some(Ok(_)) => resume(ctx, replica, local),
+        Some(Err(failure)) if ctx.now < failure.at + PROBE_INTERVAL => Some(stopped_early(name)),
         Some(Err(_)) => {
-            early.asked = case.now;
-            reach(case, name, stopped_early(name))
+            early.asked = ctx.now;
+            reach(ctx, name, stopped_early(name))
         }
-        None => reach(case, name, stopped_early(name)),
+        None => reach(ctx, name, stopped_early(name)),
     }
 }
 
 /// Adds a reachability check of this member's host to `outcome`.
-fn reach(case: &Case<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
-    let address = case.topology()?.record.members.get(name)?.address.clone();
+fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
+    let address = ctx.topology()?.record.members.get(name)?.address.clone();
     Some(outcome.mysql(MysqlAction::Reach { address, limit: CONNECT_TIMEOUT }))
 }
 
 /// Reports a probe of the primary. With a short lease TTL, probing starts before the next renewal is even due, so it
 /// also happens in a healthy cluster.
-fn probing(case: &Case<'_>, lease: &Seen<Lease>) -> Outcome {
-    let (name, own) = (&lease.record.name, &case.view.own);
-    let overdue = case.now.since(lease.first_seen) > own.renew_interval + own.op_timeout;
-    if !overdue && !has_no_session(case) {
+fn probing(ctx: &Context<'_>, lease: &Versioned<Lease>) -> Outcome {
+    let (name, own) = (&lease.record.name, &ctx.view.own);
+    let overdue = ctx.now.since(lease.first_seen) > own.renew_interval + own.op_timeout;
+    if !overdue && !has_no_session(ctx) {
         let text = format!("routine connectivity check of {name}");
         return Outcome::wait(Role::Replica, Reason::Following, text).urgent().routine();
     }
@@ -181,28 +187,28 @@ fn stopped_early(name: &str) -> Outcome {
 /// No election relies on our stop: either it began after we lost the session, or we have not voted. We cannot have left
 /// the sync set unknowingly either. Removal needs our confirmation, and an evicted member cannot connect. A quorum that
 /// excludes us leaves too few replicas to acknowledge the old primary's commits.
-fn resume(case: &Case<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
-    let primary = &case.others_master()?.record;
+fn resume(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
+    let primary = &ctx.others_master()?.record;
     local.receiver.early = None;
     let text = format!("{} is reachable again; resuming replication", primary.name);
-    Some(source::change(case, replica, primary, Reason::Following, text))
+    Some(source::change(ctx, replica, primary, Reason::Following, text))
 }
 
 /// Returns the primary's lease if little more than the failsafe window remains of it and this agent could vote.
-fn ageing_lease<'a>(case: &Case<'a>, epochs: &Epochs) -> Option<&'a Seen<Lease>> {
-    case.member()?;
-    let epoch = case.topology()?.record.epoch;
-    let master = &case.others_master()?.record;
-    let lease = case.lease_node()?;
+fn ageing_lease<'a>(ctx: &Context<'a>, epochs: &Epochs) -> Option<&'a Versioned<Lease>> {
+    ctx.member()?;
+    let epoch = ctx.topology()?.record.epoch;
+    let master = &ctx.others_master()?.record;
+    let lease = ctx.lease_node()?;
     let record = &lease.record;
     let holds = record.name == master.name && record.epoch == epoch && master.epoch == epoch;
-    if !holds || record.released || record.paused.is_some() || record.proof_ms == 0 || !case.healthy() {
+    if !holds || record.released || record.paused.is_some() || record.proof_ms == 0 || !ctx.healthy() {
         return None;
     }
     // Do not stop replicating while the promotion policy forbids an election (`consent`).
-    if policy::barred(case, epochs).is_some() {
+    if policy::promotion_blocker(ctx, epochs).is_some() {
         return None;
     }
     let old = Duration::from_millis(record.ttl_ms.saturating_sub(record.proof_ms)).saturating_sub(CONNECT_TIMEOUT);
-    (case.now >= lease.first_seen + old).then_some(lease)
+    (ctx.now >= lease.first_seen + old).then_some(lease)
 }

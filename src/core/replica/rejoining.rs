@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::state::Replica;
 use super::{errors, source};
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::filters;
 use crate::core::local_state::LocalState;
@@ -21,50 +21,50 @@ use crate::model::server::Enabling;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a pending clone, after this server has left the sync set.
-pub(super) fn start_clone(case: &Case<'_>, local: &mut LocalState) -> Option<Outcome> {
-    let wanted = preconditions::wanted(case)?;
-    let topology = &case.topology()?.record;
-    if let Some(outcome) = cancel_if_stale(case, topology.epoch) {
+pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<Outcome> {
+    let wanted = preconditions::wanted(ctx)?;
+    let topology = &ctx.topology()?.record;
+    if let Some(outcome) = cancel_if_stale(ctx, topology.epoch) {
         return Some(outcome);
     }
     // A former primary must be fenced first, which F5 does.
-    if !case.healthy() || preconditions::hindered(case, &wanted).is_some() || local.may_still_commit(case) {
+    if !ctx.healthy() || preconditions::clone_blocker(ctx, &wanted).is_some() || local.may_still_commit(ctx) {
         return None;
     }
     // Let F4 report the errant transactions first, once they have been saved if possible.
-    let errant = &case.view.server.errant;
+    let errant = &ctx.view.server.errant;
     let told = local.diverged.as_ref().is_some_and(|known| known.extra == *errant && known.told);
     if !errant.is_empty() && !told {
         return None;
     }
-    let facts = case.facts()?;
-    if preconditions::receives(facts) || case.view.server.enabling != Enabling::No {
+    let facts = ctx.facts()?;
+    if preconditions::receives(facts) || ctx.view.server.enabling != Enabling::No {
         let text = "preparing to clone: stopping the IO thread and semi-sync";
         return Some(clone::waiting(text).mysql(MysqlAction::StopIo).urgent());
     }
-    if !preconditions::said_stopped(case) {
+    if !preconditions::published_stopped(ctx) {
         return Some(clone::waiting("preparing to clone: recording in ZooKeeper that semi-sync is off").urgent());
     }
-    if preconditions::counted_on(case, topology) {
+    if preconditions::counted_on(ctx, topology) {
         return Some(clone::waiting(
             "preparing to clone: waiting to leave the sync set (one session timeout plus two heartbeats)",
         ));
     }
-    Some(match preconditions::donor(case, wanted.from, None) {
+    Some(match preconditions::donor(ctx, wanted.from, None) {
         Err(none) => clone::waiting(format!("cannot clone yet: {none}")),
-        Ok(donor) => clone::start(case, &mut local.copying, donor, wanted.operation, wanted.from),
+        Ok(donor) => clone::start(ctx, &mut local.cloning, donor, wanted.operation, wanted.from),
     })
 }
 
 /// Cancels a request from an earlier epoch. No data has been dropped for it yet.
-fn cancel_if_stale(case: &Case<'_>, epoch: u64) -> Option<Outcome> {
-    let wish = case.view.server.rejoin.as_ref()?;
-    if wish.epoch.is_none_or(|of| of == epoch) {
+fn cancel_if_stale(ctx: &Context<'_>, epoch: u64) -> Option<Outcome> {
+    let request = ctx.view.server.rejoin.as_ref()?;
+    if request.epoch.is_none_or(|of| of == epoch) {
         return None;
     }
     let detail = "rejoin cancelled because the primary changed; hint: check 'mysql-ha-agent status', then try again";
     Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, detail).act(clone::finish(
-        &wish.operation,
+        &request.operation,
         false,
         detail,
     )))
@@ -72,25 +72,25 @@ fn cancel_if_stale(case: &Case<'_>, epoch: u64) -> Option<Outcome> {
 
 /// Handles a plain `rejoin`, and the last step of a clone: starts replication from the primary or reports why not.
 pub(super) fn on_request(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     replica: &mut Replica,
     local: &LocalState,
     primary: &Master,
 ) -> Option<Outcome> {
-    let wish = case.view.server.rejoin.as_ref().filter(|wish| !wish.clone)?;
-    if let Some(outcome) = cancel_if_stale(case, case.topology()?.record.epoch) {
+    let request = ctx.view.server.rejoin.as_ref().filter(|request| !request.clone)?;
+    if let Some(outcome) = cancel_if_stale(ctx, ctx.topology()?.record.epoch) {
         return Some(outcome);
     }
-    let facts = case.facts().filter(|_| case.healthy())?;
-    if facts.writable() || local.may_still_commit(case) {
+    let facts = ctx.facts().filter(|_| ctx.healthy())?;
+    if facts.writable() || local.may_still_commit(ctx) {
         return None;
     }
-    let asked = *replica.rejoining.get_or_insert(case.now);
-    let errant = &case.view.server.errant;
+    let asked = *replica.rejoining.get_or_insert(ctx.now);
+    let errant = &ctx.view.server.errant;
     let channel = facts.channel.as_ref().filter(|channel| channel.source == primary.address);
     let end = |done: bool, detail: String| {
         let reason = if done { Reason::Following } else { Reason::Diverged };
-        Some(Outcome::wait(Role::Replica, reason, detail.clone()).act(clone::finish(&wish.operation, done, detail)))
+        Some(Outcome::wait(Role::Replica, reason, detail.clone()).act(clone::finish(&request.operation, done, detail)))
     };
     if let Some(why) = channel.and_then(errors::describe_purged) {
         return end(false, why);
@@ -98,8 +98,8 @@ pub(super) fn on_request(
     // The next probe would flag the filters again, while the operator believed the server eligible.
     let filters =
         facts.channel.as_ref().map(|channel| channel.filters.join(", ")).filter(|filters| !filters.is_empty());
-    let shared = filters::shared(case).join(", ");
-    if let Some(filters) = filters.filter(|filters| wish.data_complete && *filters != shared) {
+    let shared = filters::shared(ctx).join(", ");
+    if let Some(filters) = filters.filter(|filters| request.data_complete && *filters != shared) {
         return end(
             false,
             format!(
@@ -108,7 +108,7 @@ pub(super) fn on_request(
             ),
         );
     }
-    let came = case.view.server.came_of(MysqlKind::Follow, asked);
+    let came = ctx.view.server.result_since(MysqlKind::Follow, asked);
     if let Some(Ok(_)) = came {
         if !errant.is_empty() {
             let (errant, name) = (describe_errant(errant), &primary.name);
@@ -130,17 +130,17 @@ pub(super) fn on_request(
         Some(Ok(_)) => channel.and_then(errors::describe),
         None => None,
     };
-    if came.is_some() && case.now.since(asked) > CONNECT_TIMEOUT {
+    if came.is_some() && ctx.now.since(asked) > CONNECT_TIMEOUT {
         let why = stands.unwrap_or_else(|| "replication is not running, and MySQL reports no error".to_owned());
         let detail = format!("not replicating from {} after {} s: {why}", primary.name, CONNECT_TIMEOUT.as_secs());
         let outcome = Outcome::wait(Role::Replica, Reason::ReplicationBroken, detail.clone());
-        return Some(outcome.act(clone::finish(&wish.operation, false, detail)));
+        return Some(outcome.act(clone::finish(&request.operation, false, detail)));
     }
     let why = stands.map(|why| format!(": {why}")).unwrap_or_default();
     let text = format!("changing the replication source to {}{why}", primary.name);
-    let due = came.is_none() || source::retry_is_due(case, replica, primary);
+    let due = came.is_none() || source::retry_is_due(ctx, replica, primary);
     Some(match due {
-        true => source::change(case, replica, primary, Reason::Repointing, text),
+        true => source::change(ctx, replica, primary, Reason::Repointing, text),
         false => Outcome::wait(Role::Replica, Reason::Repointing, text),
     })
 }
@@ -148,18 +148,18 @@ pub(super) fn on_request(
 /// Under `rejoin.policy: manual`, makes a returning server wait for `rejoin`. Running replicas, and the old primary
 /// after a switchover, still change their source automatically.
 pub(super) fn await_request(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     replica: &Replica,
     local: &LocalState,
     primary: &Master,
 ) -> Option<Outcome> {
-    let facts = case.facts()?;
-    if case.view.own.rejoin != Policy::Manual || !source::needs_change(facts, primary) || local.may_still_commit(case) {
+    let facts = ctx.facts()?;
+    if ctx.view.own.rejoin != Policy::Manual || !source::needs_change(facts, primary) || local.may_still_commit(ctx) {
         return None;
     }
     let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
     let runs = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
-    let switched = case.view.server.fenced == Some(Reason::Switchover) || local.switchover.switch.is_some();
+    let switched = ctx.view.server.fenced == Some(Reason::Switchover) || local.switchover.switch.is_some();
     if ran || runs || switched {
         return None;
     }
@@ -171,23 +171,23 @@ pub(super) fn await_request(
 }
 
 /// Leaves a server that is not a member unchanged, and reports how it can join.
-pub(super) fn non_member(case: &Case<'_>, primary: &Master) -> Option<Outcome> {
-    if case.member().is_some() {
+pub(super) fn non_member(ctx: &Context<'_>, primary: &Master) -> Option<Outcome> {
+    if ctx.member().is_some() {
         return None;
     }
     let receives = |channel: &Channel| channel.source == primary.address && channel.io != IoThread::No;
-    let recorded = case.topology()?.record.members.contains_key(case.me());
+    let recorded = ctx.topology()?.record.members.contains_key(ctx.me());
     let who = match recorded {
         true => "this server's server_uuid has changed (new data directory or lost auto.cnf)",
         false => "this server is not a cluster member",
     };
-    let text = if case.facts()?.channel.as_ref().is_some_and(receives) {
+    let text = if ctx.facts()?.channel.as_ref().is_some_and(receives) {
         format!("{who}; waiting for its source {} to add it", primary.name)
     } else {
         format!(
             "{who}; hint: run 'mysql-ha-agent rejoin' on {} to replicate from {} ({}), or 'rejoin --clone' \
              if data is missing",
-            case.me(),
+            ctx.me(),
             primary.name,
             primary.address
         )

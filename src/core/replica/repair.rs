@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use super::source;
 use super::state::{Repair, Replica, ReplicationFault};
-use crate::core::backoff::{Bounds, TRIES};
-use crate::core::context::Case;
+use crate::core::backoff::{Backoff, TRIES};
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::local_state::LocalState;
 use crate::core::message::incident;
@@ -38,12 +38,12 @@ const INITIAL_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns the fault to repair and its description.
 fn find_fault(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     replica: &Replica,
     local: &LocalState,
     primary: &Master,
 ) -> Option<(ReplicationFault, String)> {
-    let facts = case.facts()?;
+    let facts = ctx.facts()?;
     let ran = replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation));
     let Some(channel) = facts.channel.as_ref() else {
         return ran.then(|| (ReplicationFault::Source, "replication was reset".to_owned()));
@@ -61,19 +61,19 @@ fn find_fault(
     }
     let because = |error: &str| if error.is_empty() { "without an error".to_owned() } else { error.to_owned() };
     let stopped = channel.io == IoThread::No;
-    let both_by_hand = stopped && channel.io_error.is_empty() && channel.sql_error.is_empty();
+    let both_manually = stopped && channel.io_error.is_empty() && channel.sql_error.is_empty();
     // A mysqld restart also leaves both threads stopped. That is a fault only if they ran in this incarnation.
-    if !channel.sql_running && (!stopped || !channel.sql_error.is_empty() || (both_by_hand && ran)) {
+    if !channel.sql_running && (!stopped || !channel.sql_error.is_empty() || (both_manually && ran)) {
         return Some((ReplicationFault::Applier, format!("the applier stopped ({})", because(&channel.sql_error))));
     }
-    let frozen = local.receiver.frozen.since.as_ref().is_some_and(|(_, life)| *life == facts.incarnation);
+    let frozen = local.receiver.frozen.since.as_ref().is_some_and(|(_, incarnation)| *incarnation == facts.incarnation);
     (stopped && ran && !frozen)
         .then(|| (ReplicationFault::Receiver, format!("the IO thread stopped ({})", because(&channel.io_error))))
 }
 
 /// Returns the delay between detecting a fault and the first repair.
-fn initial_delay(case: &Case<'_>, replica: &Replica, local: &LocalState, fault: ReplicationFault) -> Duration {
-    let Some(facts) = case.facts() else { return INITIAL_DELAY };
+fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, fault: ReplicationFault) -> Duration {
+    let Some(facts) = ctx.facts() else { return INITIAL_DELAY };
     let clean = facts.channel.as_ref().is_some_and(|channel| channel.sql_error.is_empty());
     // The previous agent process died while turning this former primary into a replica.
     let ours = replica.follow.is_none() && local.opened_incarnation.as_ref() == Some(&facts.incarnation);
@@ -82,35 +82,35 @@ fn initial_delay(case: &Case<'_>, replica: &Replica, local: &LocalState, fault: 
 
 /// Repairs a replication fault, with backoff.
 pub(super) fn repair_replication(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     replica: &mut Replica,
     local: &LocalState,
     primary: &Master,
 ) -> Option<Outcome> {
-    let Some((fault, words)) = find_fault(case, replica, local, primary) else {
-        replica.repair = replica.repair.take().filter(|repair| !repair.bounds.is_over(case.now));
+    let Some((fault, words)) = find_fault(ctx, replica, local, primary) else {
+        replica.repair = replica.repair.take().filter(|repair| !repair.backoff.is_over(ctx.now));
         return None;
     };
     let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
-    if policy::paused_lease(case) && fault != ReplicationFault::Source {
+    if policy::paused_lease(ctx) && fault != ReplicationFault::Source {
         replica.repair = None;
         return wait(format!(
             "{words}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
         ));
     }
-    let patience = initial_delay(case, replica, local, fault);
-    let fresh = Repair { fault, bounds: Bounds::new(case.now, patience) };
+    let patience = initial_delay(ctx, replica, local, fault);
+    let fresh = Repair { fault, backoff: Backoff::new(ctx.now, patience) };
     let repair = replica.repair.take().filter(|repair| repair.fault == fault).unwrap_or(fresh);
     let repair = replica.repair.insert(repair);
-    repair.bounds.see(case.now);
-    if let Some(left) = repair.bounds.left(case.now) {
+    repair.backoff.record_fault(ctx.now);
+    if let Some(left) = repair.backoff.left(ctx.now) {
         return wait(describe_wait(&words, repair, left));
     }
-    let tries = repair.bounds.count(case.now, patience);
+    let tries = repair.backoff.count(ctx.now, patience);
     let (mends, given_up) =
         (format!("{words}; {}", describe_repair(fault, primary)), format!("{words}; {}", describe_failure(fault)));
     let text = if tries > TRIES { given_up.clone() } else { mends.clone() };
-    let outcome = source::change(case, replica, primary, Reason::ReplicationBroken, text);
+    let outcome = source::change(ctx, replica, primary, Reason::ReplicationBroken, text);
     // Otherwise replication would look as if it had never run, and be restarted without backoff.
     if let Some(attempt) = &mut replica.follow {
         attempt.ran = true;
@@ -120,18 +120,18 @@ pub(super) fn repair_replication(
         _ if tries == TRIES + 1 => given_up,
         _ => return Some(outcome),
     };
-    Some(outcome.write(Purpose::Incident, vec![incident(case, Reason::Repaired, case.me(), told)]))
+    Some(outcome.write(Purpose::Incident, vec![incident(ctx, Reason::Repaired, ctx.me(), told)]))
 }
 
 fn describe_wait(words: &str, repair: &Repair, left: Duration) -> String {
-    if repair.bounds.given_up() {
+    if repair.backoff.is_exhausted() {
         return format!("{words}; {}", describe_failure(repair.fault));
     }
     let left = left.as_secs_f64().ceil();
     format!(
         "{words}; repairing in {left} s (attempt {} of {TRIES}); \
          hint: to keep a thread stopped, run 'mysql-ha-agent pause'",
-        repair.bounds.tries + 1
+        repair.backoff.tries + 1
     )
 }
 

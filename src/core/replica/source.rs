@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::state::{Replica, SourceChange};
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::durability::acks;
 use crate::core::hooks::pre_promote;
@@ -22,43 +22,43 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Changes the source to the primary and starts replication, if needed.
 pub(super) fn change_if_needed(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     replica: &mut Replica,
     local: &LocalState,
     primary: &Master,
 ) -> Option<Outcome> {
-    let facts = case.facts()?;
+    let facts = ctx.facts()?;
     if !needs_change(facts, primary) {
         return None;
     }
     // If the previous agent process died while fencing, its statement waits forever for unacknowledged commits. A new
     // fence escalates until they end.
-    if local.may_still_commit(case) {
+    if local.may_still_commit(ctx) {
         let text = "another server is primary; fencing this former primary";
         let fence = Action::Fence(Reason::LeaseLost);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).act(fence).urgent());
     }
-    let gives = local.switchover.is_handing_over(case.now);
-    if gives && case.topology()?.record.primary.is_none() && enough_others(case, &primary.name) {
+    let gives = local.switchover.is_handing_over(ctx.now);
+    if gives && ctx.topology()?.record.primary.is_none() && enough_others(ctx, &primary.name) {
         let text = format!("switchover: waiting for {} to become writable", primary.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
-    if gives && is_announcing_acks(case) {
+    if gives && is_announcing_acks(ctx) {
         let text = format!("switchover: preparing to replicate with semi-sync from {}", primary.name);
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
     }
-    let failed = case.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
+    let failed = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
     let text = match failed {
         Some(failure) => {
             format!("changing the replication source to {}; the last attempt failed: {}", primary.name, failure.why)
         }
         None => format!("changing the replication source to {}", primary.name),
     };
-    if let Some(again) = must_resubmit(case, replica, &primary.address, MysqlKind::Follow) {
+    if let Some(again) = must_resubmit(ctx, replica, &primary.address, MysqlKind::Follow) {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
-        return Some(if again { outcome.mysql(change_action(case, primary)) } else { outcome });
+        return Some(if again { outcome.mysql(change_action(ctx, primary)) } else { outcome });
     }
-    Some(change(case, replica, primary, Reason::Repointing, text))
+    Some(change(ctx, replica, primary, Reason::Repointing, text))
 }
 
 pub(super) fn needs_change(facts: &ServerFacts, primary: &Master) -> bool {
@@ -76,63 +76,63 @@ pub(super) fn needs_change(facts: &ServerFacts, primary: &Master) -> bool {
 
 /// Starts replication from `primary`, with semi-sync if this member may acknowledge.
 pub(super) fn change(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     replica: &mut Replica,
     primary: &Master,
     reason: Reason,
     text: String,
 ) -> Outcome {
-    let incarnation = case.facts().map(|facts| facts.incarnation.clone()).unwrap_or_default();
-    replica.follow = Some(SourceChange { source: primary.address.clone(), incarnation, at: case.now, ran: false });
-    Outcome::wait(Role::Replica, reason, text).mysql(change_action(case, primary)).urgent()
+    let incarnation = ctx.facts().map(|facts| facts.incarnation.clone()).unwrap_or_default();
+    replica.follow = Some(SourceChange { source: primary.address.clone(), incarnation, at: ctx.now, ran: false });
+    Outcome::wait(Role::Replica, reason, text).mysql(change_action(ctx, primary)).urgent()
 }
 
-fn change_action(case: &Case<'_>, primary: &Master) -> MysqlAction {
+fn change_action(ctx: &Context<'_>, primary: &Master) -> MysqlAction {
     MysqlAction::Follow {
         address: primary.address.clone(),
         server_uuid: primary.server_uuid.clone(),
-        acknowledge: acks::allowed(case) && acks::announced(case),
+        acknowledge: acks::allowed(ctx) && acks::announced(ctx),
     }
 }
 
 /// Returns whether a recent attempt must be resubmitted, or `None` if there was none. A busy executor drops actions,
 /// and commits may be waiting for this one.
-fn must_resubmit(case: &Case<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
+fn must_resubmit(ctx: &Context<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
     let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == source)?;
-    (case.now.since(attempt.at) < RETRY_DELAY).then(|| case.view.server.came_of(kind, attempt.at).is_none())
+    (ctx.now.since(attempt.at) < RETRY_DELAY).then(|| ctx.view.server.result_since(kind, attempt.at).is_none())
 }
 
 /// Returns true if the next attempt to start replication is due.
-pub(super) fn retry_is_due(case: &Case<'_>, replica: &Replica, primary: &Master) -> bool {
-    last_attempt_age(case, replica, primary).is_none_or(|age| age > RETRY_DELAY)
+pub(super) fn retry_is_due(ctx: &Context<'_>, replica: &Replica, primary: &Master) -> bool {
+    last_attempt_age(ctx, replica, primary).is_none_or(|age| age > RETRY_DELAY)
 }
 
-pub(super) fn last_attempt_age(case: &Case<'_>, replica: &Replica, primary: &Master) -> Option<Duration> {
+pub(super) fn last_attempt_age(ctx: &Context<'_>, replica: &Replica, primary: &Master) -> Option<Duration> {
     let attempt = replica.follow.as_ref().filter(|attempt| attempt.source == primary.address)?;
-    Some(case.now.since(attempt.at))
+    Some(ctx.now.since(attempt.at))
 }
 
 /// Returns the handover to another member that delays the election, until its hold expires on our clock.
-pub(crate) fn pending_handover<'a>(case: &Case<'a>, switchover: &Switchover) -> Option<&'a Handover> {
-    let topology = case.topology()?;
+pub(crate) fn pending_handover<'a>(ctx: &Context<'a>, switchover: &Switchover) -> Option<&'a Handover> {
+    let topology = ctx.topology()?;
     let handover = topology.record.handover.as_ref()?;
     let until = match switchover.source_of(handover) {
         Some(switch) => switch.deadline,
         None => pre_promote::held_until(topology, &handover.operation)?,
     };
-    (handover.to != case.me() && case.now < until).then_some(handover)
+    (handover.to != ctx.me() && ctx.now < until).then_some(handover)
 }
 
 /// Waits for the target of a switchover to take over, and connects to it early.
 pub(crate) fn await_handover(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     replica: &mut Replica,
     local: &LocalState,
     handover: &Handover,
 ) -> Outcome {
     let text = format!("switchover: waiting for {} to take over", handover.to);
     let outcome = Outcome::wait(Role::Replica, Reason::HeldBack, text).urgent();
-    match connect_to_target(case, replica, local, handover) {
+    match connect_to_target(ctx, replica, local, handover) {
         Some(follow) => outcome.mysql(follow),
         None => outcome,
     }
@@ -149,15 +149,15 @@ pub(crate) fn await_handover(
 /// the switchover is undone or an election starts. Then [`change_if_needed`] changes the source, or the election stops the IO
 /// thread, as usual.
 fn connect_to_target(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     replica: &mut Replica,
     local: &LocalState,
     handover: &Handover,
 ) -> Option<MysqlAction> {
-    let target = case.topology()?.record.members.get(&handover.to)?;
-    let facts = case.facts().filter(|_| case.healthy() && case.view.server.errant.is_empty())?;
+    let target = ctx.topology()?.record.members.get(&handover.to)?;
+    let facts = ctx.facts().filter(|_| ctx.healthy() && ctx.view.server.errant.is_empty())?;
     let gives = local.switchover.source_of(handover).is_some();
-    if gives && enough_others(case, &handover.to) {
+    if gives && enough_others(ctx, &handover.to) {
         return None;
     }
     // Skip a replica's stopped channel, which is deliberate or broken. The old primary's is only a leftover. A server
@@ -167,16 +167,16 @@ fn connect_to_target(
         Some(channel) => gives || (channel.io != IoThread::No && channel.sql_running && channel.auto_position),
         None => gives,
     };
-    let lately = must_resubmit(case, replica, &target.address, MysqlKind::FollowTarget);
-    let waits = lately == Some(false) || (gives && is_announcing_acks(case));
-    if !runs || waits || case.own_locks().next().is_some() || !handover.final_set.contains(&facts.received()) {
+    let recent = must_resubmit(ctx, replica, &target.address, MysqlKind::FollowTarget);
+    let waits = recent == Some(false) || (gives && is_announcing_acks(ctx));
+    if !runs || waits || ctx.own_locks().next().is_some() || !handover.final_set.contains(&facts.received()) {
         return None;
     }
-    if lately.is_none() {
+    if recent.is_none() {
         replica.follow = Some(SourceChange {
             source: target.address.clone(),
             incarnation: facts.incarnation.clone(),
-            at: case.now,
+            at: ctx.now,
             ran: false,
         });
     }
@@ -184,7 +184,7 @@ fn connect_to_target(
         address: target.address.clone(),
         server_uuid: target.server_uuid.clone(),
         final_set: handover.final_set.clone(),
-        acknowledge: acks::allowed(case) && acks::announced(case),
+        acknowledge: acks::allowed(ctx) && acks::announced(ctx),
     })
 }
 
@@ -192,16 +192,16 @@ fn connect_to_target(
 ///
 /// Connecting earlier would need an IO thread restart, which delays the first commits. With two nodes that takes 1 s,
 /// because source-side semi-sync is disabled first (3 of 10 switchovers on 9.7).
-fn is_announcing_acks(case: &Case<'_>) -> bool {
-    let soon = case.topology().is_some_and(|topology| case.now < topology.first_seen + ANNOUNCE_TIMEOUT);
-    soon && acks::allowed(case) && !acks::announced(case)
+fn is_announcing_acks(ctx: &Context<'_>) -> bool {
+    let soon = ctx.topology().is_some_and(|topology| ctx.now < topology.first_seen + ANNOUNCE_TIMEOUT);
+    soon && acks::allowed(ctx) && !acks::announced(ctx)
 }
 
 /// Whether enough servers besides us can acknowledge the first write of `primary`.
-fn enough_others(case: &Case<'_>, primary: &str) -> bool {
-    let Some(topology) = case.topology() else { return false };
+fn enough_others(ctx: &Context<'_>, primary: &str) -> bool {
+    let Some(topology) = ctx.topology() else { return false };
     let readable = |(name, member): (&String, &Member)| {
-        member.state == MemberState::Read && name != primary && name != case.me() && case.agent(name).is_some()
+        member.state == MemberState::Read && name != primary && name != ctx.me() && ctx.agent(name).is_some()
     };
     topology.record.durability.is_enough(topology.record.members.iter().filter(|member| readable(*member)).count())
 }

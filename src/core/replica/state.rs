@@ -1,6 +1,6 @@
 //! A replica's state.
 
-use crate::core::backoff::Bounds;
+use crate::core::backoff::Backoff;
 use crate::model::gtid::GtidSet;
 use crate::model::time::Moment;
 
@@ -35,8 +35,8 @@ pub struct SourceChange {
 impl SourceChange {
     /// Returns whether replication from `source` was seen running in this incarnation.
     #[must_use]
-    pub fn ran_from(&self, source: &str, life: &str) -> bool {
-        self.ran && self.source == source && self.incarnation == life
+    pub fn ran_from(&self, source: &str, incarnation: &str) -> bool {
+        self.ran && self.source == source && self.incarnation == incarnation
     }
 }
 
@@ -57,7 +57,7 @@ pub struct Repair {
     /// The problem to repair.
     pub fault: ReplicationFault,
     /// The retry backoff.
-    pub bounds: Bounds,
+    pub backoff: Backoff,
 }
 
 /// A repairable replication fault.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::diverged::COMPARE_INTERVAL;
 use super::source;
 use super::state::{Replica, SourceChange};
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::durability::plugins;
 use crate::core::eligibility::no_ops;
@@ -23,8 +23,8 @@ const ACCOUNT_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Removes our lock from a finished election. A member may replicate and acknowledge again only once its lock is known
 /// to be gone (`docs/hazards.md#3-stale-votes`).
-pub(super) fn withdraw_vote(case: &Case<'_>) -> Option<Outcome> {
-    let (sequence, lock) = case.own_locks().next()?;
+pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
+    let (sequence, lock) = ctx.own_locks().next()?;
     let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
     Some(
         Outcome::wait(Role::Replica, Reason::Repointing, "the election is over; withdrawing this server's vote")
@@ -35,10 +35,10 @@ pub(super) fn withdraw_vote(case: &Case<'_>) -> Option<Outcome> {
 
 /// Disconnects the old primary's clients after a switchover. Repeats until it runs, since a busy executor drops
 /// actions.
-pub(super) fn disconnect_clients(case: &Case<'_>, switchover: &mut Switchover) -> Option<Outcome> {
-    let asked = switchover.clients_to_end.filter(|_| case.healthy())?;
-    if case.view.server.came_of(MysqlKind::EndClientConnections, asked).is_some() {
-        switchover.clients_to_end = None;
+pub(super) fn disconnect_clients(ctx: &Context<'_>, switchover: &mut Switchover) -> Option<Outcome> {
+    let asked = switchover.demoted_at.filter(|_| ctx.healthy())?;
+    if ctx.view.server.result_since(MysqlKind::EndClientConnections, asked).is_some() {
+        switchover.demoted_at = None;
         return None;
     }
     let text = "switchover: closing client connections on the old primary";
@@ -46,11 +46,11 @@ pub(super) fn disconnect_clients(case: &Case<'_>, switchover: &mut Switchover) -
 }
 
 /// Reports that the local server is down or not responding.
-pub(super) fn unavailable(case: &Case<'_>) -> Option<Outcome> {
-    let text = match &case.view.server.health {
-        _ if case.exited() => restart::describe_exit(case),
+pub(super) fn unavailable(ctx: &Context<'_>) -> Option<Outcome> {
+    let text = match &ctx.view.server.health {
+        _ if ctx.exited() => restart::describe_exit(ctx),
         Health::Failed { why, .. } | Health::Unreachable { why } => why.clone(),
-        _ if case.healthy() => return None,
+        _ if ctx.healthy() => return None,
         _ => "waiting for the first response from the local MySQL server".to_owned(),
     };
     Some(Outcome::wait(Role::Replica, Reason::Unhealthy, text))
@@ -58,48 +58,48 @@ pub(super) fn unavailable(case: &Case<'_>) -> Option<Outcome> {
 
 /// A replica's steady state.
 pub(super) fn maintain(
-    case: &Case<'_>,
+    ctx: &Context<'_>,
     replica: &mut Replica,
     local: &mut LocalState,
     primary: &Master,
 ) -> Option<Outcome> {
-    let facts = case.facts()?;
+    let facts = ctx.facts()?;
     if !replica.follow.as_ref().is_some_and(|attempt| attempt.ran_from(&primary.address, &facts.incarnation)) {
         // Replication has run, so a later stop of both threads in this incarnation is deliberate.
         replica.follow = Some(SourceChange {
             source: primary.address.clone(),
             incarnation: facts.incarnation.clone(),
-            at: case.now,
+            at: ctx.now,
             ran: true,
         });
     }
-    if let Some(outcome) = change_account(case, replica, primary) {
+    if let Some(outcome) = change_account(ctx, replica, primary) {
         return Some(outcome);
     }
     // It no longer matters that this incarnation was once writable.
     local.opened_incarnation = None;
     let outcome = Outcome::wait(Role::Replica, Reason::Following, format!("replicating from {}", primary.name));
     // Load the plugins first, so that the persisted settings include theirs.
-    if let Some(load) = plugins::load(case, &mut local.loading, &local.eligibility.progress, true) {
+    if let Some(load) = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true) {
         return Some(outcome.mysql(load));
     }
-    let retry = case.view.server.failed_at().is_none_or(|at| case.now.since(at) > COMPARE_INTERVAL);
+    let retry = ctx.view.server.failed_at().is_none_or(|at| ctx.now.since(at) > COMPARE_INTERVAL);
     if !facts.persisted_read_only && retry {
         return Some(outcome.mysql(MysqlAction::PersistReadOnly));
     }
-    if let Some(reconcile) = no_ops::reconcile(case, &mut replica.reconciled_at, primary) {
+    if let Some(reconcile) = no_ops::reconcile(ctx, &mut replica.reconciled_at, primary) {
         return Some(outcome.mysql(reconcile));
     }
-    Some(if is_switchover_target(case) { outcome.mysql(MysqlAction::FlushBinaryLog) } else { outcome })
+    Some(if is_switchover_target(ctx) { outcome.mysql(MysqlAction::FlushBinaryLog) } else { outcome })
 }
 
 /// Switches the channel to the configured replication account. A sync set member acknowledges only once the account is
 /// recorded ([`crate::core::durability::eviction`]). If the new login fails, the channel is left unchanged.
-fn change_account(case: &Case<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
-    let channel = case.facts()?.channel.as_ref()?;
-    let wanted = &case.view.own.replication_user;
-    let failed = case.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
-    let rested = failed.is_none_or(|failure| case.now.since(failure.at) > ACCOUNT_RETRY_DELAY);
+fn change_account(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) -> Option<Outcome> {
+    let channel = ctx.facts()?.channel.as_ref()?;
+    let wanted = &ctx.view.own.replication_user;
+    let failed = ctx.view.server.failure.as_ref().filter(|failure| failure.kind == MysqlKind::Follow);
+    let retry_due = failed.is_none_or(|failure| ctx.now.since(failure.at) > ACCOUNT_RETRY_DELAY);
     if wanted.is_empty() || channel.user == *wanted || channel.io != IoThread::Yes || !channel.sql_running {
         return None;
     }
@@ -108,16 +108,16 @@ fn change_account(case: &Case<'_>, replica: &mut Replica, primary: &Master) -> O
         None => format!("replicating from {}, switching to account '{wanted}'", primary.name),
     };
     // Keep the executor free during a switchover to this server.
-    if !rested || is_switchover_target(case) {
+    if !retry_due || is_switchover_target(ctx) {
         return failed.is_some().then(|| Outcome::wait(Role::Replica, Reason::Following, text));
     }
-    Some(source::change(case, replica, primary, Reason::Following, text))
+    Some(source::change(ctx, replica, primary, Reason::Following, text))
 }
 
 /// Returns true if a pending switchover targets this server and it has not prepared yet. Preparing while the primary is
 /// writable shortens the outage.
-fn is_switchover_target(case: &Case<'_>) -> bool {
-    let Some(request) = case.view.ensemble.switchover.here() else { return false };
-    let prepared = case.view.server.came_of(MysqlKind::FlushBinaryLog, request.first_seen).is_some();
-    request.record.progress == Progress::Requested && request.record.to == case.me() && !prepared
+fn is_switchover_target(ctx: &Context<'_>) -> bool {
+    let Some(request) = ctx.view.snapshot.switchover.present() else { return false };
+    let prepared = ctx.view.server.result_since(MysqlKind::FlushBinaryLog, request.first_seen).is_some();
+    request.record.progress == Progress::Requested && request.record.to == ctx.me() && !prepared
 }

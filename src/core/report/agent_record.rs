@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::core::decision::{Decision, Outcome};
 use crate::model::facts::{Channel, IoThread, ServerFacts};
-use crate::model::node_config::Own;
+use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, RejoinProgress, RejoinRecord, Role, ServerRecord, SourceRecord};
 use crate::model::server::{Enabling, Examined, Health, Process, Server};
@@ -12,7 +12,13 @@ use crate::model::time::{Moment, Wall};
 
 /// Returns the agent's record for the latest observation and decision.
 #[must_use]
-pub fn agent_record(own: &Own, server: &Server, decision: Option<&Decision>, wall: Wall, now: Moment) -> AgentRecord {
+pub fn agent_record(
+    own: &NodeConfig,
+    server: &Server,
+    decision: Option<&Decision>,
+    wall: Wall,
+    now: Moment,
+) -> AgentRecord {
     let outcome = decision.map(|decision| &decision.outcome);
     AgentRecord {
         name: own.name.clone(),
@@ -25,22 +31,22 @@ pub fn agent_record(own: &Own, server: &Server, decision: Option<&Decision>, wal
         zone: own.zone.clone(),
         priority: own.priority,
         mode: own.mode,
-        fenced_by_hand: server.fenced_by_hand,
+        manually_fenced: server.manually_fenced,
         tags: own.tags.clone(),
         role: outcome.map_or(Role::Unknown, |outcome| outcome.role),
-        row: decision.map_or_else(String::new, |decision| decision.row.to_owned()),
+        rule: decision.map_or_else(String::new, |decision| decision.rule.to_owned()),
         reason: outcome.map_or(Reason::Starting, |outcome| outcome.reason),
         detail: outcome.map_or_else(String::new, |outcome| outcome.detail.clone()),
-        proposes: Some(own.terms()),
+        proposes: Some(own.durability_settings()),
         limits: Some(own.limits()),
         replication_user: Some(own.replication_user.clone()).filter(|user| !user.is_empty()),
         guard: None,
-        pre_promote: decision.and_then(|decision| decision.permission.clone()),
+        pre_promote: decision.and_then(|decision| decision.pre_promote_result.clone()),
         rejoin: rejoin_record(server, outcome),
         server: server.facts.as_ref().map(|(facts, at)| {
             let intends = decision.is_some_and(|decision| decision.may_acknowledge);
             ServerRecord {
-                unfit: decision.map(|decision| decision.unfit.clone()).unwrap_or_default(),
+                ineligible: decision.map(|decision| decision.ineligible.clone()).unwrap_or_default(),
                 unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
                 // The observation may be newer than the decision, but never older.
                 read_in: decision.and_then(|decision| decision.read_in),
@@ -62,10 +68,10 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
         bytes: None,
         of: None,
     };
-    if let Some(copy) = &server.copy {
-        let seen = server.copying.as_ref().filter(|seen| seen.said.began != copy.before);
+    if let Some(copy) = &server.clone_record {
+        let seen = server.cloning.as_ref().filter(|seen| seen.said.began != copy.before);
         // A new request replaces the clone's operation id.
-        let anew = server.rejoin.as_ref().filter(|wish| wish.clone).map(|wish| &wish.operation);
+        let anew = server.rejoin.as_ref().filter(|request| request.clone).map(|request| &request.operation);
         // Rule C1 has handed the clone over to an operator.
         let given_up = anew.is_none_or(|anew| *anew == copy.operation)
             && outcome.is_some_and(|outcome| outcome.reason == Reason::WaitingForRejoin);
@@ -77,8 +83,8 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
             ..record(anew.unwrap_or(&copy.operation), progress, says)
         });
     }
-    if let Some(wish) = &server.rejoin {
-        return Some(record(&wish.operation, RejoinProgress::Asked, says));
+    if let Some(request) = &server.rejoin {
+        return Some(record(&request.operation, RejoinProgress::Asked, says));
     }
     let ended = server.rejoined.as_ref()?;
     let progress = if ended.done { RejoinProgress::Done } else { RejoinProgress::Failed };
@@ -95,7 +101,7 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: b
         healthy,
         // Keep reporting writable (and acknowledging) until proven otherwise, even just after a restart. During a clone
         // only administrators can write, and their writes are dropped too.
-        writable: facts.writable() && !exited && !(server.copy.is_some() && facts.read_only),
+        writable: facts.writable() && !exited && !(server.clone_record.is_some() && facts.read_only),
         executed: facts.executed.clone(),
         retrieved: facts.channel.as_ref().map(|channel| channel.retrieved.clone()).unwrap_or_default(),
         source: facts.channel.as_ref().map(source_record),
@@ -122,10 +128,10 @@ fn server_record(server: &Server, facts: &ServerFacts, age: Duration, intends: b
         no_ops: server.no_ops.clone(),
         filters: facts.replication_filters().to_vec(),
         log_filters: facts.log_filters.clone(),
-        left_out: server.left_out.as_ref().map(|left_out| left_out.filters.clone()),
-        unfit: Vec::new(),
+        filtered: server.filtered.as_ref().map(|filtered| filtered.filters.clone()),
+        ineligible: Vec::new(),
         divergence: examined(server).map(Examined::record),
-        incarnation: Some(facts.life()),
+        incarnation: Some(facts.data_incarnation()),
         read_in: None,
         led_in: None,
     }

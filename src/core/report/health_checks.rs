@@ -1,17 +1,17 @@
 //! Decides what this server's health checks currently report to load balancers, and why (`docs/reference/http.md`).
 //!
-//! Each check uses the time of the request. A process that resumes after a stall has an old [`Sight`], and must not
-//! report a writable server from it. Three inputs expire: the lease (at `until − fencing.budget`), the last probe
-//! ([`window`]), and the last control loop cycle ([`TURNS_WITHIN`]).
+//! Each check uses the time of the request. A process that resumes after a stall has an old [`LoopSnapshot`], and must
+//! not report a writable server from it. Three inputs expire: the lease (at `until − fencing.budget`), the last probe
+//! ([`window`]), and the last control loop cycle ([`MAX_CYCLE_AGE`]).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::core::context::Case;
+use crate::core::context::Context;
 use crate::core::decision::Decision;
 use crate::model::duration::written;
 use crate::model::facts::ServerFacts;
-use crate::model::node_config::Own;
+use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::server::{Health, Process, Server};
@@ -19,11 +19,11 @@ use crate::model::time::Moment;
 use crate::model::view::View;
 
 /// Maximum age of the last control loop cycle. The loop runs several times a second.
-const TURNS_WITHIN: Duration = Duration::from_secs(5);
+const MAX_CYCLE_AGE: Duration = Duration::from_secs(5);
 
 /// A snapshot of the last control loop cycle.
 #[derive(Debug, Clone)]
-pub struct Sight {
+pub struct LoopSnapshot {
     /// The cycle's inputs.
     pub view: View,
     /// The cycle's decision.
@@ -39,7 +39,7 @@ pub type Verdict = Result<String, String>;
 
 /// A client's requirements for a server to read from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct ReplicaFilter {
     /// The maximum acceptable lag.
     pub lag: Option<Duration>,
     /// Tags that must match exactly.
@@ -47,40 +47,40 @@ pub struct Wish {
 }
 
 /// Returns the maximum age of a fresh probe: one interval, plus timeouts for the read, the write and the blocker query.
-fn window(own: &Own) -> Duration {
+fn window(own: &NodeConfig) -> Duration {
     own.heartbeat_interval + own.heartbeat_timeout * 3
 }
 
 /// The inputs of a health check.
 #[derive(Debug, Clone, Copy)]
-pub struct Question<'a> {
+pub struct HealthCheck<'a> {
     /// The last control loop cycle.
-    pub sight: &'a Sight,
+    pub last_cycle: &'a LoopSnapshot,
     /// The latest server state, which may be newer than `sight`.
     pub server: &'a Server,
     /// The time of the request.
     pub now: Moment,
 }
 
-impl<'a> Question<'a> {
+impl<'a> HealthCheck<'a> {
     /// Returns the last view, evaluated at the time of the request.
     #[must_use]
-    pub fn case(&self) -> Case<'a> {
-        Case { view: &self.sight.view, now: self.now }
+    pub fn context(&self) -> Context<'a> {
+        Context { view: &self.last_cycle.view, now: self.now }
     }
 
     /// Returns true while `failover.cooldown` is active.
     #[must_use]
     pub fn is_cooling(&self) -> bool {
-        self.sight.cooldown.is_some_and(|until| self.now < until)
+        self.last_cycle.cooldown.is_some_and(|until| self.now < until)
     }
 
-    fn own(&self) -> &'a Own {
-        &self.sight.view.own
+    fn own(&self) -> &'a NodeConfig {
+        &self.last_cycle.view.own
     }
 
     /// Returns the last probe's facts if they are fresh and mysqld has not exited since.
-    fn just_seen(&self) -> Result<&'a ServerFacts, String> {
+    fn fresh_facts(&self) -> Result<&'a ServerFacts, String> {
         match self.server.process {
             Process::Exited { .. } => return Err("mysqld has exited".to_owned()),
             Process::Started => return Err("mysqld has started but has not responded yet".to_owned()),
@@ -89,7 +89,7 @@ impl<'a> Question<'a> {
         let (facts, asked) = self.server.facts.as_ref().ok_or("the agent has not reached MySQL yet")?;
         let age = self.now.since(*asked);
         // A slow server may delay the facts while it answers the liveness query. It must stay in the load balancer.
-        let slow = matches!(self.server.health, Health::Slow { .. }) && !self.server.wavering;
+        let slow = matches!(self.server.health, Health::Slow { .. }) && !self.server.probe_retrying;
         if age > window(self.own()) && !slow {
             return Err(format!("the server was last seen {} ago", written(age)));
         }
@@ -100,8 +100,8 @@ impl<'a> Question<'a> {
     ///
     /// # Errors
     /// The server is down or unresponsive, or the last probe is stale.
-    pub fn answers(&self) -> Verdict {
-        self.just_seen()?;
+    pub fn responds(&self) -> Verdict {
+        self.fresh_facts()?;
         match &self.server.health {
             Health::Healthy => Ok("MySQL is responding".to_owned()),
             Health::Slow { why } => Ok(format!("MySQL is responding slowly: {why}")),
@@ -115,23 +115,23 @@ impl<'a> Question<'a> {
     ///
     /// # Errors
     /// Describes the first condition that fails.
-    pub fn takes_writes(&self) -> Verdict {
-        let decision = &self.sight.decision;
+    pub fn accepts_writes(&self) -> Verdict {
+        let decision = &self.last_cycle.decision;
         if !decision.heartbeat_write {
             return Err(decision.outcome.detail.clone());
         }
         // Requires the lease or the failsafe, with the fencing budget still to spare.
-        if !self.case().may_write() {
+        if !self.context().may_write() {
             return Err("the lease has expired or is about to expire".to_owned());
         }
-        let facts = self.just_seen()?;
+        let facts = self.fresh_facts()?;
         if self.server.fence_begun.is_some() || self.server.fenced.is_some() {
             return Err("the server is being fenced".to_owned());
         }
         if let Health::Failed { why, .. } = &self.server.health {
             return Err(why.clone());
         }
-        if facts.takes_writes() {
+        if facts.accepts_writes() {
             Ok(decision.outcome.detail.clone())
         } else {
             Err("the server is read-only".to_owned())
@@ -144,18 +144,18 @@ impl<'a> Question<'a> {
     ///
     /// # Errors
     /// Describes the first condition that fails.
-    pub fn replicates(&self, wish: &Wish) -> Verdict {
-        let outcome = &self.sight.decision.outcome;
+    pub fn replicates(&self, request: &ReplicaFilter) -> Verdict {
+        let outcome = &self.last_cycle.decision.outcome;
         // The role is unknown without ZooKeeper, but a replica can still serve reads.
         if outcome.role != Role::Replica && outcome.reason != Reason::NoZookeeper {
             return Err(format!("the server's role is {}", outcome.role));
         }
-        self.answers()?;
-        let facts = self.just_seen()?;
+        self.responds()?;
+        let facts = self.fresh_facts()?;
         if facts.writable() || facts.offline_mode {
             return Err("the server is writable or in offline_mode".to_owned());
         }
-        if self.case().member().is_none() {
+        if self.context().member().is_none() {
             return Err("the server is not a cluster member".to_owned());
         }
         if !self.server.errant.is_empty() {
@@ -165,19 +165,19 @@ impl<'a> Question<'a> {
         if !channel.sql_running {
             return Err("the applier is not running".to_owned());
         }
-        self.fits(wish)?;
-        Ok(self.sight.decision.outcome.detail.clone())
+        self.matches(request)?;
+        Ok(self.last_cycle.decision.outcome.detail.clone())
     }
 
     /// Checks that this server can serve reads, as the primary or as a replica.
     ///
     /// # Errors
     /// The server is neither, or does not satisfy `wish`.
-    pub fn can_be_read(&self, wish: &Wish) -> Verdict {
-        match self.takes_writes() {
+    pub fn is_readable(&self, filter: &ReplicaFilter) -> Verdict {
+        match self.accepts_writes() {
             // A primary does not lag.
-            Ok(text) => self.has_tags(wish).map(|()| text),
-            Err(_) => self.replicates(wish),
+            Ok(text) => self.has_tags(filter).map(|()| text),
+            Err(_) => self.replicates(filter),
         }
     }
 
@@ -189,20 +189,20 @@ impl<'a> Question<'a> {
         Some(facts.heartbeat_age? + self.now.since(*asked))
     }
 
-    fn fits(&self, wish: &Wish) -> Result<(), String> {
-        if let Some(most) = wish.lag {
+    fn matches(&self, filter: &ReplicaFilter) -> Result<(), String> {
+        if let Some(most) = filter.lag {
             match self.lag() {
                 None => return Err("replication lag is unknown".to_owned()),
                 Some(lag) if lag > most => return Err(format!("replication lag is {}", written(lag))),
                 Some(_) => {}
             }
         }
-        self.has_tags(wish)
+        self.has_tags(filter)
     }
 
-    fn has_tags(&self, wish: &Wish) -> Result<(), String> {
+    fn has_tags(&self, filter: &ReplicaFilter) -> Result<(), String> {
         let tags = &self.own().tags;
-        let other = wish.tags.iter().find(|(name, value)| tags.get(*name) != Some(value));
+        let other = filter.tags.iter().find(|(name, value)| tags.get(*name) != Some(value));
         other.map_or(Ok(()), |(name, value)| Err(format!("tag {name} is not {value}")))
     }
 
@@ -210,9 +210,9 @@ impl<'a> Question<'a> {
     ///
     /// # Errors
     /// The loop has stalled. The message says for how long.
-    pub fn lives(&self) -> Verdict {
-        let age = self.now.since(self.sight.at);
-        if age <= TURNS_WITHIN {
+    pub fn loop_is_running(&self) -> Verdict {
+        let age = self.now.since(self.last_cycle.at);
+        if age <= MAX_CYCLE_AGE {
             return Ok("the control loop is running".to_owned());
         }
         Err(format!("the control loop has stalled for {}", written(age)))
@@ -222,9 +222,9 @@ impl<'a> Question<'a> {
     ///
     /// # Errors
     /// The role is unknown, or the control loop has stalled.
-    pub fn knows_its_role(&self) -> Verdict {
-        self.lives()?;
-        let outcome = &self.sight.decision.outcome;
+    pub fn has_role(&self) -> Verdict {
+        self.loop_is_running()?;
+        let outcome = &self.last_cycle.decision.outcome;
         match outcome.role {
             Role::Unknown => Err(outcome.detail.clone()),
             role => Ok(format!("{role}: {}", outcome.detail)),

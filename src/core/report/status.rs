@@ -10,13 +10,13 @@ use crate::core::durability::unmanaged::HINT;
 use crate::core::eligibility::candidates;
 use crate::core::message::with_hint;
 use crate::core::policy;
-use crate::core::readiness::{Ages, Forecast, Prospect};
+use crate::core::readiness::{Ages, Forecast, Readiness};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{
     AgentRecord, DurabilityMode, HistoryRecord, Lease, MemberState, Mode, Progress, Role, Topology,
 };
-use crate::model::snapshot::{Ensemble, Node};
+use crate::model::snapshot::{ClusterSnapshot, Node};
 
 /// A snapshot of the cluster, as printed by `status --json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -91,18 +91,18 @@ const RETURNING: Duration = Duration::from_secs(10);
 
 /// Builds the status from a ZooKeeper snapshot.
 #[must_use]
-pub fn status(cluster: &str, ensemble: &Ensemble, ages: &Ages) -> Status {
-    let topology = ensemble.topology.record();
+pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status {
+    let topology = snapshot.topology.record();
     let mut names: Vec<&String> = topology.map(|topology| topology.members.keys().collect()).unwrap_or_default();
-    names.extend(ensemble.agents.keys());
+    names.extend(snapshot.agents.keys());
     names.sort_unstable();
     names.dedup();
-    let mut members: Vec<MemberStatus> = names.into_iter().map(|name| member(name, ensemble)).collect();
+    let mut members: Vec<MemberStatus> = names.into_iter().map(|name| member(name, snapshot)).collect();
     for member in &mut members {
         let age = member.agent.as_ref().and_then(|agent| (ages.between)(&agent.at, &ages.now));
         let in_ms = |age: Duration| u64::try_from(age.as_millis()).ok();
         member.age_ms = age.and_then(in_ms);
-        member.last_word_ms = age.filter(|age| *age > ages.lives_within).and_then(in_ms);
+        member.last_word_ms = age.filter(|age| *age > ages.fresh_within).and_then(in_ms);
     }
     let switched = topology.is_some_and(|topology| {
         let planned = matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone);
@@ -110,16 +110,16 @@ pub fn status(cluster: &str, ensemble: &Ensemble, ages: &Ages) -> Status {
     });
     let (returning, others): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
         members.iter().partition(|member| switched && returns(member));
-    let problems = problems(ensemble, &others);
+    let problems = problems(snapshot, &others);
     let returning = returning
         .iter()
         .map(|member| format!("{}: rejoining as a replica after the switchover: {}", member.name, member.says()));
-    let warnings = silent_primary(ensemble, &members)
+    let warnings = silent_primary(snapshot, &members)
         .into_iter()
         .chain(returning)
         .chain(warnings(&members))
-        .chain(unmanaged_replicas(ensemble).into_iter().map(|line| format!("{line}; hint: {}", HINT)))
-        .chain(distrusted(topology, ensemble))
+        .chain(unmanaged_replicas(snapshot).into_iter().map(|line| format!("{line}; hint: {}", HINT)))
+        .chain(eligibility_warnings(topology, snapshot))
         .collect();
     Status {
         cluster: cluster.to_owned(),
@@ -133,14 +133,14 @@ pub fn status(cluster: &str, ensemble: &Ensemble, ages: &Ages) -> Status {
         failover: None,
         topology: topology.cloned(),
         lost: GtidSet::new(),
-        not_promoted: not_promoted(topology, ensemble),
+        not_promoted: not_promoted(topology, snapshot),
         members,
     }
 }
 
-fn member(name: &str, ensemble: &Ensemble) -> MemberStatus {
-    let recorded = ensemble.topology.record().and_then(|topology| topology.members.get(name));
-    let agent = ensemble.agents.get(name).map(|seen| seen.record.clone());
+fn member(name: &str, snapshot: &ClusterSnapshot) -> MemberStatus {
+    let recorded = snapshot.topology.record().and_then(|topology| topology.members.get(name));
+    let agent = snapshot.agents.get(name).map(|seen| seen.record.clone());
     let server = agent.as_ref().and_then(|agent| agent.server.as_ref());
     MemberStatus {
         name: name.to_owned(),
@@ -149,8 +149,8 @@ fn member(name: &str, ensemble: &Ensemble) -> MemberStatus {
             .or_else(|| agent.as_ref().map(|agent| agent.address.clone()))
             .unwrap_or_default(),
         state: recorded.map(|member| member.state),
-        wanted: ensemble.topology.record().and_then(|topology| wanted(name, topology, ensemble)),
-        in_sync_set: ensemble
+        wanted: snapshot.topology.record().and_then(|topology| wanted(name, topology, snapshot)),
+        in_sync_set: snapshot
             .topology
             .record()
             .is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name)),
@@ -162,9 +162,9 @@ fn member(name: &str, ensemble: &Ensemble) -> MemberStatus {
 }
 
 /// Returns a member's intended role. A switchover in progress overrides `topology`.
-fn wanted(name: &str, topology: &Topology, ensemble: &Ensemble) -> Option<Role> {
+fn wanted(name: &str, topology: &Topology, snapshot: &ClusterSnapshot) -> Option<Role> {
     topology.members.get(name)?;
-    let request = ensemble.switchover.record().filter(|request| {
+    let request = snapshot.switchover.record().filter(|request| {
         request.epoch == topology.epoch && matches!(request.progress, Progress::Requested | Progress::Released)
     });
     let primary = request.map(|request| &request.to).or(topology.primary.as_ref());
@@ -181,7 +181,7 @@ fn returns(member: &MemberStatus) -> bool {
     let server = agent.server.as_ref();
     member.state == Some(MemberState::Na)
         && on_its_way
-        && !agent.fenced_by_hand
+        && !agent.manually_fenced
         && server.is_some_and(|server| server.healthy && server.errant.is_empty())
 }
 
@@ -189,38 +189,38 @@ fn returns(member: &MemberStatus) -> bool {
 pub const UNREADABLE_TOPOLOGY: &str =
     "restore the znode, or delete it while the primary is writable to adopt the cluster again";
 
-fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
+fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String> {
     let mut problems = Vec::new();
-    let leaderless = ensemble.topology.record().is_some_and(|topology| topology.primary.is_none());
-    let no_agents = ensemble.agents.is_empty() && !leaderless && paused(ensemble).is_none();
-    match &ensemble.topology {
+    let leaderless = snapshot.topology.record().is_some_and(|topology| topology.primary.is_none());
+    let no_agents = snapshot.agents.is_empty() && !leaderless && paused(snapshot).is_none();
+    match &snapshot.topology {
         Node::Absent => problems.push("no topology yet: the replica set has not been adopted".to_owned()),
         Node::Unreadable { why, .. } => {
             problems.push(format!(
                 "role changes are blocked: cannot read the topology znode: {why}; hint: {UNREADABLE_TOPOLOGY}"
             ));
         }
-        Node::Here(topology) if topology.record.primary.is_none() => {
+        Node::Present(topology) if topology.record.primary.is_none() => {
             let last = topology.record.last_writer.as_ref().map(|name| format!("; the last primary was {name}"));
             problems.push(format!("no server is writable ({}){}", topology.record.reason, last.unwrap_or_default()));
         }
         // `topology.primary` is stale: without an agent, the server is fenced when its lease expires.
-        Node::Here(_) if no_agents => {
+        Node::Present(_) if no_agents => {
             let hint = "run 'systemctl start mysql-ha-agent' on each host";
             problems.push(format!("no agent is running, so no server is writable; hint: {hint}"));
         }
-        Node::Here(topology) if topology.record.durability.degraded => problems.push(
+        Node::Present(topology) if topology.record.durability.degraded => problems.push(
             "durability is degraded: commits do not wait for replicas, and automatic failover is disabled; hint: \
              semi-sync resumes once enough replicas have been healthy for degrade.check_period × \
              degrade.allow_times (20 s by default)"
                 .to_owned(),
         ),
-        Node::Here(_) => {}
+        Node::Present(_) => {}
     }
-    problems.extend(paused(ensemble));
-    problems.extend(mixed_modes(ensemble));
-    problems.extend(other_terms(ensemble));
-    let kept_out = ensemble.topology.record().map(|topology| eviction::describe_members(topology, &ensemble.agents));
+    problems.extend(paused(snapshot));
+    problems.extend(mixed_modes(snapshot));
+    problems.extend(mismatched_settings(snapshot));
+    let kept_out = snapshot.topology.record().map(|topology| eviction::describe_members(topology, &snapshot.agents));
     let kept_out = kept_out.unwrap_or_default();
     for member in members {
         match (&member.agent, member.state) {
@@ -242,7 +242,7 @@ fn problems(ensemble: &Ensemble, members: &[&MemberStatus]) -> Vec<String> {
             {
                 problems.push(format!("{}: {}", member.name, member.says()));
             }
-            (Some(agent), _) if agent.fenced_by_hand => {
+            (Some(agent), _) if agent.manually_fenced => {
                 problems.push(format!(
                     "{}: manually fenced, not eligible until 'mysql-ha-agent unfence'; {}",
                     member.name,
@@ -276,7 +276,8 @@ fn receives_nothing(agent: &AgentRecord) -> Option<String> {
     let server = agent.server.as_ref()?;
     let source = server.source.as_ref().filter(|source| !source.io_running)?;
     // Lag measures how long the IO thread has been stopped only once the applier has drained the relay log.
-    let catching_up = source.sql_running && server.unfit.is_empty() && !server.executed.contains(&server.retrieved);
+    let catching_up =
+        source.sql_running && server.ineligible.is_empty() && !server.executed.contains(&server.retrieved);
     match &source.error {
         Some(error) => Some(format!("not replicating from {}: {error}", source.address)),
         None if catching_up => None,
@@ -289,11 +290,11 @@ fn receives_nothing(agent: &AgentRecord) -> Option<String> {
 
 /// Warns that the primary has stopped renewing its lease. A newly connected subcommand can only compare wall clocks.
 /// This is therefore just a warning, so that clock skew pages no one.
-fn silent_primary(ensemble: &Ensemble, members: &[MemberStatus]) -> Option<String> {
-    let primary = ensemble.topology.record()?.primary.as_ref()?;
+fn silent_primary(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Option<String> {
+    let primary = snapshot.topology.record()?.primary.as_ref()?;
     // Age means nothing without ZooKeeper, and a paused lease stays valid without renewals.
     let renews = |lease: &&Lease| lease.name == *primary && !lease.released && lease.paused.is_none();
-    let lease = ensemble.lease.record().filter(|_| ensemble.is_usable()).filter(renews)?;
+    let lease = snapshot.lease.record().filter(|_| snapshot.is_usable()).filter(renews)?;
     let silent = members.iter().find(|member| member.name == *primary)?.last_word_ms?;
     let seconds = |ms: u64| Duration::from_millis(ms).as_secs_f64();
     Some(format!(
@@ -320,8 +321,8 @@ fn warnings(members: &[MemberStatus]) -> Vec<String> {
 
 /// Returns one line for each server that has unmanaged semi-sync replicas.
 #[must_use]
-pub fn unmanaged_replicas(ensemble: &Ensemble) -> Vec<String> {
-    let lines = ensemble.agents.iter().filter_map(|(name, agent)| {
+pub fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> Vec<String> {
+    let lines = snapshot.agents.iter().filter_map(|(name, agent)| {
         let report = agent.record.server.as_ref()?.unmanaged_semi_sync.as_ref()?;
         Some(format!("{name}: {}", report.describe()))
     });
@@ -329,65 +330,72 @@ pub fn unmanaged_replicas(ensemble: &Ensemble) -> Vec<String> {
 }
 
 /// Returns the members that cannot be promoted now, with the reason for each.
-fn not_promoted(topology: Option<&Topology>, ensemble: &Ensemble) -> BTreeMap<String, String> {
+fn not_promoted(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> BTreeMap<String, String> {
     let Some(topology) = topology else { return BTreeMap::new() };
     let others = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(*name));
     others
-        .filter_map(|name| Some((name.clone(), candidates::why_not_promotable(ensemble, topology, name, false)?)))
+        .filter_map(|name| Some((name.clone(), candidates::why_not_promotable(snapshot, topology, name, false)?)))
         .collect()
 }
 
 /// Returns warnings for eligibility problems. Deliberate exclusions (`failover.priority`, `fence`) are omitted.
-fn distrusted(topology: Option<&Topology>, ensemble: &Ensemble) -> Vec<String> {
+fn eligibility_warnings(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut all = Vec::new();
-    for (name, seen) in &ensemble.agents {
-        let unfit = seen.record.server.iter().flat_map(|server| &server.unfit);
-        all.extend(unfit.map(|unfit| format!("{name} has an eligibility problem: {}", unfit.why)));
+    for (name, seen) in &snapshot.agents {
+        let ineligible = seen.record.server.iter().flat_map(|server| &server.ineligible);
+        all.extend(ineligible.map(|ineligible| format!("{name} has an eligibility problem: {}", ineligible.why)));
         let primary = topology.and_then(|topology| topology.primary.as_ref());
         let newer = topology.filter(|topology| topology.members.contains_key(name) && primary != Some(name));
         let newer =
-            newer.and_then(|topology| candidates::too_new(ensemble, topology, name, topology.last_writer.as_deref()));
+            newer.and_then(|topology| candidates::too_new(snapshot, topology, name, topology.last_writer.as_deref()));
         all.extend(newer.map(|why| format!("{name} has an eligibility problem: {why}")));
     }
     all
 }
 
 /// Reports a pause as a problem, so that it is not forgotten.
-fn paused(ensemble: &Ensemble) -> Option<String> {
-    let lease = ensemble.lease.record().filter(|lease| lease.paused.is_some());
-    match (lease, ensemble.pause.record()) {
+fn paused(snapshot: &ClusterSnapshot) -> Option<String> {
+    let lease = snapshot.lease.record().filter(|lease| lease.paused.is_some());
+    match (lease, snapshot.pause.record()) {
         (Some(lease), Some(pause)) if lease.paused.as_ref() == Some(&pause.operation) => {
-            Some(policy::in_words(lease, Some(pause)))
+            Some(policy::describe(lease, Some(pause)))
         }
         (_, Some(pause)) => {
             Some(format!("the pause requested at {} is NOT in effect: the primary has not acknowledged it", pause.at.0))
         }
-        (Some(lease), None) if !lease.released => Some(policy::in_words(lease, None)),
+        (Some(lease), None) if !lease.released => Some(policy::describe(lease, None)),
         _ => None,
     }
 }
 
 /// Reports agents that disagree on `failover.mode`. Each follows its own setting, so a mix is rarely intended.
-fn mixed_modes(ensemble: &Ensemble) -> Option<String> {
-    let mode = |name: &String| ensemble.agents.get(name).map(|seen| seen.record.mode);
-    let differs = ensemble.agents.keys().any(|name| mode(name) != ensemble.agents.keys().next().and_then(mode));
-    let list = || ensemble.agents.iter().map(|(name, seen)| format!("{name} {:?}", seen.record.mode).to_lowercase());
+fn mixed_modes(snapshot: &ClusterSnapshot) -> Option<String> {
+    let mode = |name: &String| snapshot.agents.get(name).map(|seen| seen.record.mode);
+    let differs = snapshot.agents.keys().any(|name| mode(name) != snapshot.agents.keys().next().and_then(mode));
+    let list = || snapshot.agents.iter().map(|(name, seen)| format!("{name} {:?}", seen.record.mode).to_lowercase());
     differs.then(|| format!("failover.mode differs between the agents: {}", list().collect::<Vec<_>>().join(", ")))
 }
 
 /// Reports hosts with different durability settings, which would otherwise go unnoticed until one became primary.
-fn other_terms(ensemble: &Ensemble) -> Option<String> {
-    let durability = &ensemble.topology.record()?.durability;
-    let list: Vec<String> = ensemble
+fn mismatched_settings(snapshot: &ClusterSnapshot) -> Option<String> {
+    let durability = &snapshot.topology.record()?.durability;
+    let list: Vec<String> = snapshot
         .agents
         .values()
         .map(|seen| &seen.record)
         .filter(|agent| agent.mode != Mode::Observe)
-        .filter_map(|agent| Some((&agent.name, agent.proposes.filter(|terms| !durability.is_as(terms))?)))
-        .map(|(name, terms)| format!("{name} {} with sync_replicas {}", terms.durability, terms.sync_replicas))
+        .filter_map(|agent| {
+            Some((&agent.name, agent.proposes.filter(|durability_settings| !durability.matches(durability_settings))?))
+        })
+        .map(|(name, durability_settings)| {
+            format!(
+                "{name} {} with sync_replicas {}",
+                durability_settings.durability, durability_settings.sync_replicas
+            )
+        })
         .collect();
     let in_force = match durability.mode {
-        DurabilityMode::Lossless => format!("lossless with failover.sync_replicas {}", durability.k()),
+        DurabilityMode::Lossless => format!("lossless with failover.sync_replicas {}", durability.ack_count()),
         DurabilityMode::Async => "async".to_owned(),
     };
     (!list.is_empty()).then(|| {
@@ -400,14 +408,14 @@ fn other_terms(ensemble: &Ensemble) -> Option<String> {
 }
 
 /// Failover obstacles that are already reported as problems.
-const SAID_ALREADY: [Prospect; 5] =
-    [Prospect::NoZookeeper, Prospect::NotAdopted, Prospect::NoPrimary, Prospect::Paused, Prospect::Degraded];
+const SAID_ALREADY: [Readiness; 5] =
+    [Readiness::NoZookeeper, Readiness::NotAdopted, Readiness::NoPrimary, Readiness::Paused, Readiness::Degraded];
 
 impl Status {
     /// Adds failover readiness. An obstacle that is not yet reported becomes the first warning.
     #[must_use]
     pub fn with_failover(mut self, forecast: Forecast) -> Self {
-        if !forecast.ready && SAID_ALREADY.iter().all(|prospect| prospect.code() != forecast.reason) {
+        if !forecast.ready && SAID_ALREADY.iter().all(|readiness| readiness.code() != forecast.reason) {
             self.warnings.insert(0, format!("{}: {}", forecast.verdict(), forecast.text));
         }
         self.failover = Some(forecast);

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mysql_ha_agent::core::fencing::tracking::{Told, Word};
+use mysql_ha_agent::core::fencing::tracking::{FenceReport, GuardReport};
 use mysql_ha_agent::host::clock;
 use mysql_ha_agent::host::lease_file::LeaseFile;
 use mysql_ha_agent::host::presence;
@@ -81,16 +81,16 @@ impl Bench {
     }
 
     /// Reads the guard's fence report as the agent would.
-    pub(crate) fn word(&self) -> Option<Word> {
+    pub(crate) fn fence_report(&self) -> Option<FenceReport> {
         let path = presence::guard_path(&self.folder.path().join("run"), "c", "db1");
-        Told::of(&presence::line(&path)?, &boot_id()).word
+        GuardReport::parse(&presence::line(&path)?, &boot_id()).fence_report
     }
 
     /// Waits until the guard clears its fence report.
     pub(crate) async fn is_unsaid(&self) {
         let limit = clock::now() + LONG;
-        while let Some(word) = self.word() {
-            assert!(clock::now() < limit, "waited {LONG:?} in vain for an end of {word:?}");
+        while let Some(fence_report) = self.fence_report() {
+            assert!(clock::now() < limit, "waited {LONG:?} in vain for an end of {fence_report:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }

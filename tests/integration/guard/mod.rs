@@ -6,7 +6,7 @@ mod bench;
 use std::time::Duration;
 
 use bench::{BUDGET, Bench, boot_id, is_release};
-use mysql_ha_agent::core::fencing::tracking::WordState;
+use mysql_ha_agent::core::fencing::tracking::FenceProgress;
 use mysql_ha_agent::host::clock::now;
 use mysql_ha_agent::host::lease_file::LeaseFile;
 use mysql_ha_agent::host::process::Mysqld;
@@ -37,34 +37,37 @@ async fn fenced_at_the_end_of_the_lease_and_not_before() {
     assert!(closed >= until - BUDGET, "closed {:?} before the budget began", (until - BUDGET).since(closed));
     assert!(last_open <= until, "open {:?} after the lease's end", last_open.since(until));
     guard.says("the guard fenced the server").await;
-    let word = bench.word().unwrap();
-    assert_eq!(word.reason, Reason::LeaseLost);
-    assert!(matches!(word.state, WordState::Returned(at) if at >= last_open && at <= now()), "{word:?}");
+    let fence_report = bench.fence_report().unwrap();
+    assert_eq!(fence_report.reason, Reason::LeaseLost);
+    assert!(
+        matches!(fence_report.state, FenceProgress::Returned(at) if at >= last_open && at <= now()),
+        "{fence_report:?}"
+    );
 }
 
 /// 4: the guard reports its fence until it sees the server writable. It does not claim a later read-only state.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_fence_is_told_until_the_server_is_seen_open() {
+async fn fence_is_reported_until_a_probe_sees_the_server_writable() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
     lease.write(None).unwrap();
     let guard = bench.guard();
     guard.says("event=\"fenced\"").await;
-    assert!(bench.word().is_some());
+    assert!(bench.fence_report().is_some());
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
     bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"]).await;
     bench.is_unsaid().await;
     bench.server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     guard.decides("G6").await;
-    assert_eq!(bench.word(), None, "the operator's read-only is not the guard's");
+    assert_eq!(bench.fence_report(), None, "the operator's read-only is not the guard's");
 }
 
 /// 20: a stalled log reader and a stalled systemd do not delay the fence.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn fenced_in_time_though_nobody_listens_to_the_guard() {
+async fn fences_in_time_with_a_blocked_log() {
     let bench = Bench::managed().await;
     let until = now() + LEASE;
     bench.lease_file().write(Some(until)).unwrap();
@@ -76,7 +79,7 @@ async fn fenced_in_time_though_nobody_listens_to_the_guard() {
 /// 3: a guard that was suspended past the lease expiry fences within a second of resuming.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn frozen_over_the_end_and_thawed() {
+async fn guard_paused_across_lease_expiry() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
@@ -113,7 +116,7 @@ async fn interleaving_14_reopened_and_fenced_again() {
 /// 5: a new lease stops the repeated fencing.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_new_lease_lets_it_be_opened() {
+async fn new_lease_allows_writes_again() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
     lease.write(None).unwrap();
@@ -146,7 +149,7 @@ async fn a_managed_server_without_a_lease_of_this_boot_is_fenced() {
 /// 9: a corrupt or deleted file neither shortens nor extends a known lease.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn the_file_breaks_and_goes() {
+async fn lease_file_is_corrupted_and_deleted() {
     let bench = Bench::managed().await;
     let until = now() + LEASE;
     bench.lease_file().write(Some(until)).unwrap();
@@ -162,7 +165,7 @@ async fn the_file_breaks_and_goes() {
 /// 21: the guard honours the lease of the agent with the same `state_dir`, even under another name.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn the_agent_goes_by_another_name() {
+async fn agent_has_a_different_name() {
     let bench = Bench::managed().await;
     let path = bench.lease_path().with_file_name("c-renamed.lease");
     let mut lease = LeaseFile::open(&path, &boot_id(), "agent").unwrap();
@@ -252,7 +255,7 @@ async fn the_password_is_rotated() {
 /// 14: no marker; the marker of another server; `observe`.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_server_that_is_not_under_our_care_is_left_alone() {
+async fn unmanaged_server_is_left_alone() {
     for (uuid, mode, row) in
         [(None, "automatic", "G4"), (Some("another"), "automatic", "G5"), (Some(""), "observe", "G1")]
     {
@@ -267,7 +270,7 @@ async fn a_server_that_is_not_under_our_care_is_left_alone() {
         bench.lease_file().write(Some(Moment(1))).unwrap();
         let guard = bench.guard();
         guard.decides(row).await;
-        assert!(bench.is_writable().await && bench.word().is_none(), "{row}");
+        assert!(bench.is_writable().await && bench.fence_report().is_none(), "{row}");
         assert_eq!(bench.server.value("@@global.offline_mode").await, "0", "{row}");
     }
 }
@@ -328,7 +331,7 @@ async fn a_second_guard_is_refused() {
 /// The guard detects the agent by its lock on the lease file. Here the test holds that lock.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn it_says_when_the_agent_comes_and_goes() {
+async fn logs_when_the_agent_starts_and_stops() {
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 
 use mysql_ha_agent::model::action::MysqlAction;
-use mysql_ha_agent::mysql::control::{Control, Done, Settings};
+use mysql_ha_agent::mysql::control::{ActionResult, Control, Settings};
 use mysql_ha_agent::mysql::setup;
 use support::mysqld::{LONG, Server};
 
@@ -24,7 +24,7 @@ async fn a_fetch_keeps_options_and_leaves_other_channels_alone() {
 
     let fetch = MysqlAction::Fetch { from: source.address(), set: executed(&source).await, limit: LONG };
     let mut control = Control::new(server.agent(), Settings { replication_tls: None, ..settings(false) });
-    assert_eq!(control.execute(&fetch).await.unwrap(), Done::Done);
+    assert_eq!(control.execute(&fetch).await.unwrap(), ActionResult::Done);
     let options = "(SELECT GROUP_CONCAT(CHANNEL_NAME, ' ', SSL_ALLOWED, ' ', COMPRESSION_ALGORITHM) \
                    FROM performance_schema.replication_connection_configuration)";
     assert_eq!(server.value(options).await, "main YES zstd");
@@ -59,13 +59,13 @@ async fn damaged_relay_logs_are_reset_only_if_the_primary_has_their_transactions
         replica.until(APPLIER_STOPPED).await;
         let error = (status(&replica, "Last_SQL_Errno").await, status(&replica, "Last_SQL_Error").await);
 
-        assert!(matches!(follow(&replica, &empty).await, Ok(Done::Diverged { .. })));
+        assert!(matches!(follow(&replica, &empty).await, Ok(ActionResult::Diverged { .. })));
         assert_ne!(status(&replica, "Retrieved_Gtid_Set").await, "");
 
         let reset = follow(&replica, &primary).await;
-        assert!(matches!(reset, Ok(Done::NotYet { .. })), "round {round}: {reset:?} after {error:?}");
+        assert!(matches!(reset, Ok(ActionResult::NotYet { .. })), "round {round}: {reset:?} after {error:?}");
         assert_eq!(status(&replica, "Replica_IO_Running").await, "No");
-        assert_eq!(follow(&replica, &primary).await.unwrap(), Done::Done);
+        assert_eq!(follow(&replica, &primary).await.unwrap(), ActionResult::Done);
         replica.catch_up(&primary).await;
         assert_eq!(status(&replica, "SQL_Delay").await, "1");
     }

@@ -6,9 +6,9 @@ use mysql_ha_agent::host::clock;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::time::Moment;
-use mysql_ha_agent::mysql::connect::{Connection, Line, Target};
-use mysql_ha_agent::mysql::control::{Control, ControlError, Done, Settings};
-use mysql_ha_agent::mysql::events::note_disabled;
+use mysql_ha_agent::mysql::connect::{Connection, LazyConnection, Target};
+use mysql_ha_agent::mysql::control::{ActionResult, Control, ControlError, Settings};
+use mysql_ha_agent::mysql::events::record_disabled;
 use mysql_ha_agent::mysql::{grants, open};
 use support::mysqld::{LONG, Server, until};
 
@@ -31,21 +31,21 @@ pub(crate) fn control(server: &Server) -> Control {
     Control::new(server.agent(), settings(false))
 }
 
-pub(crate) async fn act(server: &Server, action: MysqlAction) -> Result<Done, ControlError> {
+pub(crate) async fn act(server: &Server, action: MysqlAction) -> Result<ActionResult, ControlError> {
     control(server).execute(&action).await
 }
 
-pub(crate) async fn follow(server: &Server, primary: &Server) -> Result<Done, ControlError> {
+pub(crate) async fn follow(server: &Server, primary: &Server) -> Result<ActionResult, ControlError> {
     let action =
         MysqlAction::Follow { address: primary.address(), server_uuid: primary.uuid().await, acknowledge: false };
     act(server, action).await
 }
 
-async fn fetch(server: &Server, from: &Server, set: &GtidSet, limit: Duration) -> Result<Done, ControlError> {
+async fn fetch(server: &Server, from: &Server, set: &GtidSet, limit: Duration) -> Result<ActionResult, ControlError> {
     act(server, MysqlAction::Fetch { from: from.address(), set: set.clone(), limit }).await
 }
 
-pub(crate) async fn open_until(server: &Server, not_after: Moment) -> Result<Done, ControlError> {
+pub(crate) async fn open_until(server: &Server, not_after: Moment) -> Result<ActionResult, ControlError> {
     act(server, MysqlAction::Open { not_after, acknowledgements: 0 }).await
 }
 
@@ -94,10 +94,10 @@ pub(crate) async fn held_back(primary: &Server, replica: &Server, rows: u32) -> 
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn the_io_thread_stops_and_the_applier_starts_and_both_can_be_repeated() {
+async fn stop_io_and_start_applier_are_idempotent() {
     let (primary, replica) = pair().await;
     for _ in 0..2 {
-        assert_eq!(act(&replica, MysqlAction::StopIo).await.unwrap(), Done::Done);
+        assert_eq!(act(&replica, MysqlAction::StopIo).await.unwrap(), ActionResult::Done);
         assert_eq!(status(&replica, "Replica_IO_Running").await, "No");
         assert_eq!(status(&replica, "Replica_SQL_Running").await, "Yes");
     }
@@ -107,20 +107,20 @@ async fn the_io_thread_stops_and_the_applier_starts_and_both_can_be_repeated() {
         assert_eq!(status(&replica, "Replica_SQL_Running").await, "Yes");
         assert_eq!(status(&replica, "Replica_IO_Running").await, "No");
     }
-    assert_eq!(act(&primary, MysqlAction::StopIo).await.unwrap(), Done::Done);
+    assert_eq!(act(&primary, MysqlAction::StopIo).await.unwrap(), ActionResult::Done);
 }
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn waiting_for_the_applier_ends_by_success_limit_or_its_error() {
+async fn applier_wait_ends_on_success_timeout_or_error() {
     let (primary, replica) = pair().await;
     let lock = held_back(&primary, &replica, 2).await;
     let set = executed(&primary).await;
     let wait = |limit| MysqlAction::WaitApplied { set: set.clone(), limit };
     let missing = set.subtract(&executed(&replica).await);
-    assert_eq!(act(&replica, wait(SHORT)).await.unwrap(), Done::NotYet { missing });
+    assert_eq!(act(&replica, wait(SHORT)).await.unwrap(), ActionResult::NotYet { missing });
     drop(lock);
-    assert_eq!(act(&replica, wait(LONG)).await.unwrap(), Done::Done);
+    assert_eq!(act(&replica, wait(LONG)).await.unwrap(), ActionResult::Done);
 
     // A duplicate key stops the applier, so the wait must fail early.
     replica
@@ -135,7 +135,7 @@ async fn waiting_for_the_applier_ends_by_success_limit_or_its_error() {
 /// Removing the delay keeps the relay logs, although both threads are stopped. Replication then resumes normally.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_delayed_replica_applies_at_once_what_it_has_received() {
+async fn lifting_the_delay_applies_the_relay_log() {
     let (primary, replica) = pair().await;
     let delay = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600";
     replica.root_runs(&["STOP REPLICA SQL_THREAD", delay, "START REPLICA SQL_THREAD"]).await;
@@ -143,11 +143,11 @@ async fn a_delayed_replica_applies_at_once_what_it_has_received() {
     let set = executed(&primary).await;
     assert!(!executed(&replica).await.contains(&set), "it was to be delayed");
     for _ in 0..2 {
-        assert_eq!(act(&replica, MysqlAction::LiftDelay).await.unwrap(), Done::Done);
+        assert_eq!(act(&replica, MysqlAction::LiftDelay).await.unwrap(), ActionResult::Done);
     }
-    assert_eq!(act(&replica, MysqlAction::WaitApplied { set, limit: LONG }).await.unwrap(), Done::Done);
+    assert_eq!(act(&replica, MysqlAction::WaitApplied { set, limit: LONG }).await.unwrap(), ActionResult::Done);
     assert_eq!(status(&replica, "Replica_IO_Running").await, "No");
-    assert_eq!(follow(&replica, &primary).await.unwrap(), Done::Done);
+    assert_eq!(follow(&replica, &primary).await.unwrap(), ActionResult::Done);
     assert_eq!(status(&replica, "Auto_Position").await, "1");
     primary.root_runs(&["INSERT INTO app.x VALUES (3)"]).await;
     replica.catch_up(&primary).await;
@@ -156,7 +156,7 @@ async fn a_delayed_replica_applies_at_once_what_it_has_received() {
 /// Unapplied transactions survive a source change, even if the old source is gone.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_15_repointing_keeps_what_was_received() {
+async fn interleaving_15_source_change_keeps_the_relay_log() {
     let (mut old, replica) = pair().await;
     let new = Server::start().await;
     new.replicate_from(&old).await;
@@ -166,7 +166,7 @@ async fn interleaving_15_repointing_keeps_what_was_received() {
     old.kill();
     new.root_runs(&["STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL super_read_only=OFF", "SET GLOBAL read_only=OFF"])
         .await;
-    assert_eq!(follow(&replica, &new).await.unwrap(), Done::Done);
+    assert_eq!(follow(&replica, &new).await.unwrap(), ActionResult::Done);
     assert!(!executed(&replica).await.contains(&acknowledged), "the applier was to be held back");
     let retrieved: GtidSet = status(&replica, "Retrieved_Gtid_Set").await.parse().unwrap();
     assert!(retrieved.union(&executed(&replica).await).contains(&acknowledged), "received transactions were purged");
@@ -180,7 +180,7 @@ async fn interleaving_15_repointing_keeps_what_was_received() {
 /// log.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_15_repointing_waits_for_an_applier_that_fails() {
+async fn interleaving_15_source_change_waits_for_a_failing_applier() {
     let (mut old, replica) = pair().await;
     let new = Server::start().await;
     new.replicate_from(&old).await;
@@ -206,17 +206,17 @@ async fn interleaving_15_repointing_waits_for_an_applier_that_fails() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_new_server_follows_the_one_that_is_meant_unless_it_holds_more() {
+async fn new_server_replicates_unless_it_has_errant_transactions() {
     let (primary, fresh) = tokio::join!(server(), Server::start());
     fresh.root_runs(&["SET GLOBAL offline_mode=ON"]).await;
-    assert_eq!(follow(&fresh, &primary).await.unwrap(), Done::Done);
+    assert_eq!(follow(&fresh, &primary).await.unwrap(), ActionResult::Done);
     fresh.catch_up(&primary).await;
     assert!(is_read_only(&fresh).await);
     assert_eq!(fresh.value("@@global.offline_mode").await, "0");
     // The configuration overrides the server's default, which is TLS in 9.x.
     assert_eq!(status(&fresh, "Source_SSL_Allowed").await, "No");
     let relay_log = status(&fresh, "Relay_Log_File").await;
-    assert_eq!(follow(&fresh, &primary).await.unwrap(), Done::Done);
+    assert_eq!(follow(&fresh, &primary).await.unwrap(), ActionResult::Done);
     assert_eq!(status(&fresh, "Relay_Log_File").await, relay_log, "following again changes nothing");
 
     let server_uuid = "11111111-1111-1111-1111-111111111111".to_owned();
@@ -230,7 +230,7 @@ async fn a_new_server_follows_the_one_that_is_meant_unless_it_holds_more() {
     fresh.root_runs(&["SET GLOBAL super_read_only=OFF", "INSERT INTO app.x VALUES (9)", "STOP REPLICA"]).await;
     let extra = executed(&fresh).await.subtract(&before);
     assert_eq!(extra.count(), 1);
-    assert_eq!(follow(&fresh, &primary).await.unwrap(), Done::Diverged { extra });
+    assert_eq!(follow(&fresh, &primary).await.unwrap(), ActionResult::Diverged { extra });
     assert_eq!(status(&fresh, "Replica_IO_Running").await, "No");
 }
 
@@ -238,7 +238,7 @@ async fn a_new_server_follows_the_one_that_is_meant_unless_it_holds_more() {
 /// `offline_mode`, and the leader still has source-side semi-sync enabled, like a former primary.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn what_another_candidate_has_received_more_is_fetched() {
+async fn fetches_missing_transactions_from_another_candidate() {
     let (mut primary, ahead) = pair().await;
     let behind = Server::start().await;
     behind.replicate_from(&primary).await;
@@ -250,21 +250,21 @@ async fn what_another_candidate_has_received_more_is_fetched() {
     ahead.root_runs(&["SET GLOBAL offline_mode=ON"]).await;
     let waits = ["SET GLOBAL rpl_semi_sync_source_timeout=4294967295", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
     behind.root_runs(&waits).await;
-    assert_eq!(fetch(&behind, &ahead, &all, LONG).await.unwrap(), Done::Done);
+    assert_eq!(fetch(&behind, &ahead, &all, LONG).await.unwrap(), ActionResult::Done);
     assert_eq!(status(&behind, "Replica_IO_Running").await, "No");
     let applied = act(&behind, MysqlAction::WaitApplied { set: all.clone(), limit: LONG }).await;
-    assert_eq!(applied.unwrap(), Done::Done);
+    assert_eq!(applied.unwrap(), ActionResult::Done);
     ahead.root_runs(&["SET GLOBAL offline_mode=OFF"]).await;
 
     let nobody_has: GtidSet = "11111111-1111-1111-1111-111111111111:1".parse().unwrap();
     let not_there = fetch(&behind, &ahead, &nobody_has, SHORT).await.unwrap();
-    assert_eq!(not_there, Done::NotYet { missing: nobody_has });
+    assert_eq!(not_there, ActionResult::NotYet { missing: nobody_has });
     assert_eq!(status(&behind, "Replica_IO_Running").await, "Yes", "an unfinished fetch continues");
 }
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn opening_is_refused_while_something_received_is_not_applied_and_then_ends_replication() {
+async fn enabling_writes_needs_an_applied_relay_log_and_ends_replication() {
     let (primary, replica) = pair().await;
     let lock = held_back(&primary, &replica, 1).await;
     let error = open_until(&replica, clock::now() + LONG).await.unwrap_err();
@@ -296,7 +296,7 @@ async fn opening_is_refused_while_something_received_is_not_applied_and_then_end
 /// The lease expires before the action starts.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_14_a_lease_that_has_ended_opens_nothing() {
+async fn interleaving_14_expired_lease_cannot_enable_writes() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     let error = open_until(&server, clock::now() - Duration::from_millis(1)).await.unwrap_err();
@@ -321,7 +321,7 @@ async fn interleaving_14_a_statement_that_arrives_late_leaves_the_server_read_on
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_14_a_server_that_thaws_after_the_leases_end_stays_read_only() {
+async fn interleaving_14_server_resumed_after_lease_expiry_stays_read_only() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     let mut control = control(&server);
@@ -345,7 +345,7 @@ async fn interleaving_14_a_server_that_thaws_after_the_leases_end_stays_read_onl
 /// event must preserve its definer, SQL mode and time zone.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn events_that_were_disabled_on_the_primary_stay_so_and_the_others_run_as_before() {
+async fn disabled_events_stay_disabled_after_a_promotion() {
     let (primary, replica) = pair().await;
     act(&primary, MysqlAction::CreateHeartbeatTable).await.unwrap();
     let event = |name: &str, how: &str| format!("CREATE EVENT app.{name} ON SCHEDULE EVERY 1 DAY {how} DO DO 1");
@@ -357,12 +357,12 @@ async fn events_that_were_disabled_on_the_primary_stay_so_and_the_others_run_as_
         event("runs", ""),
     ];
     primary.root_runs(&made.each_ref().map(String::as_str)).await;
-    let mut line = Line::new(primary.agent());
-    note_disabled(&mut line, "mysql_ha", LONG).await.unwrap();
+    let mut conn = LazyConnection::new(primary.agent());
+    record_disabled(&mut conn, "mysql_ha", LONG).await.unwrap();
     primary.root_runs(&["ALTER EVENT app.put_off DISABLE", "ALTER EVENT app.put_on ENABLE"]).await;
-    note_disabled(&mut line, "mysql_ha", LONG).await.unwrap();
+    record_disabled(&mut conn, "mysql_ha", LONG).await.unwrap();
     let before = executed(&primary).await;
-    note_disabled(&mut line, "mysql_ha", LONG).await.unwrap();
+    record_disabled(&mut conn, "mysql_ha", LONG).await.unwrap();
     assert_eq!(executed(&primary).await, before, "nothing has changed, and it was written");
     replica.catch_up(&primary).await;
     let with = |status: &str| {
@@ -377,7 +377,7 @@ async fn events_that_were_disabled_on_the_primary_stay_so_and_the_others_run_as_
     assert!(made.contains("ANSI_QUOTES|+05:00"), "{made}");
     open_until(&replica, clock::now() + LONG).await.unwrap();
     // The record must be the same whether or not the events are enabled yet.
-    note_disabled(&mut Line::new(replica.agent()), "mysql_ha", LONG).await.unwrap();
+    record_disabled(&mut LazyConnection::new(replica.agent()), "mysql_ha", LONG).await.unwrap();
     replica.until(&format!("{} = 'made_off,put_off'", with("DISABLED"))).await;
     replica.until(&format!("{} = 'put_on,runs'", with("ENABLED"))).await;
     assert_eq!(replica.value(how).await, made);
@@ -387,7 +387,7 @@ async fn events_that_were_disabled_on_the_primary_stay_so_and_the_others_run_as_
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn closing_waits_for_nobody_longer_than_its_limit_and_then_leaves_the_server_writable() {
+async fn disabling_writes_times_out_and_leaves_the_server_writable() {
     let server = Server::start().await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     let mut lock = hold(&server.app(), &["LOCK TABLES app.x WRITE"]).await;
@@ -395,7 +395,7 @@ async fn closing_waits_for_nobody_longer_than_its_limit_and_then_leaves_the_serv
         // Keep the lock holder recently active. After a machine stall it looks idle, and no attempt is made.
         lock.run("DO 1", LONG).await.unwrap();
         match act(&server, MysqlAction::Close { limit: SHORT }).await.unwrap_err() {
-            ControlError::HeldUp { .. } => {}
+            ControlError::Blocked { .. } => {}
             error => break error,
         }
     };
@@ -409,7 +409,7 @@ async fn closing_waits_for_nobody_longer_than_its_limit_and_then_leaves_the_serv
     for _ in 0..2 {
         let done = act(&server, MysqlAction::Close { limit: LONG }).await.unwrap();
         // The final GTID set is returned even if the server was already read-only.
-        assert_eq!(done, Done::Closed { executed: executed(&server).await });
+        assert_eq!(done, ActionResult::Closed { executed: executed(&server).await });
         assert!(is_read_only(&server).await);
     }
 }
@@ -417,7 +417,7 @@ async fn closing_waits_for_nobody_longer_than_its_limit_and_then_leaves_the_serv
 /// A long-held lock is reported up front, because an attempt would block all writes until its timeout.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn closing_is_not_tried_while_somebody_sits_on_a_lock() {
+async fn disabling_writes_is_not_attempted_while_a_lock_is_held() {
     let server = server().await;
     server.root_runs(&["CREATE TABLE app.y (id INT PRIMARY KEY)"]).await;
     // An idle open transaction does not block `super_read_only`.
@@ -429,20 +429,20 @@ async fn closing_is_not_tried_while_somebody_sits_on_a_lock() {
         let session = format!("SELECT 1 FROM performance_schema.processlist WHERE ID = {}", lock.id());
         server.until(&format!("EXISTS ({session} AND TIME >= 2)")).await;
         let error = act(&server, MysqlAction::Close { limit: LONG }).await.unwrap_err();
-        assert!(matches!(&error, ControlError::HeldUp { .. }) && !error.touched(), "{statement}: {error}");
+        assert!(matches!(&error, ControlError::Blocked { .. }) && !error.touched(), "{statement}: {error}");
         let named = format!("session {} of {}", lock.id(), target.user());
         assert!(error.to_string().contains(&named), "{statement}: {error}");
         assert_eq!(server.value("CONCAT(@@global.read_only, @@global.super_read_only)").await, "00");
         drop(lock);
         server.until(&format!("NOT EXISTS ({session})")).await;
     }
-    assert!(matches!(act(&server, MysqlAction::Close { limit: LONG }).await, Ok(Done::Closed { .. })));
+    assert!(matches!(act(&server, MysqlAction::Close { limit: LONG }).await, Ok(ActionResult::Closed { .. })));
 }
 
 /// Only the privileges of active roles count.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn what_an_account_may_do_by_its_roles_is_read_alike() {
+async fn privileges_include_active_roles() {
     let server = Server::start().await;
     server
         .root_runs(&[
@@ -458,8 +458,8 @@ async fn what_an_account_may_do_by_its_roles_is_read_alike() {
         ])
         .await;
     for (user, active) in [("active", true), ("idle", false)] {
-        let mut line = Line::new(Target::new(server.agent().place().clone(), user, "x"));
-        let grants = grants::of_session(&mut line, LONG).await.unwrap();
+        let mut conn = LazyConnection::new(Target::new(server.agent().place().clone(), user, "x"));
+        let grants = grants::of_session(&mut conn, LONG).await.unwrap();
         assert!(grants.has("PROCESS") && !grants.has("SHUTDOWN"), "{user}: {grants:?}");
         for by_role in [
             grants.has("RELOAD"),
@@ -476,11 +476,11 @@ async fn what_an_account_may_do_by_its_roles_is_read_alike() {
 /// The failsafe only checks that the primary is reachable. It does not log in, because a login can hang.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_host_is_reached_by_whoever_may_log_in_there_or_not() {
+async fn reachability_does_not_depend_on_a_login() {
     let server = Server::start().await;
     let reach = |address: String| MysqlAction::Reach { address, limit: LONG };
     server.root_runs(&["ALTER USER agent ACCOUNT LOCK"]).await;
-    assert_eq!(act(&server, reach(server.address())).await.unwrap(), Done::Done);
+    assert_eq!(act(&server, reach(server.address())).await.unwrap(), ActionResult::Done);
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = act(&server, reach(nobody.to_string())).await.unwrap_err();
     assert!(error.to_string().contains("primary's host"), "{error}");
@@ -488,7 +488,7 @@ async fn a_host_is_reached_by_whoever_may_log_in_there_or_not() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn an_old_primary_is_fenced_over_the_network_and_keeps_the_mark_of_it() {
+async fn remote_fence_leaves_offline_mode_on() {
     let (primary, winner) = tokio::join!(server(), Server::start());
     let uuid = primary.uuid().await;
     let fence = async |server_uuid: &str, acknowledged| {
@@ -500,7 +500,7 @@ async fn an_old_primary_is_fenced_over_the_network_and_keeps_the_mark_of_it() {
     assert!(matches!(&error, ControlError::WrongServer { .. }), "{error}");
     assert_eq!(closed().await, (false, false), "another server was meant");
     // `offline_mode` lets a returning agent distinguish this from an operator's read-only (rule P6).
-    assert_eq!(fence(&uuid, true).await.unwrap(), Done::Done);
+    assert_eq!(fence(&uuid, true).await.unwrap(), ActionResult::Done);
     assert_eq!(closed().await, (true, true));
     primary.reopen().await;
 
@@ -518,7 +518,7 @@ async fn an_old_primary_is_fenced_over_the_network_and_keeps_the_mark_of_it() {
         other.run("SET GLOBAL offline_mode=OFF", LONG).await.unwrap();
         holder.run("UNLOCK TABLES", LONG).await.unwrap();
     };
-    assert_eq!(tokio::join!(fence(&uuid, false), opening).0.unwrap(), Done::Done);
+    assert_eq!(tokio::join!(fence(&uuid, false), opening).0.unwrap(), ActionResult::Done);
     assert_eq!(closed().await, (true, true));
 }
 
@@ -535,13 +535,13 @@ async fn a_restarted_server_comes_up_read_only_and_does_not_replicate() {
     assert!(is_read_only(&replica).await);
     assert_eq!(status(&replica, "Replica_IO_Running").await, "No");
     assert_eq!(status(&replica, "Replica_SQL_Running").await, "No");
-    assert_eq!(follow(&replica, &primary).await.unwrap(), Done::Done);
+    assert_eq!(follow(&replica, &primary).await.unwrap(), ActionResult::Done);
     replica.catch_up(&primary).await;
 }
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn the_heartbeat_table_is_made_once_and_costs_no_transaction_afterwards() {
+async fn heartbeat_table_is_created_once() {
     let server = Server::start().await;
     act(&server, MysqlAction::CreateHeartbeatTable).await.unwrap();
     let before = executed(&server).await;
@@ -553,7 +553,7 @@ async fn the_heartbeat_table_is_made_once_and_costs_no_transaction_afterwards() 
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_04_a_restart_never_acknowledges_by_itself() {
+async fn interleaving_04_restarted_server_never_acknowledges() {
     let (_primary, replica) = pair().await;
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
     let status = "(SELECT VARIABLE_VALUE FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Rpl_semi_sync_replica_status')";
@@ -569,7 +569,7 @@ async fn interleaving_04_a_restart_never_acknowledges_by_itself() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_04_a_frozen_replica_acknowledges_nothing_when_somebody_starts_its_io_thread() {
+async fn interleaving_04_stopped_replica_does_not_acknowledge_after_a_manual_start() {
     let (_primary, replica) = pair().await;
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
     act(&replica, MysqlAction::StopIo).await.unwrap();
@@ -581,7 +581,7 @@ async fn interleaving_04_a_frozen_replica_acknowledges_nothing_when_somebody_sta
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_long_binary_log_file_is_ended_before_others_follow_and_a_short_one_is_kept() {
+async fn only_a_large_binlog_is_rotated_before_a_promotion() {
     let server = Server::start().await;
     let file = async || server.row("SHOW BINARY LOG STATUS").await;
     let before = file().await.text_or_empty("File");
@@ -599,7 +599,7 @@ async fn a_long_binary_log_file_is_ended_before_others_follow_and_a_short_one_is
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn clients_are_ended_and_replicas_spared_accounts_and_later_readers_are_not() {
+async fn disconnects_clients_except_replicas_spared_users_and_later_readers() {
     let (primary, replica) = pair().await;
     let mut client = hold(&primary.app(), &["SELECT 1"]).await;
     let mut spared = hold(&primary.root(), &["SELECT 1"]).await;

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use mysql_ha_agent::agent::diverged::{Asked, examine};
-use mysql_ha_agent::binlog::event::Fault;
+use mysql_ha_agent::agent::diverged::{ExamineRequest, examine};
+use mysql_ha_agent::binlog::event::BinlogError;
 use mysql_ha_agent::binlog::tail;
-use mysql_ha_agent::core::recovery::rewind::{LastSeen, Wrote};
+use mysql_ha_agent::core::recovery::rewind::{LastSeen, WriteConditions};
 use mysql_ha_agent::host::datadir;
 use mysql_ha_agent::host::decrypted::Client;
 use mysql_ha_agent::model::action::MysqlAction;
@@ -17,7 +17,7 @@ use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::records::Topology;
 use mysql_ha_agent::model::server::Examined;
 use mysql_ha_agent::mysql::connect::Connection;
-use mysql_ha_agent::mysql::control::Done;
+use mysql_ha_agent::mysql::control::ActionResult;
 use mysql_ha_agent::mysql::facts::{Reader, Reading};
 use mysql_ha_agent::store;
 use support::mysqld::{LONG, Server, encrypted};
@@ -31,7 +31,7 @@ struct Bed {
     server: Server,
     state_dir: tempfile::TempDir,
     before: GtidSet,
-    asked: Asked,
+    asked: ExamineRequest,
     /// A shell script that runs `mysqlbinlog`.
     tool: String,
 }
@@ -55,11 +55,15 @@ impl Bed {
         let seen = LastSeen {
             cluster: "c".into(),
             server_uuid: facts.server_uuid.clone(),
-            life: datadir::file_id(files.temporary.as_ref()).unwrap(),
+            incarnation: datadir::file_id(files.temporary.as_ref()).unwrap(),
             files: files.clone(),
             synced: facts.synced_commits,
-            wrote: Some(Wrote { epoch: 7, lossless: true, waited: facts.semi_sync.waits_for_any().is_some() }),
-            strangers: Vec::new(),
+            wrote: Some(WriteConditions {
+                epoch: 7,
+                lossless: true,
+                waited: facts.semi_sync.waits_for_any().is_some(),
+            }),
+            unmanaged_replicas: Vec::new(),
             log: Some(newest.file_name().unwrap().to_str().unwrap().to_owned()),
             answers: true,
             ending: false,
@@ -67,7 +71,8 @@ impl Bed {
         };
         store::last_seen(state_dir.path()).write(&seen).unwrap();
         let server_uuid = facts.server_uuid.clone();
-        let asked = Asked { extra: GtidSet::new(), server_uuid, files: Some(files), schema: "mysql_ha".into() };
+        let asked =
+            ExamineRequest { extra: GtidSet::new(), server_uuid, files: Some(files), schema: "mysql_ha".into() };
         let tool = format!("exec {} \"$@\"", program("mysqlbinlog"));
         Self { server, state_dir, before, asked, tool }
     }
@@ -94,7 +99,7 @@ impl Bed {
         let bytes = std::fs::read(self.newest()).unwrap();
         match tail::read(&bytes[..], bytes.len() as u64, &self.before, || false) {
             Ok(tail) => tail.transactions.len(),
-            Err(Fault::Checksum { .. }) => 0,
+            Err(BinlogError::Checksum { .. }) => 0,
             Err(_) => usize::MAX,
         }
     }
@@ -150,7 +155,7 @@ fn read(copy: &Path) -> String {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn what_a_killed_primary_held_in_flight_is_kept_and_cannot_have_been_acknowledged() {
+async fn in_flight_commits_are_saved_and_classified_as_unacknowledged() {
     let mut bed = Bed::new().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (70)", "INSERT INTO app.x VALUES (71) /* tagged */"]).await;
     bed.server.kill();
@@ -187,7 +192,7 @@ async fn what_a_killed_primary_held_in_flight_is_kept_and_cannot_have_been_ackno
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn what_was_written_otherwise_may_have_been_acknowledged() {
+async fn other_writes_may_have_been_acknowledged() {
     // A clean shutdown reports waiting commits as successful.
     let mut bed = Bed::new().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (70)"]).await;
@@ -219,8 +224,8 @@ async fn what_was_written_otherwise_may_have_been_acknowledged() {
 #[ignore = "needs servers"]
 async fn a_binary_log_without_checksums_is_copied_too() {
     let mut bed = Bed::new().await;
-    let by_hand = "INSERT INTO app.x VALUES (70)";
-    bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF, GLOBAL binlog_checksum=NONE", by_hand]).await;
+    let manual = "INSERT INTO app.x VALUES (70)";
+    bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF, GLOBAL binlog_checksum=NONE", manual]).await;
     let found = bed.examined(&topology()).await;
     assert!(found.whole && found.extra.count() == 1, "{found:?}");
     assert!(read(Path::new(&found.copy.unwrap())).contains("@1=70"));
@@ -244,7 +249,7 @@ async fn a_large_errant_transaction_is_saved_in_full() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn what_cannot_be_copied_is_named() {
+async fn reports_transactions_that_cannot_be_saved() {
     let mut bed = Bed::new().await;
     bed.in_flight(&["INSERT INTO app.x VALUES (70)"]).await;
     bed.server.kill();
@@ -264,7 +269,7 @@ async fn what_cannot_be_copied_is_named() {
         "{found:?}"
     );
     assert!(found.verdict.unacknowledged.is_empty());
-    let asked = Asked { server_uuid: "another".into(), ..bed.asked.clone() };
+    let asked = ExamineRequest { server_uuid: "another".into(), ..bed.asked.clone() };
     let found = examine(bed.state_dir.path(), &asked, None, Client { tool: "no-such-tool".as_ref(), login: "" });
     assert!(found.fault.unwrap().contains("same host"));
 }
@@ -292,7 +297,7 @@ impl Bed {
 /// Only mysqld has the key, so `mysqlbinlog` reads through the server. For most files it reads only the header.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn an_encrypted_binary_log_is_copied_and_judged_alike() {
+async fn encrypted_binlog_is_saved_and_classified() {
     let mut server = Server::start_with(encrypted).await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     for (orderly, insert, row) in
@@ -357,7 +362,7 @@ impl Bed {
 /// A server's first heartbeat inserts its row. Every replica needs that row for later updates to apply.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_heartbeat_in_flight_is_given_to_the_primary_and_its_server_follows() {
+async fn in_flight_heartbeat_is_reconciled_and_the_server_replicates() {
     let (mut bed, primary) = Bed::with_another().await;
     bed.in_flight(&[HEARTBEAT]).await;
     bed.server.kill();
@@ -365,14 +370,14 @@ async fn a_heartbeat_in_flight_is_given_to_the_primary_and_its_server_follows() 
     let found = bed.examined(&topology()).await;
     assert!(found.heartbeats && found.extra.count() == 1, "{found:?}");
     let diverged = follow(&bed.server, &primary).await.unwrap();
-    assert_eq!(diverged, Done::Diverged { extra: found.extra.clone() });
+    assert_eq!(diverged, ActionResult::Diverged { extra: found.extra.clone() });
     let (address, server_uuid) = (primary.address(), primary.uuid().await);
     let give = MysqlAction::GiveHeartbeats { address, server_uuid, set: found.extra.clone() };
     for _ in 0..2 {
-        assert_eq!(act(&bed.server, give.clone()).await.unwrap(), Done::Done);
+        assert_eq!(act(&bed.server, give.clone()).await.unwrap(), ActionResult::Done);
     }
     assert!(executed(&primary).await.contains(&found.extra));
-    assert_eq!(follow(&bed.server, &primary).await.unwrap(), Done::Done);
+    assert_eq!(follow(&bed.server, &primary).await.unwrap(), ActionResult::Done);
     // Swap the roles back.
     bed.server.catch_up(&primary).await;
     bed.server.root_runs(&["STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only=OFF", HEARTBEAT]).await;
@@ -385,7 +390,7 @@ async fn a_heartbeat_in_flight_is_given_to_the_primary_and_its_server_follows() 
 /// With these settings, client writes are logged as compressed statements.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_heartbeat_in_flight_is_known_whatever_the_format_of_the_log() {
+async fn in_flight_heartbeat_is_recognized_in_any_binlog_format() {
     let mut bed = Bed::with_heartbeats(server().await).await;
     bed.server.root_runs(&["SET GLOBAL binlog_format=STATEMENT, GLOBAL binlog_transaction_compression=ON"]).await;
     bed.begin().await;
@@ -403,7 +408,7 @@ async fn a_heartbeat_in_flight_is_known_whatever_the_format_of_the_log() {
 /// rejoin.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_heartbeat_is_given_to_a_primary_that_waits_for_its_server() {
+async fn heartbeat_is_reconciled_on_a_primary_that_waits_for_this_server() {
     let (mut bed, primary) = Bed::with_another().await;
     bed.in_flight(&[HEARTBEAT]).await;
     bed.server.kill();
@@ -414,10 +419,10 @@ async fn a_heartbeat_is_given_to_a_primary_that_waits_for_its_server() {
     let give =
         MysqlAction::GiveHeartbeats { address: address.clone(), server_uuid: server_uuid.clone(), set: set.clone() };
     act(&bed.server, give.clone()).await.expect_err("it waits for its acknowledgement");
-    assert_eq!(act(&bed.server, give).await.unwrap(), Done::Done);
+    assert_eq!(act(&bed.server, give).await.unwrap(), ActionResult::Done);
     assert!(!executed(&primary).await.contains(&set));
     let follow = MysqlAction::Follow { address, server_uuid, acknowledge: true };
-    assert_eq!(act(&bed.server, follow).await.unwrap(), Done::Done);
+    assert_eq!(act(&bed.server, follow).await.unwrap(), ActionResult::Done);
     // Acknowledging a later commit also releases the earlier ones.
     primary.root_runs(&["INSERT INTO app.x VALUES (72)"]).await;
     assert!(executed(&primary).await.contains(&set));
@@ -425,7 +430,7 @@ async fn a_heartbeat_is_given_to_a_primary_that_waits_for_its_server() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn what_a_client_has_written_is_no_heartbeat() {
+async fn client_write_is_not_a_heartbeat() {
     let both = "UPDATE app.x, mysql_ha.heartbeat SET app.x.id = app.x.id + 10, name = 'db9'";
     let definition = "CREATE TABLE mysql_ha.more (id INT PRIMARY KEY)";
     let mut server = server().await;

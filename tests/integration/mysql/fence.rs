@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mysql_ha_agent::core::fencing::escalation::Rung;
+use mysql_ha_agent::core::fencing::escalation::FenceStep;
 use mysql_ha_agent::host::process::Mysqld;
-use mysql_ha_agent::mysql::connect::{Connection, Place, Target};
-use mysql_ha_agent::mysql::fault::Fault;
+use mysql_ha_agent::mysql::connect::{Connection, Location, Target};
+use mysql_ha_agent::mysql::error::MysqlError;
 use mysql_ha_agent::mysql::fence::{Fence, Fenced, Report};
 use support::mysqld::{LONG, Server};
 use tokio::sync::watch;
@@ -45,21 +45,21 @@ pub(crate) async fn hanging(
     target: &Target,
     sql: &'static str,
     state: &str,
-) -> JoinHandle<Result<(), Fault>> {
+) -> JoinHandle<Result<(), MysqlError>> {
     let mut connection = session(target, &[]).await;
     let statement = tokio::spawn(async move { connection.run(sql, LONG * 10).await });
     server.until(&format!("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE STATE LIKE '{state}%')")).await;
     statement
 }
 
-async fn assert_read_only(server: &Server, report: &Report, rung: Rung) {
-    assert_eq!((&report.fenced, report.rung), (&Fenced::ReadOnly, Some(rung)), "{report:?}");
+async fn assert_read_only(server: &Server, report: &Report, fence_step: FenceStep) {
+    assert_eq!((&report.fenced, report.fence_step), (&Fenced::ReadOnly, Some(fence_step)), "{report:?}");
     assert_eq!(server.value("@@global.super_read_only").await, "1");
 }
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn an_idle_server_is_closed_at_once_and_a_read_only_one_is_left_alone() {
+async fn idle_server_is_fenced_immediately_and_a_read_only_one_is_untouched() {
     let server = server().await;
     // The fence reconnects if its connections were killed.
     for killed in [true, false] {
@@ -68,15 +68,15 @@ async fn an_idle_server_is_closed_at_once_and_a_read_only_one_is_left_alone() {
         if killed {
             server.kill_sessions_of("agent").await;
         }
-        let report = fence.climb(LONG, || true).await;
-        assert_read_only(&server, &report, Rung::ReadOnly).await;
+        let report = fence.escalate(LONG, || true).await;
+        assert_read_only(&server, &report, FenceStep::ReadOnly).await;
         assert!(client.run("SELECT 1", LONG).await.is_err(), "connections killed: {killed}");
         assert!(Connection::open(&server.app(), LONG).await.is_err(), "connections killed: {killed}");
         server.reopen().await;
     }
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
-    let report = fence_of(&server, true).await.climb(LONG, || true).await;
-    assert_eq!((report.fenced, report.rung), (Fenced::ReadOnly, None));
+    let report = fence_of(&server, true).await.escalate(LONG, || true).await;
+    assert_eq!((report.fenced, report.fence_step), (Fenced::ReadOnly, None));
     assert_eq!(server.value("@@global.offline_mode").await, "0");
 }
 
@@ -84,19 +84,19 @@ async fn an_idle_server_is_closed_at_once_and_a_read_only_one_is_left_alone() {
 /// block the fence at all.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn who_holds_locks_does_not_keep_it_writable() {
+async fn lock_holders_cannot_prevent_a_fence() {
     let server = server().await;
     let (app, root) = (server.app(), server.root());
-    for (target, lock, rung) in [
-        (&app, "LOCK TABLES app.x WRITE", Some(Rung::Offline)),
-        (&root, "LOCK TABLES app.x WRITE", Some(Rung::KillSessions)),
+    for (target, lock, fence_step) in [
+        (&app, "LOCK TABLES app.x WRITE", Some(FenceStep::Offline)),
+        (&root, "LOCK TABLES app.x WRITE", Some(FenceStep::KillSessions)),
         (&root, "FLUSH TABLES WITH READ LOCK", None),
     ] {
         let holder = session(target, &[lock]).await;
-        let report = fence_of(&server, true).await.climb(BUDGET, || true).await;
+        let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
         let case = format!("{lock} of {}: {report:?}", target.user());
         assert_eq!(report.fenced, Fenced::ReadOnly, "{case}");
-        assert!(rung.is_none_or(|rung| report.rung == Some(rung)), "{case}");
+        assert!(fence_step.is_none_or(|fence_step| report.fence_step == Some(fence_step)), "{case}");
         assert_eq!(server.value("@@global.super_read_only").await, "1", "{case}");
         drop(holder);
         server.reopen().await;
@@ -104,8 +104,8 @@ async fn who_holds_locks_does_not_keep_it_writable() {
     // DDL that waits for a metadata lock.
     let _reader = session(&root, &["BEGIN", "SELECT * FROM app.x"]).await;
     let alter = hanging(&server, &root, "ALTER TABLE app.x ADD c INT", "Waiting for table metadata lock").await;
-    let report = fence_of(&server, true).await.climb(BUDGET, || true).await;
-    assert_read_only(&server, &report, Rung::KillSessions).await;
+    let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
+    assert_read_only(&server, &report, FenceStep::KillSessions).await;
     assert!(alter.await.unwrap().is_err());
 }
 
@@ -113,16 +113,16 @@ async fn who_holds_locks_does_not_keep_it_writable() {
 /// disconnect clients, regardless of configured exemptions.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn what_was_prepared_before_a_fence_is_not_committed_after_it() {
+async fn prepared_transaction_cannot_commit_after_a_fence() {
     let server = server().await;
     for fenced in [false, true] {
         let insert = format!("INSERT INTO app.x VALUES ({})", u8::from(fenced));
         let mut client = session(&server.app(), &["XA START 'a'", &insert, "XA END 'a'", "XA PREPARE 'a'"]).await;
         if fenced {
             let mut fence = fence_of(&server, true).await;
-            fence.heed(false);
-            let report = fence.climb(LONG, || true).await;
-            assert_read_only(&server, &report, Rung::ReadOnly).await;
+            fence.set_kill_connections(false);
+            let report = fence.escalate(LONG, || true).await;
+            assert_read_only(&server, &report, FenceStep::ReadOnly).await;
         } else {
             server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
         }
@@ -134,7 +134,7 @@ async fn what_was_prepared_before_a_fence_is_not_committed_after_it() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn whom_the_operator_spares_stays_connected_until_he_is_in_the_way() {
+async fn spared_user_stays_connected_unless_it_blocks() {
     let server = server().await;
     server.root_runs(&["CREATE USER spared@localhost"]).await;
     let spared = Target::new(server.root().place().clone(), "spared", "");
@@ -143,9 +143,9 @@ async fn whom_the_operator_spares_stays_connected_until_he_is_in_the_way() {
         let mut client = session(&server.app(), &["SELECT 1"]).await;
         let mut spared = session(&spared, &["SELECT 1"]).await;
         let mut fence = fence_of(&server, true).await;
-        fence.heed(kill_connections);
-        let report = fence.climb(LONG, || true).await;
-        assert_read_only(&server, &report, Rung::ReadOnly).await;
+        fence.set_kill_connections(kill_connections);
+        let report = fence.escalate(LONG, || true).await;
+        assert_read_only(&server, &report, FenceStep::ReadOnly).await;
         assert_eq!(client.run("SELECT 1", LONG).await.is_ok(), !kill_connections, "{report:?}");
         spared.run("SELECT 1", LONG).await.unwrap();
         assert!(report.unmarked);
@@ -159,8 +159,8 @@ async fn whom_the_operator_spares_stays_connected_until_he_is_in_the_way() {
     server.root_runs(&["GRANT ALL ON *.* TO spared@localhost"]).await;
     let mut idle = session(&spared, &["SELECT 1"]).await;
     let mut holder = session(&spared, &["LOCK TABLES app.x WRITE"]).await;
-    let report = fence_of(&server, true).await.climb(BUDGET, || true).await;
-    assert_read_only(&server, &report, Rung::KillSessions).await;
+    let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
+    assert_read_only(&server, &report, FenceStep::KillSessions).await;
     assert!(holder.run("SELECT 1", LONG).await.is_err());
     idle.run("SELECT 1", LONG).await.unwrap();
 }
@@ -174,7 +174,7 @@ async fn interleaving_10_a_commit_that_waits_for_an_acknowledgement_never_return
     server.root_runs(&never).await;
     let commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
     let mysqld = Mysqld::behind(&server.socket()).unwrap();
-    let report = fence_of(&server, true).await.climb(BUDGET, || true).await;
+    let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
     assert!(commit.await.unwrap().is_err(), "an unacknowledged commit returned success");
     match report.fenced {
         Fenced::Dead => mysqld.exited().await,
@@ -208,8 +208,8 @@ async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
             }));
         }
         server.until("(SELECT COUNT(*) FROM app.x) > 0").await;
-        let report = fence.climb(LONG, || true).await;
-        assert_eq!((&report.fenced, report.rung), (&Fenced::ReadOnly, Some(Rung::ReadOnly)), "{report:?}");
+        let report = fence.escalate(LONG, || true).await;
+        assert_eq!((&report.fenced, report.fence_step), (&Fenced::ReadOnly, Some(FenceStep::ReadOnly)), "{report:?}");
         for client in clients {
             client.await.unwrap();
         }
@@ -224,7 +224,7 @@ async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
 /// detect and complete it, whatever its syntax and whichever of the two variables is waiting.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_read_only_that_still_waits_is_not_taken_for_done() {
+async fn pending_read_only_does_not_count_as_fenced() {
     let server = server().await;
     server.root_runs(&["CREATE TABLE app.locked (id INT PRIMARY KEY)"]).await;
     for (before, words) in [
@@ -240,12 +240,16 @@ async fn a_read_only_that_still_waits_is_not_taken_for_done() {
         let other = hanging(&server, &server.root(), words, "Waiting for global read lock").await;
         holder.run("REPLACE INTO app.locked VALUES (1)", LONG).await.expect("the holder of the lock writes on");
         let mut fence = fence_of(&server, true).await;
-        assert!(!fence.look(LONG).await.unwrap().0, "{words}: not in force, and taken for it");
+        assert!(!fence.read_state(LONG).await.unwrap().0, "{words}: not in force, and taken for it");
         // Half the budget suffices, because the earlier steps only time out.
-        let report = fence.climb(BUDGET / 2, || true).await;
-        assert_eq!((&report.fenced, report.rung), (&Fenced::ReadOnly, Some(Rung::KillSessions)), "{words}: {report:?}");
+        let report = fence.escalate(BUDGET / 2, || true).await;
+        assert_eq!(
+            (&report.fenced, report.fence_step),
+            (&Fenced::ReadOnly, Some(FenceStep::KillSessions)),
+            "{words}: {report:?}"
+        );
         holder.run("INSERT INTO app.locked VALUES (2)", LONG).await.expect_err("the holder of the lock was killed");
-        assert!(fence.look(LONG).await.unwrap().0, "{words}: {report:?}");
+        assert!(fence.read_state(LONG).await.unwrap().0, "{words}: {report:?}");
         // Wait for the statement, so that it cannot affect the next case.
         let _ = other.await.unwrap();
         server.reopen().await;
@@ -255,28 +259,28 @@ async fn a_read_only_that_still_waits_is_not_taken_for_done() {
 /// Only SIGKILL can complete this fence.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_read_only_that_waits_for_a_commit_without_acknowledgement_is_not_taken_for_done() {
+async fn read_only_blocked_by_semi_sync_does_not_count_as_fenced() {
     let server = server().await;
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
     server.root_runs(&never).await;
     let _commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
     let _other = hanging(&server, &server.agent(), "SET @@global.super_read_only = ON", "").await;
     server.until("@@global.super_read_only").await;
-    let report = fence_of(&server, true).await.climb(BUDGET, || true).await;
-    assert_eq!((&report.fenced, report.rung), (&Fenced::Dead, Some(Rung::KillProcess)), "{report:?}");
+    let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
+    assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(FenceStep::KillProcess)), "{report:?}");
 }
 
 /// If the lease is renewed during fencing, mysqld survives and no pending statement disables writes later.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_fence_that_is_not_needed_any_more_kills_nothing() {
+async fn withdrawn_fence_kills_nothing() {
     let server = server().await;
     let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
     server.root_runs(&never).await;
     let _commit = hanging(&server, &server.root(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
     let mysqld = Mysqld::behind(&server.socket()).unwrap();
-    let report = fence_of(&server, true).await.climb(BUDGET, || false).await;
-    assert_eq!((&report.fenced, report.rung), (&Fenced::Withdrawn, Some(Rung::KillSessions)), "{report:?}");
+    let report = fence_of(&server, true).await.escalate(BUDGET, || false).await;
+    assert_eq!((&report.fenced, report.fence_step), (&Fenced::Withdrawn, Some(FenceStep::KillSessions)), "{report:?}");
     assert!(!mysqld.has_exited());
     let closers = "(SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'SET GLOBAL super_read_only%')";
     server.until(&format!("{closers} = 0")).await;
@@ -291,24 +295,24 @@ async fn a_frozen_server_is_killed_and_one_that_has_exited_is_dead() {
     let mysqld = Mysqld::behind(&server.socket()).unwrap();
     server.signal("STOP");
     // The report waits for the exit. Give a busy kernel time to free the process's memory.
-    let report = fence.climb(Duration::from_secs(5), || true).await;
-    assert_eq!((&report.fenced, report.rung), (&Fenced::Dead, Some(Rung::KillProcess)), "{report:?}");
+    let report = fence.escalate(Duration::from_secs(5), || true).await;
+    assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(FenceStep::KillProcess)), "{report:?}");
     mysqld.exited().await;
-    let report = next.climb(BUDGET, || true).await;
-    assert_eq!((report.fenced, report.rung), (Fenced::Dead, None));
+    let report = next.escalate(BUDGET, || true).await;
+    assert_eq!((report.fenced, report.fence_step), (Fenced::Dead, None));
 }
 
 /// The process watcher may not have found the restarted mysqld, or may be unable to.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_server_that_takes_writes_is_closed_though_the_process_that_is_known_has_exited() {
+async fn writable_server_is_fenced_even_if_the_known_process_exited() {
     let mut server = server().await;
     let mut fence = fence_of(&server, true).await;
     server.kill();
     server.restart().await;
-    assert!(!fence.process_lives());
-    let report = fence.climb(LONG, || true).await;
-    assert_read_only(&server, &report, Rung::ReadOnly).await;
+    assert!(!fence.process_is_alive());
+    let report = fence.escalate(LONG, || true).await;
+    assert_read_only(&server, &report, FenceStep::ReadOnly).await;
 }
 
 /// The process watcher also stays with the original server.
@@ -318,9 +322,9 @@ async fn a_reload_changes_the_account_and_not_the_server() {
     let server = Server::start().await;
     let mut fence = fence_of(&server, true).await;
     server.root_runs(&["ALTER USER agent IDENTIFIED BY 'rotated'"]).await;
-    fence.retarget(&Target::new(Place::Socket("/no/such/socket".into()), "agent", "rotated"));
+    fence.retarget(&Target::new(Location::Socket("/no/such/socket".into()), "agent", "rotated"));
     server.kill_sessions_of("agent").await;
-    assert_eq!(fence.look(LONG).await.unwrap().1, server.uuid().await);
+    assert_eq!(fence.read_state(LONG).await.unwrap().1, server.uuid().await);
 }
 
 /// `fencing.command` runs first. SIGKILL follows if it fails, hangs or falsely reports success.
@@ -328,19 +332,19 @@ async fn a_reload_changes_the_account_and_not_the_server() {
 #[ignore = "needs servers"]
 async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
     let told = "fencing.command";
-    for (script, rung, said) in [
-        ("kill -KILL $0", Rung::Command, ""),
-        ("exit 0", Rung::KillProcess, ""),
-        ("exit 3", Rung::KillProcess, "exit status: 3"),
-        ("sleep 1000", Rung::KillProcess, "ms and was killed"),
+    for (script, fence_step, said) in [
+        ("kill -KILL $0", FenceStep::Command, ""),
+        ("exit 0", FenceStep::KillProcess, ""),
+        ("exit 3", FenceStep::KillProcess, "exit status: 3"),
+        ("sleep 1000", FenceStep::KillProcess, "ms and was killed"),
     ] {
         let server = Server::start().await;
         let mysqld = Mysqld::behind(&server.socket()).unwrap();
         let words = ["sh", "-c", script, &mysqld.pid().to_string()].map(str::to_owned);
         let mut fence = fence_of(&server, true).await.with_command(Some(words.to_vec()));
         server.signal("STOP");
-        let report = fence.climb(BUDGET, || true).await;
-        assert_eq!((&report.fenced, report.rung), (&Fenced::Dead, Some(rung)), "{script}: {report:?}");
+        let report = fence.escalate(BUDGET, || true).await;
+        assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(fence_step)), "{script}: {report:?}");
         let trouble = report.trouble.iter().find(|text| text.contains(told)).cloned().unwrap_or_default();
         assert!(trouble.contains(said) && trouble.is_empty() == said.is_empty(), "{script}: {report:?}");
     }
@@ -349,15 +353,15 @@ async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
 /// The exit cannot be observed, and a successful `fencing.command` is no proof.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_frozen_server_whose_process_is_not_known_is_not_called_fenced() {
+async fn frozen_server_with_an_unknown_process_is_not_reported_as_fenced() {
     let server = Server::start().await;
     let words = ["sh", "-c", "exit 0"].map(str::to_owned);
     let with = fence_of(&server, false).await.with_command(Some(words.to_vec()));
     let without = fence_of(&server, false).await;
     server.signal("STOP");
     for (mut fence, command) in [(with, true), (without, false)] {
-        let report = fence.climb(Duration::from_millis(500), || true).await;
-        assert_eq!(report.rung == Some(Rung::Command), command, "{report:?}");
+        let report = fence.escalate(Duration::from_millis(500), || true).await;
+        assert_eq!(report.fence_step == Some(FenceStep::Command), command, "{report:?}");
         assert!(matches!(&report.fenced, Fenced::Failed(why) if why.contains("mysqld_pid_file")), "{report:?}");
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use mysql_ha_agent::mysql::connect::{Connection, Target};
-use mysql_ha_agent::mysql::fault::Fault;
+use mysql_ha_agent::mysql::error::MysqlError;
 use mysql_ha_agent::mysql::fence::Fenced;
 use support::mysqld::{LONG, Server};
 
@@ -41,18 +41,18 @@ async fn without_standstills<T>(work: impl Future<Output = T>) -> (T, Duration) 
 async fn fence_within_the_budget(server: &Server, what: &str) -> (Instant, Instant) {
     let mut fence = fence_of(server, true).await;
     let start = Instant::now();
-    let (report, stood) = without_standstills(fence.climb(BUDGET, || true)).await;
+    let (report, stood) = without_standstills(fence.escalate(BUDGET, || true)).await;
     let (took, budget) = (start.elapsed(), BUDGET + stood);
     println!(
         "{what}: {:.0} ms, last rung {:?} {:?}",
         took.as_secs_f64() * 1000.0,
-        report.rung.map(|rung| rung.code()),
+        report.fence_step.map(|fence_step| fence_step.code()),
         report.trouble
     );
     match &report.fenced {
         Fenced::ReadOnly => {
             let write = server.login().await.run("INSERT INTO app.x VALUES (-1)", LONG).await;
-            assert!(matches!(write, Err(Fault::ReadOnly { .. })), "{write:?}");
+            assert!(matches!(write, Err(MysqlError::ReadOnly { .. })), "{write:?}");
         }
         Fenced::Dead => {}
         other => panic!("{what}: {other:?}, {report:?}"),

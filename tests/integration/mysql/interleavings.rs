@@ -1,6 +1,6 @@
 //! Reproduces the MySQL behaviour behind `docs/hazards.md` on real servers, and verifies the countermeasures.
 
-use mysql_ha_agent::core::fencing::escalation::Rung;
+use mysql_ha_agent::core::fencing::escalation::FenceStep;
 use mysql_ha_agent::core::health::detector::Outcome;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::facts::ServerFacts;
@@ -38,7 +38,7 @@ async fn commits(server: &Server, id: u32) {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_04_switched_off_alone_it_goes_on_acknowledging() {
+async fn interleaving_04_disabled_semi_sync_acknowledges_until_the_io_thread_restarts() {
     let (primary, replica) = acknowledging_pair().await;
     replica.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=OFF"]).await;
     commits(&primary, 1).await;
@@ -94,20 +94,20 @@ async fn interleaving_07_relay_log_recovery_throws_away_what_was_acknowledged() 
 /// The facts show which restarts can lose received transactions, and whether a host crash can lose commits.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_07_what_a_restart_may_lose_is_known() {
+async fn interleaving_07_restart_risks_are_detected() {
     let mut server = server().await;
     let facts = async |server: &Server| match reading(server).await {
         Reading::Facts(facts) => *facts,
         Reading::Unsupported(why) => panic!("{why}"),
     };
     let keeps = ServerFacts { incarnation: "boot/start/pid".into(), ..facts(&server).await };
-    assert_eq!((keeps.life().as_str(), keeps.synced_commits), ("boot", true));
+    assert_eq!((keeps.data_incarnation().as_str(), keeps.synced_commits), ("boot", true));
     server.root_runs(&["SET GLOBAL sync_binlog=0"]).await;
     assert!(!facts(&server).await.synced_commits);
     server.kill();
     server.restart_with(&["--relay-log-recovery=ON"]).await;
     let loses = ServerFacts { incarnation: "boot/start/pid".into(), ..facts(&server).await };
-    assert_eq!((loses.life().as_str(), loses.synced_commits), ("boot/start/pid", true));
+    assert_eq!((loses.data_incarnation().as_str(), loses.synced_commits), ("boot/start/pid", true));
 }
 
 #[test]
@@ -121,14 +121,18 @@ fn interleaving_07_the_shipped_settings_keep_relay_logs() {
 /// `offline_mode` does not disconnect those.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_08_a_shutdown_answers_ok_and_the_ladder_does_not() {
+async fn interleaving_08_shutdown_returns_ok_and_a_fence_does_not() {
     for fenced in [false, true] {
         let server = server().await;
         no_acknowledgement(&server).await;
         let commit = hanging(&server, &server.root(), "INSERT INTO app.x VALUES (1)", WAITS).await;
         if fenced {
-            let report = fence_of(&server, true).await.climb(Duration::from_secs(5), || true).await;
-            assert_eq!((&report.fenced, report.rung), (&Fenced::Dead, Some(Rung::KillProcess)), "{report:?}");
+            let report = fence_of(&server, true).await.escalate(Duration::from_secs(5), || true).await;
+            assert_eq!(
+                (&report.fenced, report.fence_step),
+                (&Fenced::Dead, Some(FenceStep::KillProcess)),
+                "{report:?}"
+            );
         } else {
             server.signal("TERM");
         }
@@ -138,7 +142,7 @@ async fn interleaving_08_a_shutdown_answers_ok_and_the_ladder_does_not() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_09_semi_sync_gives_up_by_itself_unless_it_is_told_not_to() {
+async fn interleaving_09_semi_sync_times_out_by_default() {
     let server = server().await;
     let semi_sync = async || {
         let Reading::Facts(facts) = reading(&server).await else { panic!("unsupported") };
@@ -239,8 +243,8 @@ async fn seen_while_an_account_statement_waits(server: &Server) -> Outcome {
     server.signal("CONT");
     let again = outcome(&mut prober, LIMIT).await;
     assert_eq!(std::mem::discriminant(&again), std::mem::discriminant(&shown), "{again:?} after {shown:?}");
-    let report = fence.climb(Duration::from_secs(6), || true).await;
-    assert_eq!((&report.fenced, report.rung), (&Fenced::Dead, Some(Rung::KillProcess)), "{report:?}");
+    let report = fence.escalate(Duration::from_secs(6), || true).await;
+    assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(FenceStep::KillProcess)), "{report:?}");
     assert!(account.await.unwrap().is_err() && login.await.unwrap().is_err(), "nobody was told that it is done");
     shown
 }
@@ -256,7 +260,7 @@ async fn interleaving_16_sessions_with_an_active_role_see_the_account_statement_
 /// Without an active role most statements block too, so the probes see a stalled server.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_16_an_account_statement_that_waits_lets_nobody_in_until_mysqld_is_killed() {
+async fn interleaving_16_waiting_account_statement_blocks_logins_until_mysqld_is_killed() {
     let server = primary().await;
     let mut root = Connection::open(&server.root(), LONG).await.unwrap();
     for sql in [
@@ -275,7 +279,7 @@ async fn interleaving_16_an_account_statement_that_waits_lets_nobody_in_until_my
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_17_after_a_crash_executed_holds_what_nobody_acknowledged() {
+async fn interleaving_17_gtid_executed_includes_unacknowledged_commits_after_a_crash() {
     let mut server = primary().await;
     let mut prober = prober(&server);
     outcome(&mut prober, LONG).await;

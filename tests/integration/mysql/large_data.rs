@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use mysql_ha_agent::host::clock;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::blockers;
-use mysql_ha_agent::mysql::connect::{Connection, Line};
+use mysql_ha_agent::mysql::connect::{Connection, LazyConnection};
 use mysql_ha_agent::mysql::facts::Reading;
 use mysql_ha_agent::mysql::fence::Fenced;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -35,7 +35,7 @@ async fn thousands_of_clients_are_disconnected_and_mysqld_survives() {
 
     let clients = connect_3000(&server).await;
     let start = Instant::now();
-    assert!(blockers::sessions(&mut Line::new(server.agent()), LONG).await.unwrap().len() >= 3000);
+    assert!(blockers::sessions(&mut LazyConnection::new(server.agent()), LONG).await.unwrap().len() >= 3000);
     println!("listed after {:?}", start.elapsed());
     act(&server, MysqlAction::EndClientConnections).await.unwrap();
     println!("ready for the next action after {:?}", start.elapsed());
@@ -44,7 +44,7 @@ async fn thousands_of_clients_are_disconnected_and_mysqld_survives() {
 
     let _clients = connect_3000(&server).await;
     let _blocker = session(&server.root(), &["LOCK TABLES app.x WRITE"]).await;
-    let report = fence_of(&server, true).await.climb(Duration::from_secs(10), || true).await;
+    let report = fence_of(&server, true).await.escalate(Duration::from_secs(10), || true).await;
     println!("{report:?}");
     assert_eq!(report.fenced, Fenced::ReadOnly);
     server.until(no_clients).await;
@@ -56,7 +56,7 @@ async fn global_query_limits_do_not_hide_sessions() {
     let server = Server::start().await;
     let _clients = [session(&server.app(), &[]).await, session(&server.app(), &[]).await];
     server.root_runs(&["SET GLOBAL sql_select_limit = 1, max_join_size = 1"]).await;
-    let sessions = blockers::sessions(&mut Line::new(server.agent()), LONG).await.unwrap();
+    let sessions = blockers::sessions(&mut LazyConnection::new(server.agent()), LONG).await.unwrap();
     assert_eq!(sessions.iter().filter(|session| session.user == "app").count(), 2);
 }
 

@@ -4,9 +4,10 @@
 //! in `target/servers`.
 
 mod channels;
+mod clone;
 mod control;
-mod copy;
 mod diverged;
+mod eviction;
 mod fence;
 mod fence_budget;
 mod interleavings;
@@ -17,7 +18,6 @@ mod prestart;
 mod probe;
 mod quoting;
 mod roles;
-mod shut_out;
 mod stop;
 mod tls;
 mod xa;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use mysql_ha_agent::agent::fencer::{Fencer, PanicFlag, on_panic};
-use mysql_ha_agent::agent::hooks::Order;
-use mysql_ha_agent::agent::run::own;
-use mysql_ha_agent::agent::shared::{Deadline, GuardsFile, ServerCell, ServerWriters, Shared};
+use mysql_ha_agent::agent::hooks::HookRequest;
+use mysql_ha_agent::agent::run::node_config;
+use mysql_ha_agent::agent::shared::{Deadline, GuardFile, ServerCell, ServerWriters, Shared};
 use mysql_ha_agent::config;
 use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::high_water_mark::Holdings;
+use mysql_ha_agent::model::high_water_mark::HighWaterMark;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::store::{self, ExitRecord, FenceState};
 use support::mysqld::Server;
@@ -39,15 +39,15 @@ async fn fencing_task(
     folder: &Path,
     noted: Option<FenceState>,
     panic: PanicFlag,
-) -> (Fencer, mpsc::Sender<Reason>, mpsc::Receiver<Order>) {
+) -> (Fencer, mpsc::Sender<Reason>, mpsc::Receiver<HookRequest>) {
     let config = configuration(server, folder);
     let shared = Shared {
-        own: watch::channel(Arc::new(own(&config, "instance", true).unwrap())).1,
-        server: ServerCell::new(noted, Holdings::default(), Some(ServerWriters::start(&config))),
+        own: watch::channel(Arc::new(node_config(&config, "instance", true).unwrap())).1,
+        server: ServerCell::new(noted, HighWaterMark::default(), Some(ServerWriters::start(&config))),
         decision: watch::channel(None).1,
         watermark: watch::channel(GtidSet::new()).1,
-        guard: GuardsFile::new(folder.join("none"), "boot"),
-        tally: Arc::default(),
+        guard: GuardFile::new(folder.join("none"), "boot"),
+        metrics: Arc::default(),
     };
     let (orders, ordered) = mpsc::channel(1);
     let (hooks, told) = mpsc::channel(1);
@@ -83,7 +83,7 @@ async fn a_panic_in_another_thread_makes_the_server_read_only() {
 /// repeated.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn hooks_are_told_once_of_what_the_verb_has_closed() {
+async fn manual_fence_runs_the_hook_once() {
     let server = Server::start().await;
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     for (noted, tells) in [(None, true), (Some(FenceState::Fenced(Reason::FencedByHand)), false)] {
@@ -95,7 +95,7 @@ async fn hooks_are_told_once_of_what_the_verb_has_closed() {
         // No race: the task shares this thread, and notifies the hooks before it yields.
         seen.wait_for(|server| server.fenced_at.is_some()).await.unwrap();
         let order = told.try_recv().ok();
-        assert_eq!(matches!(order, Some(Order::Fenced(Reason::FencedByHand))), tells, "{noted:?}: {order:?}");
+        assert_eq!(matches!(order, Some(HookRequest::Fenced(Reason::FencedByHand))), tells, "{noted:?}: {order:?}");
         running.abort();
     }
 }
@@ -103,7 +103,7 @@ async fn hooks_are_told_once_of_what_the_verb_has_closed() {
 /// With a spared account the fence would set only read-only. The next agent would mistake that for a manual change.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_fence_that_cannot_be_noted_is_told_by_the_server() {
+async fn unpersisted_fence_is_recognized_from_the_server() {
     let server = Server::start().await;
     let folder = tempfile::tempdir().unwrap();
     let nowhere = folder.path().join("missing");

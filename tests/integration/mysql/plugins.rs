@@ -19,7 +19,7 @@ async fn refused(server: &Server, action: MysqlAction) -> String {
 /// A replica that is told to acknowledge starts replicating even before it has the plugin.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn they_are_loaded_while_the_servers_run() {
+async fn plugins_are_loaded_without_a_restart() {
     let without = |_: &Path| vec!["--plugin-load=clone=mysql_clone.so".to_owned()];
     let (primary, replica) = tokio::join!(Server::start_with(without), Server::start_with(without));
     let follow =

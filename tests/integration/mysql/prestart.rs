@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-use mysql_ha_agent::binlog::event::Fault;
+use mysql_ha_agent::binlog::event::BinlogError;
 use mysql_ha_agent::binlog::tail;
-use mysql_ha_agent::cli::rewind::{Done, Keep, Scene, Successor, find};
-use mysql_ha_agent::core::recovery::rewind::{LastSeen, Leave, Tail, Wrote};
+use mysql_ha_agent::cli::rewind::{Done, SaveOptions, StoppedBinlog, Successor, find};
+use mysql_ha_agent::core::recovery::rewind::{LastSeen, NoRewind, Tail, WriteConditions};
 use mysql_ha_agent::host::datadir;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::mysql::connect::Connection;
@@ -63,15 +63,15 @@ impl Bed {
         let seen = LastSeen {
             cluster: "c".into(),
             server_uuid: facts.server_uuid.clone(),
-            life: datadir::file_id(files.temporary.as_ref()).expect("the temporary tablespace"),
+            incarnation: datadir::file_id(files.temporary.as_ref()).expect("the temporary tablespace"),
             files,
             synced: facts.synced_commits,
-            wrote: lossless.map(|lossless| Wrote {
+            wrote: lossless.map(|lossless| WriteConditions {
                 epoch: 1,
                 lossless,
                 waited: facts.semi_sync.waits_for_any().is_some(),
             }),
-            strangers: Vec::new(),
+            unmanaged_replicas: Vec::new(),
             log: None,
             answers: false,
             ending: false,
@@ -110,7 +110,7 @@ impl Bed {
     }
 
     /// Reads the transactions that follow `before` in the newest binlog.
-    fn scan(&self) -> Result<Tail, Fault> {
+    fn scan(&self) -> Result<Tail, BinlogError> {
         let data = self.server.data();
         let file = datadir::newest_binary_log(&data.join("binlog.index"), &data).unwrap();
         let bytes = std::fs::read(file).unwrap();
@@ -120,12 +120,12 @@ impl Bed {
     fn written(&self) -> usize {
         match self.scan() {
             Ok(tail) => tail.transactions.len(),
-            Err(Fault::Checksum { .. }) => 0,
+            Err(BinlogError::Checksum { .. }) => 0,
             Err(_) => usize::MAX,
         }
     }
 
-    fn scene(&self) -> Result<Scene, Leave> {
+    fn scene(&self) -> Result<StoppedBinlog, NoRewind> {
         find(self.state_dir.path())
     }
 
@@ -138,10 +138,10 @@ impl Bed {
     }
 
     /// Attempts a rewind to `before`. `late` simulates an expired deadline.
-    fn decided(&self, scene: &Scene, dry_run: bool, late: bool) -> Result<Done, Leave> {
+    fn decided(&self, scene: &StoppedBinlog, dry_run: bool, late: bool) -> Result<Done, NoRewind> {
         let open = scene.examine(self.state_dir.path(), "c")?;
-        let keep = Keep { state_dir: self.state_dir.path(), at: "now", dry_run };
-        scene.take_back(&open, &self.successor(), keep, &|| late)
+        let keep = SaveOptions { state_dir: self.state_dir.path(), at: "now", dry_run };
+        scene.rewind(&open, &self.successor(), keep, &|| late)
     }
 
     fn successor(&self) -> Successor {
@@ -149,11 +149,11 @@ impl Bed {
     }
 
     /// Examines and rewinds the stopped server as `prestart` does.
-    fn prestart(&self, dry_run: bool) -> Result<Done, Leave> {
+    fn prestart(&self, dry_run: bool) -> Result<Done, NoRewind> {
         let scene = self.scene()?;
         let decided = self.decided(&scene, dry_run, false);
         if !dry_run {
-            scene.note_start(self.state_dir.path()).unwrap();
+            scene.record_start(self.state_dir.path()).unwrap();
         }
         decided
     }
@@ -163,7 +163,7 @@ impl Bed {
         self.server.kill();
         let length = self.length();
         let leave = self.prestart(false).expect_err("it was cut");
-        assert!(leave.row == row && leave.why.contains(part), "{leave:?}");
+        assert!(leave.rule == row && leave.why.contains(part), "{leave:?}");
         assert_eq!(self.length(), length);
     }
 
@@ -172,11 +172,11 @@ impl Bed {
     fn doubted(&self, row: &str, executed: &GtidSet) {
         let (scene, length) = (self.scene().unwrap(), self.length());
         let open = scene.examine(self.state_dir.path(), "c").unwrap();
-        let doubt = Some(Leave::refused("C9", "why"));
+        let doubt = Some(NoRewind::refused("C9", "why"));
         let successor = Successor { executed: executed.clone(), doubt, ..Successor::default() };
-        let keep = Keep { state_dir: self.state_dir.path(), at: "now", dry_run: false };
-        let leave = scene.take_back(&open, &successor, keep, &|| false).expect_err("it was cut");
-        assert_eq!((leave.row, self.length()), (row, length), "{leave:?}");
+        let keep = SaveOptions { state_dir: self.state_dir.path(), at: "now", dry_run: false };
+        let leave = scene.rewind(&open, &successor, keep, &|| false).expect_err("it was cut");
+        assert_eq!((leave.rule, self.length()), (row, length), "{leave:?}");
     }
 
     /// Kills mysqld and asserts that `count` transactions are rewound, but only within the deadline. The server must
@@ -187,7 +187,7 @@ impl Bed {
         self.doubted("T3", &self.before.union(&would.cut.gtids));
         let length = self.length();
         let late = self.decided(&self.scene().unwrap(), false, true).expect_err("it was cut");
-        assert_eq!((late.row, self.length()), ("L14", length), "{late:?}");
+        assert_eq!((late.rule, self.length()), ("L14", length), "{late:?}");
         self.doubted("C9", &self.before);
         let done = self.prestart(false).unwrap();
         assert_eq!((&would.cut, would.copy, done.cut.count), (&done.cut, None, count));
@@ -208,7 +208,7 @@ const THREE: [&str; 3] =
 /// `prestart` waits for a killed mysqld to exit, because its caller does not.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_mysqld_that_is_going_is_waited_for() {
+async fn waits_for_an_exiting_mysqld() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     let folder = bed.state_dir.path().to_owned();
@@ -266,8 +266,8 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
     let open = scene.examine(bed.state_dir.path(), "c").unwrap();
     fs::rename(&binlog, &original).unwrap();
     symlink(&victim, &binlog).unwrap();
-    let keep = Keep { state_dir: bed.state_dir.path(), at: "now", dry_run: false };
-    let done = scene.take_back(&open, &bed.successor(), keep, &|| false).unwrap();
+    let keep = SaveOptions { state_dir: bed.state_dir.path(), at: "now", dry_run: false };
+    let done = scene.rewind(&open, &bed.successor(), keep, &|| false).unwrap();
     assert_eq!([victim, original].map(|path| fs::metadata(path).unwrap().len()), [length, done.cut.at]);
 }
 
@@ -285,7 +285,7 @@ async fn interleaving_11_a_start_commits_what_was_in_flight() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_three_inserts_in_flight_are_taken_back() {
+async fn interleaving_11_three_in_flight_inserts_are_rewound() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     let done = bed.taken_back(3).await;
@@ -332,7 +332,7 @@ async fn interleaving_11_many_waiters_and_a_torn_end() {
 /// Rewinds concurrent atomic DDL. Each statement must succeed again afterwards, because replication may repeat it.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_definitions_are_taken_back() {
+async fn interleaving_11_atomic_ddl_is_rewound() {
     // One table per statement avoids lock waits.
     let tables = ["altered", "indexed", "dropped", "emptied", "renamed"];
     let made = tables.map(|table| format!("CREATE TABLE app.{table} (id INT PRIMARY KEY) SELECT id FROM app.x"));
@@ -368,7 +368,7 @@ async fn interleaving_11_definitions_are_taken_back() {
 /// first that the new primary lacks.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_other_definitions_and_engines_are_left() {
+async fn interleaving_11_other_ddl_and_engines_are_not_rewound() {
     let mut bed = Bed::with(&[
         "CREATE DATABASE dropped",
         "CREATE TABLE app.dropped (id INT) ENGINE=MyISAM",
@@ -395,7 +395,7 @@ async fn interleaving_11_other_definitions_and_engines_are_left() {
         let leave = bed.decided(&scene, false, false).expect_err(statement);
         let it_is_this = leave.why.starts_with(&format!("{} is ", transaction.gtid));
         let why = "might not roll it back";
-        assert!(leave.row == "T6" && it_is_this && leave.why.contains(why), "{statement}: {leave:?}");
+        assert!(leave.rule == "T6" && it_is_this && leave.why.contains(why), "{statement}: {leave:?}");
         bed.before = bed.before.union(&transaction.gtid);
     }
     assert_eq!(bed.length(), length);
@@ -403,7 +403,7 @@ async fn interleaving_11_other_definitions_and_engines_are_left() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_xa_prepare_is_taken_back_and_xa_commit_is_left() {
+async fn interleaving_11_xa_prepare_is_rewound_and_xa_commit_is_not() {
     let branch = |name: &str, row: u8| {
         [format!("XA START '{name}'"), format!("INSERT INTO app.x VALUES ({row})"), format!("XA END '{name}'")]
     };
@@ -459,7 +459,7 @@ async fn interleaving_11_compressed_transactions_are_rewound() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_encrypted_files_are_left() {
+async fn interleaving_11_encrypted_files_are_not_rewound() {
     let server = Server::start_with(encrypted).await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     let mut bed = Bed::of(server, &[]).await;
@@ -469,7 +469,7 @@ async fn interleaving_11_encrypted_files_are_left() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_gtids_with_a_tag_are_left() {
+async fn interleaving_11_tagged_gtids_are_not_rewound() {
     let mut bed = Bed::with(&[]).await;
     bed.waits(&["SET gtid_next='AUTOMATIC:tag'"], "INSERT INTO app.x VALUES (11)").await;
     bed.left("T1", "tagged GTID");
@@ -482,7 +482,7 @@ async fn interleaving_11_gtids_with_a_tag_are_left() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_without_checksums_nothing_is_taken_back() {
+async fn interleaving_11_no_rewind_without_checksums() {
     let mut bed = Bed::with(&["SET GLOBAL binlog_checksum=NONE"]).await;
     bed.in_flight(&THREE).await;
     bed.left("T1", "checksum");
@@ -491,7 +491,7 @@ async fn interleaving_11_without_checksums_nothing_is_taken_back() {
 /// The commits in flight are in a fresh binlog. A rotation that waits for them leaves that file unchanged.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_a_file_just_begun_and_one_about_to_be_closed() {
+async fn interleaving_11_crash_around_a_binlog_rotation() {
     let mut bed = Bed::with(&["FLUSH LOCAL BINARY LOGS"]).await;
     bed.in_flight(&THREE).await;
     let mut rotates = session(&bed.server.root(), &[]).await;
@@ -504,7 +504,7 @@ async fn interleaving_11_a_file_just_begun_and_one_about_to_be_closed() {
 /// The cases differ only in the agent's state file.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_unsynced_degraded_or_not_waiting_is_left() {
+async fn interleaving_11_no_rewind_if_unsynced_degraded_or_async() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     let mut noted = Vec::new();
@@ -527,29 +527,29 @@ async fn interleaving_11_unsynced_degraded_or_not_waiting_is_left() {
 /// Covers a running, a paused and a cleanly stopped server.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_a_mysqld_that_runs_is_left() {
+async fn interleaving_11_no_rewind_while_mysqld_runs() {
     let mut bed = Bed::with(&[]).await;
     for signal in ["CONT", "STOP"] {
         bed.server.signal(signal);
         let leave = bed.prestart(false).unwrap_err();
-        assert!(leave.row == "L3" && leave.why.contains("mysqld is running"), "{leave:?}");
+        assert!(leave.rule == "L3" && leave.why.contains("mysqld is running"), "{leave:?}");
     }
     bed.server.signal("CONT");
     bed.server.terminate().await;
     let leave = bed.prestart(false).unwrap_err();
-    assert!(leave.row == "L6", "{leave:?}");
+    assert!(leave.rule == "L6", "{leave:?}");
 }
 
 /// A clean shutdown returns OK to waiting clients, so their commits must be kept.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_what_an_orderly_end_has_answered_is_left() {
+async fn interleaving_11_no_rewind_after_a_clean_shutdown() {
     let mut bed = Bed::with(&[]).await;
     let waits = hanging(&bed.server, &bed.server.root(), THREE[0], "Waiting for semi-sync ACK").await;
     bed.server.terminate().await;
     waits.await.unwrap().expect("it is answered");
     let leave = bed.prestart(false).unwrap_err();
-    assert!(leave.row == "L6", "{leave:?}");
+    assert!(leave.rule == "L6", "{leave:?}");
 }
 
 #[tokio::test]
@@ -573,12 +573,12 @@ async fn interleaving_11_mysqld_waits_for_prestart() {
 /// relies on InnoDB having recreated its temporary tablespace by then.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_11_after_a_start_that_died_nothing_is_taken_back() {
+async fn interleaving_11_no_rewind_after_a_failed_start() {
     for ahead in [false, true] {
         let leave = died_while_it_recovered(ahead).await.prestart(false).unwrap_err();
         // A completed recovery clears the binlog's in-use flag (L6).
         let expected = if ahead { ["L8", "L6"] } else { ["L9", "L6"] };
-        assert!(expected.contains(&leave.row), "{leave:?}");
+        assert!(expected.contains(&leave.rule), "{leave:?}");
     }
 }
 
@@ -591,7 +591,7 @@ async fn died_while_it_recovered(ahead: bool) -> Bed {
         bed.in_flight(&THREE).await;
         bed.server.kill();
         if ahead {
-            bed.scene().unwrap().note_start(bed.state_dir.path()).unwrap();
+            bed.scene().unwrap().record_start(bed.state_dir.path()).unwrap();
         }
         let file = bed.newest();
         bed.server.begin_start();

@@ -10,11 +10,11 @@ use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::facts::ServerFacts;
 use mysql_ha_agent::model::records::DurabilityMode;
 use mysql_ha_agent::mysql::blockers;
-use mysql_ha_agent::mysql::connect::{Connection, Line, Place, Target};
+use mysql_ha_agent::mysql::connect::{Connection, LazyConnection, Location, Target};
 use mysql_ha_agent::mysql::control::{Control, Settings};
+use mysql_ha_agent::mysql::error::MysqlError;
 use mysql_ha_agent::mysql::facts::{self, Reading};
-use mysql_ha_agent::mysql::fault::Fault;
-use mysql_ha_agent::mysql::probe::{Beat, Prober, Try};
+use mysql_ha_agent::mysql::probe::{Beat, ProbeResult, Prober};
 use support::mysqld::{LONG, Server};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
@@ -45,7 +45,7 @@ pub(crate) fn prober(server: &Server) -> Prober {
     Prober::new(server.agent(), None, "mysql_ha".into())
 }
 
-pub(crate) async fn tried(prober: &mut Prober, limit: Duration) -> Try {
+pub(crate) async fn tried(prober: &mut Prober, limit: Duration) -> ProbeResult {
     let beat = Beat { name: "db1".into(), epoch: 7 };
     prober.probe(Some(&beat), "life", limit).await
 }
@@ -114,7 +114,7 @@ async fn interleaving_17_the_watermark_lies_before_the_heartbeat_that_proves_it(
 /// (`docs/hazards.md#9-semi-sync-fallback`).
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn missing_acknowledgements_are_no_failure_and_end_by_themselves() {
+async fn missing_acknowledgements_are_no_failure() {
     let server = primary().await;
     let mut prober = prober(&server);
     let first = tried(&mut prober, LONG).await;
@@ -308,7 +308,7 @@ async fn no_lag_is_hidden_by_a_heartbeat_from_the_future(primary: &Server, repli
 /// A reader that has cached the plugin names still sees changes, including an uninstalled plugin.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn semi_sync_is_read_as_it_is_now() {
+async fn semi_sync_state_is_not_cached() {
     let server = primary().await;
     let mut control = Control::new(server.agent(), settings());
     // The reader caches the names only once read-only is persisted.
@@ -345,12 +345,12 @@ async fn semi_sync_is_read_as_it_is_now() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn settings_that_keep_a_server_out_of_a_cluster_are_read() {
+async fn reads_unsupported_settings() {
     let mut server = Server::start().await;
     let found = async |server: &Server| {
         problems::settings(&facts_of(server).await, DurabilityMode::Lossless)
             .into_iter()
-            .map(|unfit| unfit.why)
+            .map(|ineligible| ineligible.why)
             .collect::<Vec<_>>()
     };
     assert_eq!(found(&server).await, Vec::<String>::new());
@@ -375,8 +375,8 @@ async fn settings_that_keep_a_server_out_of_a_cluster_are_read() {
     }
     assert_eq!(facts_of(&server).await.log_filters, ["Binlog_Ignore_DB: scratch"]);
     // A member can be restarted without performance_schema. An empty session list then proves nothing.
-    let sessions = blockers::sessions(&mut Line::new(server.agent()), LONG).await;
-    assert!(matches!(sessions, Err(Fault::Blind { .. })), "{sessions:?}");
+    let sessions = blockers::sessions(&mut LazyConnection::new(server.agent()), LONG).await;
+    assert!(matches!(sessions, Err(MysqlError::Blind { .. })), "{sessions:?}");
 }
 
 async fn facts_of(server: &Server) -> ServerFacts {
@@ -430,7 +430,7 @@ async fn a_failed_show_replica_status_does_not_hide_the_channel() {
         }
     });
 
-    let mut connection = session(&Target::new(Place::Socket(path), "agent", "agent-secret"), &[]).await;
+    let mut connection = session(&Target::new(Location::Socket(path), "agent", "agent-secret"), &[]).await;
     let reading = facts::Reader::new("mysql_ha").read(&mut connection, "life", LONG).await;
-    assert!(matches!(reading, Err(Fault::Server { code: 1094, .. })), "{reading:?}");
+    assert!(matches!(reading, Err(MysqlError::Server { code: 1094, .. })), "{reading:?}");
 }

@@ -4,7 +4,7 @@ use mysql_ha_agent::host::clock;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::mysql::connect::Connection;
-use mysql_ha_agent::mysql::control::Done;
+use mysql_ha_agent::mysql::control::ActionResult;
 use support::mysqld::{LONG, Server};
 
 use super::control::{executed, follow, open_until, pair, status};
@@ -17,13 +17,13 @@ async fn hand_over(from: &Server, to: &Server) {
     from.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     to.catch_up(from).await;
     open_until(to, clock::now() + LONG).await.unwrap();
-    assert_eq!(follow(from, to).await.unwrap(), Done::Done);
+    assert_eq!(follow(from, to).await.unwrap(), ActionResult::Done);
 }
 
 /// This also holds after switching back to the server that created the event.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn an_event_runs_where_the_role_is_and_nowhere_else() {
+async fn events_run_only_on_the_primary() {
     let (first, second) = pair().await;
     first.root_runs(&["CREATE EVENT app.e ON SCHEDULE EVERY 1 DAY DO INSERT INTO app.x VALUES (1)"]).await;
     second.catch_up(&first).await;
@@ -63,7 +63,7 @@ async fn an_event_runs_where_the_role_is_and_nowhere_else() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn transactions_with_tags_are_followed_and_compared_like_all_others() {
+async fn tagged_gtids_are_replicated_and_compared() {
     let (source, replica) = pair().await;
     let tagged = |id: u32| ["SET gtid_next='AUTOMATIC:moved'".to_owned(), format!("INSERT INTO app.x VALUES ({id})")];
     let write = async |server: &Server, id: u32| {
@@ -85,13 +85,13 @@ async fn transactions_with_tags_are_followed_and_compared_like_all_others() {
     source.root_runs(&["SET GLOBAL super_read_only=OFF"]).await;
     write(&source, 3).await;
     let extra: GtidSet = format!("{}:moved:2", source.uuid().await).parse().unwrap();
-    assert_eq!(follow(&source, &replica).await.unwrap(), Done::Diverged { extra });
+    assert_eq!(follow(&source, &replica).await.unwrap(), ActionResult::Diverged { extra });
 }
 
 /// A blocked heartbeat must not commit once the server is read-only.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn the_heartbeat_is_no_transaction_of_a_server_that_has_become_read_only() {
+async fn read_only_server_logs_no_heartbeat() {
     let server = primary().await;
     let mut prober = prober(&server);
     let written: Option<Heartbeat> = tried(&mut prober, LONG).await.heartbeat;

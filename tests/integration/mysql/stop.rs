@@ -27,9 +27,9 @@ async fn prestop(server: &Server, password: &str) -> Output {
         socket.display()
     );
     std::fs::write(&file, config).unwrap();
-    let mut verb = tokio::process::Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"));
+    let mut subcommand = tokio::process::Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"));
     let begun = Instant::now();
-    let output = verb.arg("--config").arg(&file).arg("prestop").kill_on_drop(true).output().await.unwrap();
+    let output = subcommand.arg("--config").arg(&file).arg("prestop").kill_on_drop(true).output().await.unwrap();
     assert!(begun.elapsed() < BOUND, "{:?}: {output:?}", begun.elapsed());
     assert!(!folder.path().join("state").exists(), "it leaves no marker: {output:?}");
     output
@@ -48,7 +48,7 @@ fn said(output: &Output) -> String {
 /// shutdown returns OK to at least one. After `prestop` neither gets an OK.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_08_a_stop_answers_ok_and_prestop_ahead_of_it_does_not() {
+async fn interleaving_08_shutdown_returns_ok_unless_prestop_runs_first() {
     for ahead in [false, true] {
         let server = server().await;
         no_acknowledgement(&server).await;
@@ -106,7 +106,7 @@ async fn interleaving_08_a_replica_is_left_as_it_is() {
 /// An unresponsive server may have waiting commits and is killed. One that refuses the login is only reported.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn interleaving_08_who_cannot_look_kills_only_what_is_silent() {
+async fn interleaving_08_without_a_login_only_an_unresponsive_server_is_killed() {
     let mut server = server().await;
     let refused = said(&prestop(&server, "wrong").await);
     assert!(refused.starts_with("Some(4) mysqld was left running") && refused.contains("access denied"), "{refused}");

@@ -4,15 +4,15 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use mysql_ha_agent::model::action::MysqlAction;
-use mysql_ha_agent::mysql::connect::{Connection, Place, Target};
-use mysql_ha_agent::mysql::control::{Control, ControlError, Done};
-use mysql_ha_agent::mysql::fault::Fault;
+use mysql_ha_agent::mysql::connect::{Connection, Location, Target};
+use mysql_ha_agent::mysql::control::{ActionResult, Control, ControlError};
+use mysql_ha_agent::mysql::error::MysqlError;
 use mysql_ha_agent::tls::files::Files;
 use support::certificates::{Authority, Signed, write};
 use support::mysqld::{LONG, Server};
 
+use super::clone::{OF_ITS_OWN, copy, is_as_it_was};
 use super::control::{settings, status};
-use super::copy::{OF_ITS_OWN, copy, is_as_it_was};
 
 /// Starts a server that presents `own`, trusts `authority` and requires TLS over TCP.
 async fn secure(authority: &Authority, own: &Signed) -> Server {
@@ -46,10 +46,10 @@ fn files(folder: &Path, authority: &Authority, own: Option<&Signed>) -> Files {
 }
 
 fn over_tcp(server: &Server, user: &str) -> Target {
-    Target::new(Place::tcp(&server.address()).unwrap(), user, "agent-secret")
+    Target::new(Location::tcp(&server.address()).unwrap(), user, "agent-secret")
 }
 
-async fn cipher(target: &Target) -> Result<String, Fault> {
+async fn cipher(target: &Target) -> Result<String, MysqlError> {
     let mut connection = Connection::open(target, LONG).await?;
     Ok(connection.row("SHOW SESSION STATUS LIKE 'Ssl_cipher'", LONG).await?.text_or_empty("Value"))
 }
@@ -57,7 +57,7 @@ async fn cipher(target: &Target) -> Result<String, Fault> {
 /// Asserts that connecting fails with a TLS error that contains all of `expected`.
 async fn said(target: Target, expected: &[&str]) {
     match cipher(&target).await {
-        Err(fault @ Fault::Tls { .. }) => {
+        Err(fault @ MysqlError::Tls { .. }) => {
             let text = fault.to_string();
             assert!(expected.iter().all(|part| text.contains(part)), "expected {expected:?}: {text}");
         }
@@ -67,7 +67,7 @@ async fn said(target: Target, expected: &[&str]) {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
+async fn tls_logins_and_their_errors() {
     let folder = tempfile::tempdir().unwrap();
     let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));
     let server = secure(&known, &known.sign(&["127.0.0.1"])).await;
@@ -102,25 +102,25 @@ async fn who_is_let_in_with_tls_and_what_is_said_where_not() {
     // This account requires a client certificate.
     server.root_runs(&["CREATE USER holder IDENTIFIED BY 'agent-secret' REQUIRE X509"]).await;
     let holder = |files| over_tcp(&server, "holder").with_tls(files);
-    assert!(matches!(cipher(&holder(good.clone())).await, Err(Fault::RefusedPassword { .. })));
+    assert!(matches!(cipher(&holder(good.clone())).await, Err(MysqlError::RefusedPassword { .. })));
     let own = files(folder.path(), &unknown, Some(&unknown.sign(&["db1"])));
     assert!(!cipher(&holder(own)).await.unwrap().is_empty());
-    let strangers = tempfile::tempdir().unwrap();
-    let own = files(strangers.path(), &unknown, Some(&known.sign(&["db1"])));
+    let unmanaged_replicas = tempfile::tempdir().unwrap();
+    let own = files(unmanaged_replicas.path(), &unknown, Some(&known.sign(&["db1"])));
     said(holder(own), &["rejected the client certificate", "mysql.tls.cert_file"]).await;
 }
 
 /// The error distinguishes a server without TLS from an unreachable one.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_server_that_has_no_tls_is_named() {
+async fn reports_a_server_without_tls() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start_with(|_| vec!["--tls-version=".into()]).await;
     let files = files(folder.path(), &Authority::new("a"), None);
     said(over_tcp(&server, "agent").with_tls(files), &["TLS disabled", "ssl_cert"]).await;
 }
 
-async fn follow(replica: &Server, primary: &Server, files: Option<Files>) -> Result<Done, ControlError> {
+async fn follow(replica: &Server, primary: &Server, files: Option<Files>) -> Result<ActionResult, ControlError> {
     let own = files.map_or(replica.agent(), |files| replica.agent().with_tls(files));
     let action =
         MysqlAction::Follow { address: primary.address(), server_uuid: primary.uuid().await, acknowledge: false };
@@ -141,7 +141,7 @@ async fn a_replica_checks_the_certificate_of_its_source() {
     assert!(refused.contains("set mysql.tls.ca_file"), "{refused}");
 
     let files = files(folder.path(), &known, None);
-    assert_eq!(follow(&replica, &primary, Some(files.clone())).await.unwrap(), Done::Done);
+    assert_eq!(follow(&replica, &primary, Some(files.clone())).await.unwrap(), ActionResult::Done);
     replica.catch_up(&primary).await;
     for (column, value) in [
         ("Source_SSL_Allowed", "Yes"),
@@ -153,7 +153,7 @@ async fn a_replica_checks_the_certificate_of_its_source() {
     // With unchanged settings the IO thread keeps its connection.
     let thread = "(SELECT MAX(THREAD_ID) FROM performance_schema.threads WHERE NAME = 'thread/sql/replica_io')";
     let before = replica.value(thread).await;
-    assert_eq!(follow(&replica, &primary, Some(files.clone())).await.unwrap(), Done::Done);
+    assert_eq!(follow(&replica, &primary, Some(files.clone())).await.unwrap(), ActionResult::Done);
     assert_eq!(replica.value(thread).await, before);
 
     // The replica must not log in to a source whose certificate is from another CA.
@@ -169,7 +169,7 @@ async fn a_replica_checks_the_certificate_of_its_source() {
 /// A clone replaces all data, including accounts, so the recipient's mysqld must verify the donor's certificate.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_copy_comes_over_tls_and_from_nobody_else() {
+async fn clone_uses_tls_and_verifies_the_donor() {
     let folder = tempfile::tempdir().unwrap();
     let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));
     let (one, two) = (known.sign(&["127.0.0.1"]), unknown.sign(&["127.0.0.1"]));
@@ -178,11 +178,11 @@ async fn a_copy_comes_over_tls_and_from_nobody_else() {
     server.root_runs(&OF_ITS_OWN).await;
     let own = server.agent().with_tls(files(folder.path(), &known, Some(&known.sign(&["db1"]))));
     let refused = copy(own.clone(), &donor).await;
-    assert!(matches!(refused, Ok(Done::Copies { dropped: false }) | Err(_)), "{refused:?}");
+    assert!(matches!(refused, Ok(ActionResult::Cloning { dropped: false }) | Err(_)), "{refused:?}");
     let why = server.value("(SELECT ERROR_MESSAGE FROM performance_schema.clone_status)").await;
     assert!(why.contains("certificate verify failed") || why.contains("SSL"), "{refused:?}: {why}");
     is_as_it_was(&server).await;
     change(&server, &known, &known.sign(&["127.0.0.1"])).await;
-    assert_eq!(copy(own, &donor).await.unwrap(), Done::Copies { dropped: true });
+    assert_eq!(copy(own, &donor).await.unwrap(), ActionResult::Cloning { dropped: true });
     server.ended().await;
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::connect::Connection;
-use mysql_ha_agent::mysql::control::{ControlError, Done};
+use mysql_ha_agent::mysql::control::{ActionResult, ControlError};
 use support::mysqld::{LONG, Server};
 
 use super::control::{act, executed};
@@ -18,7 +18,7 @@ async fn branch(server: &Server, name: &str, row: u8) -> Connection {
 /// A late XA transaction is either in the final GTID set or does not commit.
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn they_end_before_the_final_set_is_read() {
+async fn xa_transactions_finish_before_the_final_set_is_read() {
     let server = Server::start().await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     let mut in_hand = branch(&server, "a", 1).await;
@@ -29,7 +29,7 @@ async fn they_end_before_the_final_set_is_read() {
         in_hand.run("XA COMMIT 'a'", LONG).await.unwrap();
     };
     let closed = tokio::join!(closing, ending).0.unwrap();
-    assert_eq!(closed, Done::Closed { executed: executed(&server).await });
+    assert_eq!(closed, ActionResult::Closed { executed: executed(&server).await });
 
     server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
     let mut open = branch(&server, "b", 2).await;
@@ -39,7 +39,7 @@ async fn they_end_before_the_final_set_is_read() {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn one_that_nobody_ends_keeps_the_role_where_it_is() {
+async fn unfinished_xa_transaction_prevents_a_switchover() {
     let server = Server::start().await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     branch(&server, "a", 1).await.run("XA PREPARE 'a'", LONG).await.unwrap();
@@ -53,5 +53,5 @@ async fn one_that_nobody_ends_keeps_the_role_where_it_is() {
             Err(error) => break error,
         }
     };
-    assert!(matches!(error, ControlError::HeldUp { .. }) && error.to_string().contains("XA RECOVER"), "{error}");
+    assert!(matches!(error, ControlError::Blocked { .. }) && error.to_string().contains("XA RECOVER"), "{error}");
 }

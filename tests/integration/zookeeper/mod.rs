@@ -11,19 +11,19 @@ use mysql_ha_agent::model::action::{Op, Path, Purpose, Record};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{AgentRecord, Incident, Lease, Progress, SwitchoverRequest, Vote};
-use mysql_ha_agent::model::snapshot::{Ensemble, Node, Session};
+use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Node, Session};
 use mysql_ha_agent::model::time::{Moment, Wall};
 use mysql_ha_agent::model::timing::lease_length;
-use mysql_ha_agent::zookeeper::archive::KEPT_INCIDENTS;
-use mysql_ha_agent::zookeeper::name::{Name, NameError};
-use mysql_ha_agent::zookeeper::session::{Link, State};
+use mysql_ha_agent::zookeeper::archive::MAX_INCIDENTS;
+use mysql_ha_agent::zookeeper::registration::{Registration, RegistrationError};
+use mysql_ha_agent::zookeeper::session::{SessionHandle, State};
 use mysql_ha_agent::zookeeper::tree::Tree;
 use mysql_ha_agent::zookeeper::writer::{Outcome, Refusal, Writer};
 use support::zookeeper::*;
 use tokio::runtime;
 use tokio::time::timeout;
 
-fn session(view: &Ensemble) -> Option<i64> {
+fn session(view: &ClusterSnapshot) -> Option<i64> {
     match view.session {
         Session::Connected { id, .. } => Some(id),
         Session::Lost { .. } => None,
@@ -80,16 +80,16 @@ async fn the_view_follows_what_others_write() {
     let mut b = Agent::ready(&server, "db2").await;
 
     assert_done(&a.keeper.commit(&adopt("db1")).await);
-    let seen = b.until(|view| view.topology.here().is_some() && view.lease.here().is_some()).await;
-    assert_eq!(seen.master.here().unwrap().owner, session(&a.now()).unwrap());
+    let seen = b.until(|view| view.topology.present().is_some() && view.lease.present().is_some()).await;
+    assert_eq!(seen.master.present().unwrap().owner, session(&a.now()).unwrap());
     assert_eq!(seen.agents.keys().collect::<Vec<_>>(), ["db1", "db2"]);
 
-    let first_seen = seen.lease.here().unwrap().first_seen;
+    let first_seen = seen.lease.present().unwrap().first_seen;
     let again = b.look().await;
-    assert_eq!(again.lease.here().unwrap().first_seen, first_seen, "reading again is not seeing for the first time");
+    assert_eq!(again.lease.present().unwrap().first_seen, first_seen, "reading again is not seeing for the first time");
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
     let renewed = b.until(|view| view.lease.record().is_some_and(|lease| lease.opened)).await;
-    assert!(renewed.lease.here().unwrap().first_seen > first_seen);
+    assert!(renewed.lease.present().unwrap().first_seen > first_seen);
 
     let lock = write(Purpose::Vote, vec![Op::Create(Path::NewLock, vote("db1"))]);
     let outcome = a.writer.commit(&lock).await;
@@ -112,7 +112,7 @@ async fn the_view_contains_an_own_write_once_it_was_refreshed() {
     let adopting = adopt("db1");
     let outcome = a.keeper.commit(&adopting).await;
     a.viewer.refresh(outcome.touched(&adopting)).await.unwrap();
-    let version = a.now().topology.here().unwrap().version;
+    let version = a.now().topology.present().unwrap().version;
     assert_eq!(version, outcome.version(&Path::Topology).unwrap());
     // Repeatedly delete and recreate the node in one transaction. A late deletion event must not override a newer read.
     for epoch in 2..30 {
@@ -159,7 +159,7 @@ async fn dethroned(server: &Server) -> (Agent, Agent) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_01_a_dethroned_primary_cannot_renew() {
+async fn interleaving_01_deposed_primary_cannot_renew() {
     let server = Server::start().await;
     let (a, b) = dethroned(&server).await;
     let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await;
@@ -174,7 +174,7 @@ async fn interleaving_01_a_dethroned_primary_cannot_renew() {
 /// Control case for the previous test: without the lease version check, the stale write succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_01_a_check_of_master_alone_lets_it_through() {
+async fn interleaving_01_checking_only_master_is_insufficient() {
     let server = Server::start().await;
     let (a, b) = dethroned(&server).await;
     let weak = write(
@@ -187,7 +187,7 @@ async fn interleaving_01_a_check_of_master_alone_lets_it_through() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn a_renewal_carries_the_observation_and_makes_its_node_anew() {
+async fn renewal_publishes_the_observation_and_recreates_its_node() {
     let server = Server::start().await;
     let mut a = Agent::ready(&server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
@@ -205,7 +205,7 @@ async fn a_renewal_carries_the_observation_and_makes_its_node_anew() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn a_release_takes_the_version_of_the_renewals_since_and_ends_the_hold() {
+async fn release_uses_the_latest_version_and_ends_the_lease() {
     let server = Server::start().await;
     let a = Agent::ready(&server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
@@ -215,7 +215,7 @@ async fn a_release_takes_the_version_of_the_renewals_since_and_ends_the_hold() {
     }
     let mut released = lease("db1", 1, 2);
     (released.opened, released.released) = (true, true);
-    let version = seen.lease.here().unwrap().version;
+    let version = seen.lease.present().unwrap().version;
     let release = write(
         Purpose::Release,
         vec![Op::Set(Path::Lease, Record::Lease(released), version), Op::Delete(Path::Master, 0)],
@@ -231,7 +231,7 @@ async fn a_release_takes_the_version_of_the_renewals_since_and_ends_the_hold() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_20_what_became_of_a_call_without_an_answer_is_found_out() {
+async fn interleaving_20_unknown_outcome_is_read_back() {
     let server = Server::start().await;
     let mut a = Agent::ready(&server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
@@ -251,14 +251,14 @@ async fn interleaving_20_what_became_of_a_call_without_an_answer_is_found_out() 
     server.thaw();
     a.until(|view| view.complete).await;
     let seen = a.look().await;
-    assert!(matches!(seen.switchover, Node::Here(_) | Node::Absent));
+    assert!(matches!(seen.switchover, Node::Present(_) | Node::Absent));
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
     let held = a.keeper.held().borrow().clone().unwrap();
     assert!(held.opened && held.until > before.until, "{held:?}");
     assert_eq!(a.keeper.until().load(Ordering::Acquire), held.until.0);
     // If the first renewal was committed, its sequence number is not reused.
     let now = a.look().await;
-    let lease = now.lease.here().unwrap();
+    let lease = now.lease.present().unwrap();
     assert!(
         (lease.record.sequence, lease.version) == (2, 1) || (lease.record.sequence, lease.version) == (3, 2),
         "{lease:?}"
@@ -293,13 +293,13 @@ async fn claimed_in_vain() -> (Server, Agent, Moment) {
     let gave_up = clock();
     assert_eq!(*a.keeper.held().borrow(), None);
     server.thaw();
-    a.until(|view| view.complete && view.lease.here().is_some()).await;
+    a.until(|view| view.complete && view.lease.present().is_some()).await;
     (server, a, gave_up)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_20_a_claim_given_up_in_mid_call_is_renewed() {
+async fn interleaving_20_cancelled_claim_is_renewed() {
     let (_server, a, _) = claimed_in_vain().await;
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
     assert_eq!(a.look().await.lease.record().unwrap().sequence, 2);
@@ -307,7 +307,7 @@ async fn interleaving_20_a_claim_given_up_in_mid_call_is_renewed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_20_a_claim_given_up_in_mid_call_holds_from_before_it_was_sent() {
+async fn interleaving_20_cancelled_claim_counts_from_its_send_time() {
     let (_server, a, gave_up) = claimed_in_vain().await;
     let next = a.keeper.commit(&claim("db1", 2, &*a.look().await)).await;
     assert!(matches!(next, Outcome::NotDone { .. }), "decided without the lease that it had: {next:?}");
@@ -317,7 +317,7 @@ async fn interleaving_20_a_claim_given_up_in_mid_call_holds_from_before_it_was_s
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_20_a_renewal_given_up_in_mid_call_is_not_forgotten() {
+async fn interleaving_20_cancelled_renewal_is_not_forgotten() {
     let (server, mut a) = patient_holder().await;
     server.freeze();
     let record = a.record();
@@ -332,7 +332,7 @@ async fn interleaving_20_a_renewal_given_up_in_mid_call_is_not_forgotten() {
 /// (`docs/hazards.md#12-unseen-resume`).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn interleaving_12_a_paused_lease_is_long_and_shortened_from_sending_on() {
+async fn interleaving_12_paused_lease_is_shortened_from_the_send_time() {
     let (server, mut a) = patient_holder().await;
     let record = a.record();
     let hour = Duration::from_secs(3600);
@@ -361,12 +361,12 @@ async fn interleaving_12_a_paused_lease_is_long_and_shortened_from_sending_on() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn a_server_killed_and_started_again_costs_neither_session_nor_view() {
+async fn session_and_view_survive_a_server_restart() {
     let mut server = Server::start().await;
     let mut a = Agent::ready(&server, "db1").await;
     let mut b = Agent::ready(&server, "db2").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
-    let before = b.until(|view| view.lease.here().is_some() && view.agents.len() == 2).await;
+    let before = b.until(|view| view.lease.present().is_some() && view.agents.len() == 2).await;
 
     server.kill();
     let lost = b.until(|view| !view.complete && session(view).is_none()).await;
@@ -386,7 +386,7 @@ async fn a_server_killed_and_started_again_costs_neither_session_nor_view() {
 /// disconnect here: their runtime is idle, while the connection and the proxy run on others.
 #[test]
 #[ignore = "needs servers"]
-fn a_break_that_nobody_has_seen_leaves_no_view_blind() {
+fn unnoticed_disconnect_leaves_no_stale_view() {
     let outside = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let own = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (server, gate) = outside.block_on(async {
@@ -409,7 +409,7 @@ fn a_break_that_nobody_has_seen_leaves_no_view_blind() {
         let unseen = write(Purpose::Progress, vec![Op::Create(Path::Switchover, request("x"))]);
         assert_done(&a.writer.commit(&unseen).await);
     });
-    own.block_on(a.until(|view| view.switchover.here().is_some()));
+    own.block_on(a.until(|view| view.switchover.present().is_some()));
 }
 
 /// Expires db1's session while it holds the lease with no renewal pending, and waits for a new session. The caller must
@@ -429,7 +429,7 @@ async fn expired(server: &Server) -> (Agent, Gate) {
     gate.shut();
     a.until(|view| !view.complete).await;
     let mut other = Agent::new(server.options(), "db2").await;
-    other.until(|view| view.master.here().is_none()).await;
+    other.until(|view| view.master.present().is_none()).await;
     gate.open();
     let seen = a.until(|view| view.complete).await;
     assert_ne!(session(&seen).unwrap(), before);
@@ -439,7 +439,7 @@ async fn expired(server: &Server) -> (Agent, Gate) {
 /// With no pending write to resolve and no renewal possible, the agent must read `lease` to detect the loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn a_lease_that_another_took_while_the_session_was_lost_is_known_to_be_lost() {
+async fn lease_taken_during_a_lost_session_is_detected() {
     let server = Server::start().await;
     let (mut a, _gate) = expired(&server).await;
     let b = Agent::ready(&server, "db2").await;
@@ -456,7 +456,7 @@ async fn a_lease_that_another_took_while_the_session_was_lost_is_known_to_be_los
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn after_an_expired_session_there_is_a_new_one_and_master_must_be_made_anew() {
+async fn expired_session_is_replaced_and_master_must_be_recreated() {
     let server = Server::start().await;
     let (mut a, _gate) = expired(&server).await;
     let after = session(&a.now()).unwrap();
@@ -468,16 +468,16 @@ async fn after_an_expired_session_there_is_a_new_one_and_master_must_be_made_ane
     assert_eq!(seen.agents["db1"].owner, after);
     let ops = vec![
         Op::Create(Path::Master, master("db1", 1)),
-        Op::Set(Path::Lease, Record::Lease(lease("db1", 1, 2)), seen.lease.here().unwrap().version),
+        Op::Set(Path::Lease, Record::Lease(lease("db1", 1, 2)), seen.lease.present().unwrap().version),
     ];
     assert_done(&a.keeper.commit(&write(Purpose::TakeOver, ops)).await);
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), OPENED).await);
-    assert_eq!(a.look().await.master.here().unwrap().owner, after);
+    assert_eq!(a.look().await.master.present().unwrap().owner, after);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn a_name_is_taken_over_from_the_dead_and_refused_to_a_second_agent() {
+async fn name_is_taken_over_from_a_dead_agent_but_not_a_live_one() {
     let server = Server::start().await;
     let mut options = server.options();
     options.session_timeout = Duration::from_secs(3);
@@ -498,7 +498,7 @@ async fn a_name_is_taken_over_from_the_dead_and_refused_to_a_second_agent() {
             () = tokio::time::sleep(Duration::from_millis(100)) => assert_done(&first.own.publish(&first.record()).await),
         }
     };
-    assert!(matches!(refused, Err(NameError::Taken { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(RegistrationError::Taken { .. })), "{refused:?}");
 
     // A successor on the same host need not wait for the old session to expire.
     let old = session(&first.now()).unwrap();
@@ -515,14 +515,14 @@ async fn a_name_is_taken_over_from_the_dead_and_refused_to_a_second_agent() {
 
     // Other proof of the owner's death also skips the wait. The owner is alive here, so waiting would never succeed.
     let third = Agent::new(options, "db1").await;
-    let name = Name::new(third.writer.clone(), "db1".into(), clock).after(Some("elsewhere".into()));
+    let name = Registration::new(third.writer.clone(), "db1".into(), clock).after(Some("elsewhere".into()));
     name.claim(&record("db1", "third"), false, &mut third.viewer.view()).await.unwrap();
     assert_eq!(third.look().await.agents["db1"].record.instance, "third");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn the_lists_are_bounded() {
+async fn history_and_incidents_are_bounded() {
     let server = Server::start().await;
     let a = Agent::ready(&server, "db1").await;
     let incident = |number: usize| {
@@ -537,18 +537,18 @@ async fn the_lists_are_bounded() {
             }),
         )
     };
-    let many = write(Purpose::Incident, (0..KEPT_INCIDENTS + 30).map(incident).collect());
+    let many = write(Purpose::Incident, (0..MAX_INCIDENTS + 30).map(incident).collect());
     assert_done(&a.writer.commit(&many).await);
     assert_eq!(a.writer.prune().await, Ok(30));
     assert_eq!(a.writer.prune().await, Ok(0));
     let kept = a.writer.incidents(usize::MAX).await.unwrap();
     let numbers: Vec<usize> = kept.iter().map(|incident| incident.detail.parse().unwrap()).collect();
-    assert_eq!(numbers, (30..KEPT_INCIDENTS + 30).collect::<Vec<_>>(), "the newest, oldest first");
+    assert_eq!(numbers, (30..MAX_INCIDENTS + 30).collect::<Vec<_>>(), "the newest, oldest first");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn with_authentication_others_read_topology_and_no_more() {
+async fn with_authentication_others_can_only_read_topology() {
     let server = Server::start().await;
     let mut options = server.options();
     options.auth = Some(auth());
@@ -557,25 +557,25 @@ async fn with_authentication_others_read_topology_and_no_more() {
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
     assert_done(&a.keeper.commit(&adopt("db1")).await);
     assert_done(&a.writer.commit(&write(Purpose::Progress, vec![Op::Create(Path::Switchover, request("x"))])).await);
-    assert!(a.look().await.switchover.here().is_some());
+    assert!(a.look().await.switchover.present().is_some());
 
     let stranger = Agent::new(server.options(), "db9").await;
     let seen = stranger.look().await;
-    assert!(seen.topology.here().is_some());
+    assert!(seen.topology.present().is_some());
     assert!(matches!(seen.switchover, Node::Unreadable { .. }), "{:?}", seen.switchover);
-    let version = seen.topology.here().unwrap().version;
+    let version = seen.topology.present().unwrap().version;
     let outcome =
         stranger.writer.commit(&write(Purpose::Members, vec![Op::Set(Path::Topology, topology(9), version)])).await;
     assert_eq!(outcome, Outcome::Rejected { op: 0, path: Path::Topology, why: Refusal::NoAuth });
     // `prepare` only needs the directories to exist, even under a protected node. Creating the agent's node is refused.
     assert_eq!(stranger.writer.prepare().await, Ok(()));
     let refused = stranger.own.claim(&stranger.record(), false, &mut stranger.viewer.view()).await;
-    assert!(matches!(refused, Err(NameError::Refused { why: Refusal::NoAuth, .. })), "{refused:?}");
+    assert!(matches!(refused, Err(RegistrationError::Refused { why: Refusal::NoAuth, .. })), "{refused:?}");
     // Cluster names are readable too, for the hint about a misspelt name.
     assert_eq!(stranger.writer.misnamed().await, None);
-    let link = Link::open(server.options(), clock);
-    link.connected(PATIENCE).await.unwrap();
-    let misspelt = Writer::new(&link, Tree::new("/mysql-ha", "order"));
+    let session_handle = SessionHandle::open(server.options(), clock);
+    session_handle.connected(PATIENCE).await.unwrap();
+    let misspelt = Writer::new(&session_handle, Tree::new("/mysql-ha", "order"));
     assert_eq!(misspelt.misnamed().await.as_deref(), Some("no cluster 'order' under /mysql-ha (found: orders)"));
     let closed = misspelt.prepare().await.unwrap_err();
     assert!(closed.starts_with("creating /mysql-ha/order: permission denied"), "{closed}");
@@ -583,29 +583,29 @@ async fn with_authentication_others_read_topology_and_no_more() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn without_a_server_the_link_says_what_to_look_at() {
+async fn unreachable_zookeeper_gives_a_hint() {
     let server = Server::start().await;
     let mut options = server.options();
     options.session_timeout = Duration::from_millis(500);
     options.op_timeout = Duration::from_millis(200);
     options.hosts = vec!["127.0.0.1:1".into(), "no-such-host.invalid:2181".into()];
-    let link = Link::open(options.clone(), clock);
-    let mut states = link.changes();
+    let session_handle = SessionHandle::open(options.clone(), clock);
+    let mut states = session_handle.changes();
     let explained = |state: &State| matches!(state, State::Down { why, .. } if why.contains("no-such-host.invalid"));
     timeout(PATIENCE, states.wait_for(explained)).await.unwrap().unwrap();
-    assert!(link.live().is_err());
+    assert!(session_handle.live().is_err());
     // An unresolvable name is skipped if another host responds.
     options.session_timeout = Duration::from_secs(20);
     options.op_timeout = Duration::from_secs(1);
     options.hosts = vec!["no-such-host.invalid:2181".into(), format!("127.0.0.1:{}", server.port)];
-    assert!(Link::open(options, clock).connected(PATIENCE).await.is_ok());
+    assert!(SessionHandle::open(options, clock).connected(PATIENCE).await.is_ok());
 }
 
 /// The holder relies on a smaller failsafe window as soon as it sends it. The lease keeps the larger window until the
 /// holder has recorded `opened`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn p_shrinks_from_sending_on_and_only_once_its_holder_has_opened() {
+async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
     let (server, mut a) = patient().await;
     let mut claim = adopt("db1");
     for op in &mut claim.ops {

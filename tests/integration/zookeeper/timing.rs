@@ -48,7 +48,7 @@ fn grants(server: &mut Server, milliseconds: u32) {
 
 #[tokio::test]
 #[ignore = "needs servers"]
-async fn a_granted_timeout_that_is_too_short_ends_a_start_and_is_named_after_a_reconnection() {
+async fn short_session_timeout_stops_startup_and_is_logged_after_a_reconnect() {
     const SUM: [&str; 2] = ["= 5.64s > session_timeout 2s", "raise zookeeper.session_timeout to 5800ms"];
     let mut server = Server::start().await;
     let folder = tempfile::tempdir().unwrap();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use mysql_ha_agent::core::lease::Renewal;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::tls::files::Files;
-use mysql_ha_agent::zookeeper::session::{Link, Options, State};
+use mysql_ha_agent::zookeeper::session::{Options, SessionHandle, State};
 use support::certificates::{Authority, Signed, write};
 use support::ports;
 use support::zookeeper::*;
@@ -113,27 +113,27 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
 
 /// Asserts that connecting fails with a message that contains all of `expected`.
 async fn said(options: Options, expected: &[&str]) {
-    let link = Link::open(options, clock);
-    let mut changes = link.changes();
+    let session_handle = SessionHandle::open(options, clock);
+    let mut changes = session_handle.changes();
     let fits = |state: &State| match state {
         State::Up(_) => panic!("connected, and it was to fail: {expected:?}"),
         State::Down { why, .. } => expected.iter().all(|part| why.contains(part)),
     };
     let found = timeout(PATIENCE, changes.wait_for(fits)).await.is_ok();
-    assert!(found, "expected {expected:?}, last said: {:?}", link.why_down());
+    assert!(found, "expected {expected:?}, last said: {:?}", session_handle.why_down());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs servers"]
-async fn each_fault_is_named_with_its_mend() {
+async fn each_tls_error_has_a_hint() {
     let folder = tempfile::tempdir().unwrap();
     let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));
     let agents = known.sign(&["db1"]);
     let mut secure = Secure::start(&known, &known.sign(&["127.0.0.1"])).await;
     let good = files(folder.path(), &known, Some(&agents));
-    let link = Link::open(secure.options(Some(good.clone())), clock);
-    link.connected(PATIENCE).await.expect("with the right files it connects");
-    drop(link);
+    let session_handle = SessionHandle::open(secure.options(Some(good.clone())), clock);
+    session_handle.connected(PATIENCE).await.expect("with the right files it connects");
+    drop(session_handle);
 
     said(secure.options(None), &["requires TLS", "zookeeper.tls.ca_file", "clientPort"]).await;
     let plain = Options { hosts: secure.plain_port(), ..secure.options(Some(good.clone())) };

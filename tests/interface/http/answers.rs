@@ -40,10 +40,10 @@ fn situations() -> Vec<(&'static str, World, &'static str)> {
         ("a primary whose lease has run out", primary().with(|w| w.held().until = NOW), "00000111"),
         ("a primary of an earlier epoch", primary().with(|w| w.topology().epoch = 8), "00000111"),
         ("the primary, observed", primary().with(|w| w.view.own.mode = Mode::Observe), "00000111"),
-        ("without ZooKeeper, under a lease", primary().with(|w| w.view.ensemble.complete = false), "11101111"),
+        ("without ZooKeeper, under a lease", primary().with(|w| w.view.snapshot.complete = false), "11101111"),
         ("without ZooKeeper, on acknowledgements", failsafe(), "11101111"),
         ("a paused primary whose session has expired", paused(), "11101111"),
-        ("a replica without ZooKeeper", replica().with(|w| w.view.ensemble.complete = false), "00011110"),
+        ("a replica without ZooKeeper", replica().with(|w| w.view.snapshot.complete = false), "00011110"),
         ("a replica whose IO thread stands", replica().with(|w| w.channel().io = IoThread::No), "00011111"),
         ("a replica whose applier stands", replica().with(|w| w.channel().sql_running = false), "00000111"),
         ("a replica with transactions of its own", replica().with(diverged), "00000111"),
@@ -51,7 +51,7 @@ fn situations() -> Vec<(&'static str, World, &'static str)> {
         ("a replica whose mysqld has failed", replica().with(failed), "00000011"),
         ("a replica that takes writes", replica().with(|w| w.facts().super_read_only = false), "00000111"),
         ("a server that is no member", replica().with(|w| drop(w.topology().members.remove("db2"))), "00000111"),
-        ("a server fenced by hand", replica().with(|w| w.view.server.fenced_by_hand = true), "00011111"),
+        ("a server fenced by hand", replica().with(|w| w.view.server.manually_fenced = true), "00011111"),
     ]
 }
 
@@ -85,7 +85,7 @@ fn closing() -> World {
 fn failsafe() -> World {
     primary().with(|world| {
         world.view.own.failsafe = true;
-        world.view.ensemble.complete = false;
+        world.view.snapshot.complete = false;
         world.held().until = NOW;
         world.held().proof = SECOND * 5;
         world.view.server.heartbeat = Some(beat_at(NOW - SECOND));
@@ -98,7 +98,7 @@ fn paused() -> World {
         world.lease().paused = Some("pause".into());
         world.lease().ttl_ms = Lease::FOREVER_MS;
         world.held().until = NOW + Duration::from_millis(Lease::FOREVER_MS);
-        world.view.ensemble.master = Node::Absent;
+        world.view.snapshot.master = Node::Absent;
     })
 }
 
@@ -116,7 +116,10 @@ fn every_path_in_every_role() {
             })
             .collect();
         if found != expected {
-            let row = agent.sight.as_ref().map(|sight| (sight.decision.row, sight.decision.outcome.role));
+            let row = agent
+                .last_cycle
+                .as_ref()
+                .map(|last_cycle| (last_cycle.decision.rule, last_cycle.decision.outcome.role));
             wrong.push(format!("{name}: expected {expected}, found {found} ({row:?})"));
         }
     }
@@ -125,10 +128,10 @@ fn every_path_in_every_role() {
 
 /// No health check reports a server as writable unless the decision core allows it to write.
 #[test]
-fn nobody_offers_writes_that_the_decisions_do_not_allow() {
+fn primary_check_fails_unless_the_controller_allows_writes() {
     for (name, world, _) in situations() {
         let agent = Asked::of(world);
-        let decision = &agent.sight.as_ref().unwrap().decision;
+        let decision = &agent.last_cycle.as_ref().unwrap().decision;
         let offers = agent.code("/primary") == 200;
         assert!(!offers || (decision.heartbeat_write && decision.outcome.role == Role::Primary), "{name}");
     }
@@ -136,7 +139,7 @@ fn nobody_offers_writes_that_the_decisions_do_not_allow() {
 
 /// A suspended process resumes with a stale snapshot.
 #[test]
-fn an_agent_that_thaws_offers_nothing() {
+fn checks_fail_after_the_agent_was_paused() {
     let mut agent = Asked::of(primary());
     for (after, expected) in [
         (Duration::ZERO, 200),
@@ -161,7 +164,7 @@ fn an_agent_that_thaws_offers_nothing() {
 
 /// Server observations can stay fresh while renewals fail or the control loop hangs.
 #[test]
-fn the_lease_ends_an_offer_before_the_fence_begins() {
+fn primary_check_fails_before_the_fence_starts() {
     let mut agent = Asked::of(primary());
     // The lease ends at NOW + 9 s, the budget is 1 s.
     for (after, expected) in [(7999, 200), (8000, 503), (8001, 503), (9500, 503)] {
@@ -173,7 +176,7 @@ fn the_lease_ends_an_offer_before_the_fence_begins() {
 
 /// Responses reflect what the watcher and the fencing task have seen since the last control loop cycle.
 #[test]
-fn news_of_the_server_count_before_the_loop_has_turned() {
+fn fresh_probe_counts_before_the_next_cycle() {
     for (what, change) in [
         ("a fence has begun", (|agent| agent.server.fence_begins(NOW)) as fn(&mut Asked)),
         ("a fence has returned", |agent| agent.server.fence_returned(Reason::Fenced, NOW)),
@@ -223,7 +226,7 @@ fn lag_and_tags_of_a_replica() {
 }
 
 #[test]
-fn methods_paths_and_what_they_carry() {
+fn methods_and_paths() {
     let agent = Asked::of(primary());
     for method in ["POST", "PUT", "DELETE", "PATCH", "TRACE", "CONNECT", "BREW", "get"] {
         for path in ["/primary", "/no", "/metrics"] {
@@ -252,7 +255,7 @@ fn methods_paths_and_what_they_carry() {
 }
 
 #[test]
-fn the_json_of_the_cluster() {
+fn cluster_json() {
     let mut agent = Asked::of(replica());
     let json = |agent: &Asked, path: &str| {
         let answer = agent.ask("GET", path);
@@ -267,22 +270,22 @@ fn the_json_of_the_cluster() {
     assert_eq!(json(&agent, "/history"), (200, serde_json::json!([])));
 
     // During an outage `/status` shows the last known state with a warning. `/topology` fails.
-    agent.sight.as_mut().unwrap().view.ensemble.complete = false;
+    agent.last_cycle.as_mut().unwrap().view.snapshot.complete = false;
     let (code, status) = json(&agent, "/status");
     assert_eq!((code, &status["healthy"]), (503, &false.into()));
     assert!(status["problems"][0].as_str().unwrap().contains("ZooKeeper"), "{status}");
     assert_eq!(json(&agent, "/topology").0, 503);
 
-    agent.sight.as_mut().unwrap().view.ensemble.complete = true;
-    agent.sight.as_mut().unwrap().view.ensemble.topology = Node::Absent;
+    agent.last_cycle.as_mut().unwrap().view.snapshot.complete = true;
+    agent.last_cycle.as_mut().unwrap().view.snapshot.topology = Node::Absent;
     agent.history = None;
     assert_eq!((json(&agent, "/topology").0, json(&agent, "/history").0), (503, 503));
 }
 
 #[test]
-fn before_the_first_turn_nothing_is_promised() {
+fn checks_fail_before_the_first_cycle() {
     let mut agent = Asked::of(primary());
-    agent.sight = None;
+    agent.last_cycle = None;
     for path in PATHS.into_iter().chain(["/status", "/topology"]) {
         assert_eq!(agent.code(path), 503, "{path}");
     }
@@ -292,12 +295,12 @@ fn before_the_first_turn_nothing_is_promised() {
 
 /// `/status` matches `packaging/status.schema.json`, and the validator rejects mismatches.
 #[test]
-fn the_status_is_as_its_schema_says() {
+fn status_matches_its_schema() {
     let of = |agent: &Asked| serde_json::from_str::<serde_json::Value>(agent.ask("GET", "/status").body()).unwrap();
     let mut lost = Asked::of(primary());
-    lost.sight.as_mut().unwrap().view.ensemble.complete = false;
+    lost.last_cycle.as_mut().unwrap().view.snapshot.complete = false;
     let mut alone = Asked::of(primary());
-    alone.sight.as_mut().unwrap().view.ensemble.agents.remove("db3");
+    alone.last_cycle.as_mut().unwrap().view.snapshot.agents.remove("db3");
     let all =
         [Asked::of(primary()), Asked::of(replica()), Asked::of(vacant()), Asked::of(unadopted("db1")), lost, alone];
     for agent in &all {

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use mysql_ha_agent::agent::count::RoleChanges;
-use mysql_ha_agent::core::readiness::Prospect;
+use mysql_ha_agent::agent::role_changes::RoleChanges;
+use mysql_ha_agent::core::readiness::Readiness;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, HistoryRecord, Mode, Phases, Progress};
@@ -90,7 +90,7 @@ pub(crate) fn full() -> [String; 2] {
 }
 
 #[test]
-fn every_metric_of_the_contract_is_there_and_no_other() {
+fn exposes_exactly_the_documented_metrics() {
     let found: BTreeSet<String> = full().iter().flat_map(|page| families(page)).collect();
     assert_eq!(found, NAMES.iter().map(|name| (*name).to_owned()).collect());
 }
@@ -99,7 +99,7 @@ fn every_metric_of_the_contract_is_there_and_no_other() {
 #[ignore = "needs servers"]
 fn promtool_finds_nothing_wrong() {
     let mut empty = Asked::of(primary());
-    empty.sight = None;
+    empty.last_cycle = None;
     for page in full().into_iter().chain([page(&empty)]) {
         let mut promtool = Command::new(tool("promtool"))
             .args(["check", "metrics"])
@@ -179,7 +179,7 @@ fn text_format_is_stable() {
 }
 
 #[test]
-fn what_is_not_known_is_absent() {
+fn unknown_values_are_omitted() {
     let mut agent = Asked::of(replica().with(|world| world.facts().heartbeat_age = None));
     agent.guard = None;
     let found = samples(&agent);
@@ -202,52 +202,52 @@ fn what_is_not_known_is_absent() {
 
 /// An expired lease reports zero, not a negative value.
 #[test]
-fn the_end_of_the_lease() {
+fn lease_expiry_metric() {
     let mut agent = Asked::of(primary());
     agent.now = NOW + Duration::from_secs(60);
     assert_eq!(samples(&agent)["lease_remaining_seconds"], 0.0);
 }
 
 #[test]
-fn would_a_failover_succeed() {
+fn failover_readiness_metric() {
     let durability = |world: &mut World, mode| world.topology().durability.mode = mode;
     let mode = |world: &mut World, mode| {
         for name in ["db2", "db3"] {
-            world.view.ensemble.agents.get_mut(name).unwrap().record.mode = mode;
+            world.view.snapshot.agents.get_mut(name).unwrap().record.mode = mode;
         }
     };
-    let gone = |world: &mut World, name: &str| drop(world.view.ensemble.agents.remove(name));
+    let gone = |world: &mut World, name: &str| drop(world.view.snapshot.agents.remove(name));
     for (what, world, expected) in [
-        ("all is well", primary(), Prospect::Ready),
-        ("a replica says the same", replica(), Prospect::Ready),
-        ("not connected", primary().with(|w| w.view.ensemble.session = Session::default()), Prospect::NoZookeeper),
-        ("not adopted", unadopted("db1"), Prospect::NotAdopted),
-        ("no primary", vacant(), Prospect::NoPrimary),
+        ("all is well", primary(), Readiness::Ready),
+        ("a replica says the same", replica(), Readiness::Ready),
+        ("not connected", primary().with(|w| w.view.snapshot.session = Session::default()), Readiness::NoZookeeper),
+        ("not adopted", unadopted("db1"), Readiness::NotAdopted),
+        ("no primary", vacant(), Readiness::NoPrimary),
         (
             "paused, and the primary takes no writes",
             primary().with(|w| {
                 w.lease().paused = Some("op".into());
                 w.topology().primary = None;
             }),
-            Prospect::NoPrimary,
+            Readiness::NoPrimary,
         ),
-        ("paused", primary().with(|w| w.lease().paused = Some("op".into())), Prospect::Paused),
-        ("degraded", primary().with(|w| w.topology().durability.degraded = true), Prospect::Degraded),
-        ("nobody in S", primary().with(|w| w.topology().durability.sync.clear()), Prospect::Degraded),
-        ("one of S has diverged", primary().with(|w| w.agent("db3").errant = gtids(1)), Prospect::NoQuorum),
-        ("one of S is gone", primary().with(|w| gone(w, "db3")), Prospect::NoQuorum),
+        ("paused", primary().with(|w| w.lease().paused = Some("op".into())), Readiness::Paused),
+        ("degraded", primary().with(|w| w.topology().durability.degraded = true), Readiness::Degraded),
+        ("nobody in S", primary().with(|w| w.topology().durability.sync.clear()), Readiness::Degraded),
+        ("one of S has diverged", primary().with(|w| w.agent("db3").errant = gtids(1)), Readiness::NoQuorum),
+        ("one of S is gone", primary().with(|w| gone(w, "db3")), Readiness::NoQuorum),
         (
             "one of S is gone, two acknowledge",
             primary().with(|w| {
                 gone(w, "db3");
                 w.topology().durability.sync_replicas = 2;
             }),
-            Prospect::Ready,
+            Readiness::Ready,
         ),
         (
             "one of S lives anew",
             primary().with(|w| w.agent("db3").incarnation = Some("anew".into())),
-            Prospect::NoQuorum,
+            Readiness::NoQuorum,
         ),
         (
             "all are gone",
@@ -255,16 +255,16 @@ fn would_a_failover_succeed() {
                 gone(w, "db2");
                 gone(w, "db3");
             }),
-            Prospect::NoCandidate,
+            Readiness::NoCandidate,
         ),
-        ("nobody is told to", primary().with(|w| mode(w, Mode::Manual)), Prospect::NotAutomatic),
+        ("nobody is told to", primary().with(|w| mode(w, Mode::Manual)), Readiness::NotAutomatic),
         (
             "async, one is gone",
             primary().with(|w| {
                 durability(w, DurabilityMode::Async);
                 gone(w, "db3");
             }),
-            Prospect::Ready,
+            Readiness::Ready,
         ),
         (
             "async, all lag",
@@ -273,21 +273,21 @@ fn would_a_failover_succeed() {
                 w.agent("db2").lag_ms = Some(30_001);
                 w.agent("db3").lag_ms = None;
             }),
-            Prospect::TooFarBehind,
+            Readiness::TooFarBehind,
         ),
         (
             "unreadable",
-            primary().with(|w| w.view.ensemble.topology = Node::Unreadable { why: String::new(), version: 1 }),
-            Prospect::NotAdopted,
+            primary().with(|w| w.view.snapshot.topology = Node::Unreadable { why: String::new(), version: 1 }),
+            Readiness::NotAdopted,
         ),
     ] {
         let found = samples(&Asked::of(world));
         let name = format!("failover_ready{{reason=\"{}\"}}", expected.code());
-        let value = if expected == Prospect::Ready { 1.0 } else { 0.0 };
+        let value = if expected == Readiness::Ready { 1.0 } else { 0.0 };
         assert_eq!(found.get(&name), Some(&value), "{what}: {found:?}");
     }
     let mut agent = Asked::of(primary());
-    agent.sight.as_mut().unwrap().cooldown = Some(NOW + Duration::from_secs(1));
+    agent.last_cycle.as_mut().unwrap().cooldown = Some(NOW + Duration::from_secs(1));
     assert_eq!(samples(&agent).get("failover_ready{reason=\"cooldown\"}"), Some(&0.0));
     agent.now = NOW + Duration::from_secs(1);
     assert_eq!(samples(&agent).get("failover_ready{reason=\"ready\"}"), Some(&1.0));
@@ -298,7 +298,7 @@ fn would_a_failover_succeed() {
 fn role_changes_count_once() {
     let asked = |progress| {
         move |world: &mut World| {
-            world.view.ensemble.switchover = Node::Here(seen(request(progress), 0, Duration::ZERO));
+            world.view.snapshot.switchover = Node::Present(seen(request(progress), 0, Duration::ZERO));
         }
     };
     let began = |epoch, reason| {

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use mysql_ha_agent::core::readiness::Ages;
-use mysql_ha_agent::core::report::health_checks::Sight;
+use mysql_ha_agent::core::report::health_checks::LoopSnapshot;
 use mysql_ha_agent::http::metrics::Metrics;
 use mysql_ha_agent::http::response::Response;
 use mysql_ha_agent::http::routes::{AgentState, route};
@@ -23,7 +23,7 @@ use support::world;
 
 /// The state behind an agent's HTTP responses: the last control loop snapshot and later observations.
 struct Asked {
-    sight: Option<Sight>,
+    last_cycle: Option<LoopSnapshot>,
     server: Server,
     history: Option<Vec<HistoryRecord>>,
     guard: Option<bool>,
@@ -36,9 +36,9 @@ impl Asked {
     fn of(mut world: world::World) -> Self {
         let decision = world.step();
         let server = world.view.server.clone();
-        let sight = Some(Sight { view: world.view, decision, at: world.now, cooldown: None });
+        let last_cycle = Some(LoopSnapshot { view: world.view, decision, at: world.now, cooldown: None });
         Self {
-            sight,
+            last_cycle,
             server,
             history: Some(Vec::new()),
             guard: Some(true),
@@ -49,9 +49,9 @@ impl Asked {
 
     fn ask(&self, method: &str, target: &str) -> Response {
         // The fixture's records have no wall-clock times.
-        let ages = Ages { now: Wall::default(), between: |_, _| None, lives_within: Duration::ZERO };
+        let ages = Ages { now: Wall::default(), between: |_, _| None, fresh_within: Duration::ZERO };
         let state = AgentState {
-            sight: self.sight.as_ref(),
+            last_cycle: self.last_cycle.as_ref(),
             server: &self.server,
             history: self.history.as_deref(),
             guard: self.guard,

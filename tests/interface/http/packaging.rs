@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use mysql_ha_agent::core::readiness::Prospect;
+use mysql_ha_agent::core::readiness::Readiness;
 use mysql_ha_agent::model::phase_code::phase_code;
 use mysql_ha_agent::model::reason::Reason;
 use serde_json::Value;
@@ -39,7 +39,7 @@ fn promtool_accepts_the_alert_rules_and_their_tests() {
 
 #[test]
 #[ignore = "needs servers"]
-fn promtool_accepts_what_the_readme_has_for_prometheus() {
+fn promtool_accepts_the_documented_configuration() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let rules = packaged("prometheus-rules.yml");
     let printed = block_in("yaml", &["scrape_configs:"]).replace("/etc/prometheus/mysql-ha-rules.yml", &rules);
@@ -67,7 +67,7 @@ fn spoken_of(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn rules_and_dashboard_speak_of_metrics_that_there_are() {
+fn rules_and_dashboard_use_existing_metrics() {
     let there: BTreeSet<String> = full().iter().flat_map(|page| families(page)).collect();
     for file in ["prometheus-rules.yml", "prometheus-rules.test.yml", "grafana-dashboard.json"] {
         let mut spoken = spoken_of(&std::fs::read_to_string(packaged(file)).unwrap());
@@ -82,16 +82,16 @@ fn rules_and_dashboard_speak_of_metrics_that_there_are() {
 
 /// A `failover_ready` selector with an unknown reason would silently match or exclude nothing.
 #[test]
-fn the_reasons_that_alerts_speak_of_exist() {
+fn alerts_use_existing_reasons() {
     let rules = std::fs::read_to_string(packaged("prometheus-rules.yml")).unwrap();
     let reasons = rules.split("failover_ready{reason").skip(1).map(|rest| rest.split('"').nth(1).unwrap());
     for reason in reasons.flat_map(|reasons| reasons.split('|')) {
-        assert!(Prospect::ALL.iter().any(|prospect| prospect.code() == reason), "{reason}");
+        assert!(Readiness::ALL.iter().any(|readiness| readiness.code() == reason), "{reason}");
     }
 }
 
 #[test]
-fn the_dashboard_is_whole() {
+fn dashboard_is_complete() {
     let text = std::fs::read_to_string(packaged("grafana-dashboard.json")).unwrap();
     let dashboard: Value = serde_json::from_str(&text).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();

@@ -70,7 +70,7 @@ async fn read(stream: &mut TcpStream) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn an_answer_and_the_end_of_the_connection() {
+async fn connection_closes_after_the_response() {
     let server = served(usual()).await;
     let (code, text) = exchange(&server.address, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert_eq!(code, 200);
@@ -154,7 +154,7 @@ async fn health_checkers_may_reset_or_half_close() {
 }
 
 #[tokio::test]
-async fn in_pieces_and_too_slow() {
+async fn fragmented_and_slow_requests() {
     let server = served(limits(64, Duration::from_millis(500))).await;
     let mut stream = TcpStream::connect(&server.address).await.unwrap();
     for byte in b"GET / HTTP/1.1\r\nHost: x\r\n\r\n" {
@@ -180,7 +180,7 @@ async fn in_pieces_and_too_slow() {
 
 /// Slow clients that exceed the connection limit must not delay a normal request.
 #[tokio::test]
-async fn the_oldest_goes_when_there_are_too_many() {
+async fn oldest_connection_is_closed_at_the_limit() {
     let server = served(limits(16, PATIENCE)).await;
     let mut slow = Vec::new();
     for _ in 0..100 {
@@ -216,7 +216,7 @@ async fn a_thousand_open_connections_are_all_answered() {
 
 /// The server retries a busy port until it is free. A reload can move or disable the listener.
 #[tokio::test]
-async fn the_address_changes_and_a_taken_port_is_waited_for() {
+async fn rebinds_and_retries_a_busy_port() {
     let server = served(usual()).await;
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let wanted = taken.local_addr().unwrap().to_string();

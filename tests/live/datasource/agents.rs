@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use support::applications::Applications;
 use support::manual_topology::LIMIT;
-use support::scene::{Scene, lossless};
-use support::{Cluster, ClusterOptions, Kind, Stage, wait_for};
+use support::test_bed::{TestBed, lossless};
+use support::{Cluster, ClusterOptions, Kind, Sandbox, wait_for};
 
 use super::packaged::Example;
 use super::reads;
 
 /// Runs a mysqld crash, a switchover and a host failure in turn.
-pub(crate) async fn no_error_reaches_who_waits(stage: Stage) {
+pub(crate) async fn no_error_reaches_who_waits(stage: Sandbox) {
     stage.require_namespaces();
-    let scene = Scene::start(&stage, ClusterOptions { hosts: 4, ..lossless() }).await;
+    let scene = TestBed::start(&stage, ClusterOptions { hosts: 4, ..lossless() }).await;
     let cluster: &Cluster = &scene.cluster;
     reads::readers_are_spread_over_who_does_not_lag(cluster).await;
     reads::each_key_leads_to_its_server(cluster).await;
@@ -26,7 +26,7 @@ pub(crate) async fn no_error_reaches_who_waits(stage: Stage) {
     let second = scene.failed_over_from("db1").await;
     applications.go_on().await;
     example.goes_on(cluster.host(&second)).await;
-    cluster.verb(&second, &["promote"]).await.expect_code(0);
+    cluster.subcommand(&second, &["promote"]).await.expect_code(0);
     let third = scene.failed_over_from(&second).await;
     nothing_stays_behind(cluster, &second, &third).await;
     applications.go_on().await;

@@ -9,7 +9,7 @@ mod router;
 mod routes;
 mod states;
 
-use support::manual_topology::Hand;
+use support::manual_topology::ManualTopology;
 use support::run;
 
 /// Runs the cases that need no agent, in sequence on the same two servers.
@@ -17,7 +17,7 @@ use support::run;
 #[ignore = "needs servers"]
 fn data_sources_follow_the_topology() {
     run("datasource", async |stage| {
-        let hand = Hand::start(&stage).await;
+        let hand = ManualTopology::start(&stage).await;
         states::listeners_hear_with_and_without_a_group(&hand).await;
         states::a_waiter_is_woken_by_the_change(&hand).await;
         states::a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(&hand).await;

@@ -5,11 +5,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use mysql_async::prelude::Queryable;
 use mysql_ha_agent::datasource::{ConnectionPool, DataSource, PoolOptions, ZkStateDataSource};
-use support::manual_topology::{Hand, LIMIT, app};
+use support::manual_topology::{LIMIT, ManualTopology, app};
 use support::wait_for;
 
 /// Waits until db1 and db2 have the expected numbers of application connections.
-async fn open(hand: &Hand, what: &str, expected: [u64; 2]) {
+async fn open(hand: &ManualTopology, what: &str, expected: [u64; 2]) {
     const COUNT: &str = "SELECT COUNT(*) FROM performance_schema.processlist WHERE user = 'app'";
     wait_for(&format!("{what}: {expected:?} connections"), LIMIT, async || {
         let mut now = [0; 2];
@@ -23,7 +23,7 @@ async fn open(hand: &Hand, what: &str, expected: [u64; 2]) {
 
 /// On "active lost" the pool closes idle connections at once, and busy ones on return. On "master switched" it refills.
 /// Covers a group and a single server.
-pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(hand: &Hand) {
+pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(hand: &ManualTopology) {
     let options = PoolOptions::default().max(5).min(3);
     for (grouped, after_switch) in [(true, 3), (false, 0)] {
         let pool = if grouped {
@@ -51,7 +51,7 @@ pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(hand: 
 
 /// With `ending_when_lost`, a running statement fails as soon as its server is lost. This option and the caller's
 /// timeout also apply to connections with another account.
-pub(crate) async fn what_is_in_use_ends_with_its_server_where_that_is_wanted(hand: &Hand) {
+pub(crate) async fn what_is_in_use_ends_with_its_server_where_that_is_wanted(hand: &ManualTopology) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().ending_when_lost());
     let mut used = pool.get_connection().await.expect("db1 is there");
     let mut own = pool.get_connection_as("app", "app-secret").await.expect("db1 is there");
@@ -71,7 +71,7 @@ pub(crate) async fn what_is_in_use_ends_with_its_server_where_that_is_wanted(han
 }
 
 /// A pooled connection keeps no transaction, variable or pending result of its previous user.
-pub(crate) async fn a_connection_comes_back_as_new(hand: &Hand) {
+pub(crate) async fn a_connection_comes_back_as_new(hand: &ManualTopology) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().max(1));
     let mut first = pool.get_connection().await.expect("db1 is there");
     let busy = pool.waiting_up_to(Duration::from_millis(50)).get_connection().await;

@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error, SslOpts};
 use serde_json::{Value, json};
-use support::manual_topology::{Hand, LIMIT, app, ensemble};
+use support::manual_topology::{LIMIT, ManualTopology, app, ensemble};
 use support::{Host, Kind, MYSQL_PORT, Router, free, repository, resident_kb, wait_for};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -56,7 +56,7 @@ async fn is_under_way(host: &Host, session: u32, state: &str) {
 
 /// Large packets pass in both directions. Reads go to the replica, and fall back to the primary if the replica is full
 /// or lost.
-pub(crate) async fn it_leads_to_the_right_server(hand: &Hand) {
+pub(crate) async fn it_leads_to_the_right_server(hand: &ManualTopology) {
     let router = hand.cluster.start_router(json!({}));
     let mut writing = leads_to(&router, "db1").await;
     let text = "x".repeat(3_000_000);
@@ -85,7 +85,7 @@ pub(crate) async fn it_leads_to_the_right_server(hand: &Hand) {
 }
 
 /// Readers stay on a new primary only until a replica is available. Writers stay connected.
-pub(crate) async fn readers_leave_a_server_that_has_become_the_primary(hand: &Hand) {
+pub(crate) async fn readers_leave_a_server_that_has_become_the_primary(hand: &ManualTopology) {
     let router = hand.cluster.start_router(json!({}));
     drop(leads_to(&router, "db1").await);
     let mut reading = router.reads().await.expect("db2 is there");
@@ -115,7 +115,7 @@ async fn ends(conn: &mut Conn) -> bool {
 
 /// A paused db1 accepts connections but sends no greeting. A waiting client is routed to the next primary. One that has
 /// disconnected is not, because MySQL blocks a host after many aborted handshakes.
-pub(crate) async fn it_leads_on_who_is_greeted_and_still_there(hand: &Hand) {
+pub(crate) async fn it_leads_on_who_is_greeted_and_still_there(hand: &ManualTopology) {
     // Long enough that no client times out.
     let router = hand.cluster.start_router(json!({"wait": "5m"}));
     drop(leads_to(&router, "db1").await);
@@ -136,7 +136,7 @@ pub(crate) async fn it_leads_on_who_is_greeted_and_still_there(hand: &Hand) {
 
 /// A switchover closes idle connections at once, and busy ones after their response. A failure closes all at once. New
 /// clients are held until there is a primary.
-pub(crate) async fn it_closes_what_is_lost_and_holds_who_comes(hand: &Hand) {
+pub(crate) async fn it_closes_what_is_lost_and_holds_who_comes(hand: &ManualTopology) {
     let router = hand.cluster.start_router(json!({"drain": "1m"}));
     let mut idle = leads_to(&router, "db1").await;
     let mut busy = leads_to(&router, "db1").await;
@@ -168,7 +168,7 @@ pub(crate) async fn it_closes_what_is_lost_and_holds_who_comes(hand: &Hand) {
 
 /// A connection is closed if its response takes longer than `route.drain`. The test uses a lock wait because, unlike
 /// SLEEP, it does not detect the disconnect.
-pub(crate) async fn it_waits_for_answers_only_as_long_as_it_may(hand: &Hand) {
+pub(crate) async fn it_waits_for_answers_only_as_long_as_it_may(hand: &ManualTopology) {
     let router = hand.cluster.start_router(json!({"drain": "100ms"}));
     let mut busy = leads_to(&router, "db1").await;
     let db1 = hand.cluster.host("db1");
@@ -185,7 +185,7 @@ pub(crate) async fn it_waits_for_answers_only_as_long_as_it_may(hand: &Hand) {
 }
 
 /// TLS runs end to end between the application and the server.
-pub(crate) async fn it_lets_tls_pass(hand: &Hand) {
+pub(crate) async fn it_lets_tls_pass(hand: &ManualTopology) {
     let router = hand.cluster.start_router(json!({}));
     drop(leads_to(&router, "db1").await);
     // Skip verification, because mysqld's certificate is self-signed.
@@ -198,7 +198,7 @@ pub(crate) async fn it_lets_tls_pass(hand: &Hand) {
 }
 
 /// The budget is 150 MB for 5,000 idle connections, or 3 MB for 100.
-pub(crate) async fn it_holds_idle_connections_in_little_memory(hand: &Hand) {
+pub(crate) async fn it_holds_idle_connections_in_little_memory(hand: &ManualTopology) {
     const MORE_KB: u64 = 3_000;
     let router = hand.cluster.start_router(json!({}));
     // The first connection triggers one-time allocations.
@@ -212,7 +212,7 @@ pub(crate) async fn it_holds_idle_connections_in_little_memory(hand: &Hand) {
 }
 
 /// A refused client gets a MySQL error instead of the greeting.
-pub(crate) async fn it_says_why_nobody_can_be_led_on(hand: &Hand) {
+pub(crate) async fn it_says_why_nobody_can_be_led_on(hand: &ManualTopology) {
     let router = hand.cluster.start_router(json!({"wait": "100ms", "max_connections": 1}));
     let said = |refused: mysql_async::Result<Conn>| match refused {
         Err(Error::Server(error)) => (error.code, error.message),
@@ -233,7 +233,7 @@ pub(crate) async fn it_says_why_nobody_can_be_led_on(hand: &Hand) {
 }
 
 /// `/status` and `/metrics` report routes, held clients and refusals.
-pub(crate) async fn it_tells_what_it_does(hand: &Hand) {
+pub(crate) async fn it_tells_what_it_does(hand: &ManualTopology) {
     let router = hand.cluster.start_router(json!({"max_connections": 2}));
     let mut writing = leads_to(&router, "db1").await;
     let reading = router.reads().await.expect("db2 is there");
@@ -270,7 +270,7 @@ pub(crate) async fn it_tells_what_it_does(hand: &Hand) {
 }
 
 /// A real HAProxy behind the router parses the PROXY protocol header and logs the application's address.
-pub(crate) async fn it_tells_servers_who_connects(hand: &Hand) {
+pub(crate) async fn it_tells_servers_who_connects(hand: &ManualTopology) {
     let db1 = hand.cluster.host("db1").address;
     let at = format!("127.0.0.1:{}", free());
     let mut file = tempfile::NamedTempFile::new().expect("a file can be made");
@@ -330,7 +330,7 @@ fn alerts_ask_for_what_is_there(page: &str) {
 }
 
 /// Returns the last request id of each ZooKeeper session that is not in `before`.
-async fn asked(hand: &Hand, before: &BTreeMap<String, Requests>) -> Result<Vec<String>, String> {
+async fn asked(hand: &ManualTopology, before: &BTreeMap<String, Requests>) -> Result<Vec<String>, String> {
     let mut now = sessions(hand).await?;
     now.retain(|id, _| !before.contains_key(id));
     Ok(now.into_values().map(|requests| requests.number).collect())
@@ -338,7 +338,7 @@ async fn asked(hand: &Hand, before: &BTreeMap<String, Requests>) -> Result<Vec<S
 
 /// Makes the new session read two topologies whose primary it must not use. One has an old epoch, as from a lagging
 /// ZooKeeper member. The other announces a switchover.
-async fn two_that_lead_nowhere_are_read(hand: &Hand, before: &BTreeMap<String, Requests>) {
+async fn two_that_lead_nowhere_are_read(hand: &ManualTopology, before: &BTreeMap<String, Requests>) {
     let topology = hand.cluster.tree.get("topology").await.expect("it can be read").expect("it is there");
     for (key, value) in [("epoch", json!(1)), ("closing", json!(true))] {
         let earlier = wait_for("the session is seen", LIMIT, async || asked(hand, before).await).await;
@@ -355,7 +355,7 @@ async fn two_that_lead_nowhere_are_read(hand: &Hand, before: &BTreeMap<String, R
 }
 
 /// The Python example watches `topology`. It ignores an old epoch and a primary that is about to switch over.
-pub(crate) async fn another_language_follows(hand: &Hand) {
+pub(crate) async fn another_language_follows(hand: &ManualTopology) {
     let before = wait_for("the ensemble tells of its sessions", LIMIT, async || sessions(hand).await).await;
     let example = repository().join("examples/follow.py").display().to_string();
     let python = repository().join("target/servers/python/bin/python");

@@ -8,11 +8,11 @@ use mysql_async::prelude::Queryable;
 use mysql_ha_agent::datasource::{
     ConnectionPool, DataSource, Error, PoolOptions, RoutingDataSource, Transaction, Work, run,
 };
-use support::manual_topology::{Hand, LIMIT, app};
+use support::manual_topology::{LIMIT, ManualTopology, app};
 use support::wait_for;
 
 /// Guards against a classic bug: a job fails in a read scope, and its worker sends the next write to a replica.
-pub(crate) async fn a_write_after_a_scope_that_failed_reaches_the_primary(hand: &Hand) {
+pub(crate) async fn a_write_after_a_scope_that_failed_reaches_the_primary(hand: &ManualTopology) {
     let shop = RoutingDataSource::of_cluster(&hand.watcher().await, app(), PoolOptions::default());
     let work = async {
         let connection = shop.get_connection().await.expect("db2 is there");
@@ -27,7 +27,7 @@ pub(crate) async fn a_write_after_a_scope_that_failed_reaches_the_primary(hand: 
 }
 
 /// The library rejects obvious writes. The server rejects the rest, even when reads fall back to the primary.
-pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &Hand) {
+pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &ManualTopology) {
     let watcher = hand.watcher().await;
     let shop = RoutingDataSource::of_cluster(&watcher, app(), PoolOptions::default());
     for (states, server) in [(["READ_WRITE", "READ"], "db2"), (["READ_WRITE", "NA"], "db1")] {
@@ -63,7 +63,7 @@ pub(crate) async fn a_write_inside_a_reading_scope_is_refused(hand: &Hand) {
 }
 
 /// A connection opened in a read scope may later be handed to a writer.
-pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(hand: &Hand) {
+pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(hand: &ManualTopology) {
     let shop = RoutingDataSource::of_cluster(&hand.watcher().await, app(), PoolOptions::default());
     let pool = ConnectionPool::new(shop.clone(), PoolOptions::default().max(1));
     drop(shop.scope("slave1", pool.get_connection()).await.expect("the key is known").expect("there is a server"));
@@ -73,7 +73,7 @@ pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(hand: &Hand) {
 }
 
 /// A removed member's key fails immediately, even if it was used before.
-pub(crate) async fn a_member_that_was_removed_is_refused(hand: &Hand) {
+pub(crate) async fn a_member_that_was_removed_is_refused(hand: &ManualTopology) {
     let watcher = hand.watcher().await;
     let shop = RoutingDataSource::of_cluster(&watcher, app(), PoolOptions::default());
     drop(shop.scope("db2", shop.get_connection()).await.expect("the key is known").expect("db2 is there"));
@@ -90,7 +90,7 @@ pub(crate) async fn a_member_that_was_removed_is_refused(hand: &Hand) {
 }
 
 /// A fence kills sessions before `topology` changes, and the error only says that the statement was interrupted.
-pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &Hand) {
+pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &ManualTopology) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
     let (tell, mut heard) = tokio::sync::mpsc::unbounded_channel();
     let working = tokio::spawn(async move {
@@ -122,7 +122,7 @@ pub(crate) async fn work_whose_session_is_killed_is_begun_again(hand: &Hand) {
 }
 
 /// Running work, even if not retryable, can finish between the announcement of a switchover and read-only.
-pub(crate) async fn work_under_way_is_finished_before_a_switch(hand: &Hand) {
+pub(crate) async fn work_under_way_is_finished_before_a_switch(hand: &ManualTopology) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
     let working = run(&pool, Work::once(), |mut transaction| async move {
         hand.lead_away().await;
@@ -138,7 +138,7 @@ pub(crate) async fn work_under_way_is_finished_before_a_switch(hand: &Hand) {
 }
 
 /// After db1 is lost, the work's own timeout limits the wait for a new primary, even if the pool's is longer.
-pub(crate) async fn work_is_not_begun_again_after_its_limit(hand: &Hand) {
+pub(crate) async fn work_is_not_begun_again_after_its_limit(hand: &ManualTopology) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default().waiting_up_to(10 * LIMIT));
     let working = run(&pool, Work::idempotent().within(Duration::from_secs(5)), |mut transaction| async move {
         hand.publish(["NA", "READ"]).await;
@@ -152,7 +152,7 @@ pub(crate) async fn work_is_not_begun_again_after_its_limit(hand: &Hand) {
 
 /// db1 rejects writes while `topology` still names it. Idempotent work is retried until it succeeds on db2. Other work
 /// runs once.
-pub(crate) async fn a_transaction_outlasts_a_switch_if_it_may_be_repeated(hand: &Hand) {
+pub(crate) async fn a_transaction_outlasts_a_switch_if_it_may_be_repeated(hand: &ManualTopology) {
     let pool = ConnectionPool::new(hand.primary().await, PoolOptions::default());
     let [db1, db2] = &hand.cluster.hosts[..] else { panic!("there are two") };
     db1.execute(&["SET GLOBAL super_read_only = ON"]).await;

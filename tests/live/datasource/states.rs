@@ -11,14 +11,14 @@ use mysql_ha_agent::datasource::{
     PoolOptions, ReadingDsSelector, RoutingDataSource, StateDataSource, ZkStateDataSource, ZkWatcher,
 };
 use serde_json::json;
-use support::manual_topology::{Hand, LIMIT, app, options};
+use support::manual_topology::{LIMIT, ManualTopology, app, options};
 use support::{Host, Kind, Router, wait_for};
 
 use super::router::{leads_to, name, shows};
 
 /// Listeners receive the state changes for "active lost" and "master switched", with or without a group. A listener
 /// that blocks or panics does not affect the others.
-pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &Hand) {
+pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &ManualTopology) {
     let watcher = hand.watcher().await;
     let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
     let alone = ZkStateDataSource::new(&watcher, "db1", app());
@@ -63,7 +63,7 @@ pub(crate) async fn listeners_hear_with_and_without_a_group(hand: &Hand) {
 }
 
 /// A waiting caller gets the new primary as soon as it is published, without a polling delay.
-pub(crate) async fn a_waiter_is_woken_by_the_change(hand: &Hand) {
+pub(crate) async fn a_waiter_is_woken_by_the_change(hand: &ManualTopology) {
     let group = hand.primary().await;
     hand.publish(["NA", "READ"]).await;
     wait_for("nobody takes writes", LIMIT, async || match group.server("db2").is_some_and(|db2| db2.is_writable()) {
@@ -102,7 +102,7 @@ pub(crate) async fn freeze(host: &Host) {
 }
 
 /// A connection attempt and a statement both hang on a paused db1. Both are cancelled when `topology` names db2.
-pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(hand: &Hand) {
+pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(hand: &ManualTopology) {
     let group = hand.primary().await;
     let mut ending = group.get_connection().await.expect("db1 takes writes").ending_when_lost();
     let db1 = hand.cluster.host("db1");
@@ -120,7 +120,7 @@ pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile
 
 /// Reads, including pooled ones, fall back to the primary while a replica marked `READ` is unreachable. A rejected
 /// password does not make it unreachable. A request right after startup waits for the first `topology`.
-pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Hand) {
+pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &ManualTopology) {
     let watcher = ZkWatcher::start(options(&hand.cluster));
     let early = ZkStateDataSource::new(&watcher, "db2", app()).get_connection().await;
     assert_eq!(early.expect("it is waited for topology").server(), Some("db2"));
@@ -158,7 +158,7 @@ pub(crate) async fn a_replica_that_nobody_reaches_is_no_reason_to_wait(hand: &Ha
 
 /// db2 accepts connections but never responds, like a host behind a firewall that drops packets. Each caller times out
 /// before its connection attempt does.
-async fn who_gives_up_early_does_not_send_the_next_one_there(hand: &Hand, watcher: &ZkWatcher) {
+async fn who_gives_up_early_does_not_send_the_next_one_there(hand: &ManualTopology, watcher: &ZkWatcher) {
     let db2 = hand.cluster.host("db2");
     freeze(db2).await;
     let readers = GroupDataSource::new(watcher, app(), ReadingDsSelector::default().or_primary());
@@ -172,7 +172,7 @@ async fn who_gives_up_early_does_not_send_the_next_one_there(hand: &Hand, watche
 }
 
 /// An older epoch may come from a lagging ZooKeeper member, so it is accepted only if it persists.
-pub(crate) async fn an_old_topology_is_not_believed(hand: &Hand) {
+pub(crate) async fn an_old_topology_is_not_believed(hand: &ManualTopology) {
     let watcher = hand.watcher().await;
     let db1 = ZkStateDataSource::new(&watcher, "db1", app());
     let (tell, heard) = mpsc::channel();
@@ -193,7 +193,7 @@ pub(crate) async fn an_old_topology_is_not_believed(hand: &Hand) {
 
 /// With an unknown format, the last topology stays in use. Its age and the callers' errors show the problem. A new
 /// watcher can start from the saved copy.
-pub(crate) async fn a_topology_that_cannot_be_read_is_no_news(hand: &Hand) {
+pub(crate) async fn a_topology_that_cannot_be_read_is_no_news(hand: &ManualTopology) {
     let watcher = hand.watcher().await;
     hand.publish(["NA", "READ"]).await;
     hand.followed(&watcher).await;
@@ -227,7 +227,7 @@ pub(crate) struct Requests {
 }
 
 /// The sessions of all members of the ensemble, by their ids.
-pub(crate) async fn sessions(hand: &Hand) -> Result<BTreeMap<String, Requests>, String> {
+pub(crate) async fn sessions(hand: &ManualTopology) -> Result<BTreeMap<String, Requests>, String> {
     let mut all = BTreeMap::new();
     for host in &hand.cluster.hosts {
         let answer = hand.cluster.four_letters(&host.name, "cons").await?;
@@ -243,7 +243,7 @@ pub(crate) async fn sessions(hand: &Hand) -> Result<BTreeMap<String, Requests>, 
 }
 
 /// Returns the only session that is not in `before`, provided that its last request was a ping.
-async fn idle_session(hand: &Hand, before: &BTreeMap<String, Requests>) -> Result<Requests, String> {
+async fn idle_session(hand: &ManualTopology, before: &BTreeMap<String, Requests>) -> Result<Requests, String> {
     let mut new = sessions(hand).await?;
     new.retain(|id, _| !before.contains_key(id));
     match new.pop_first() {
@@ -253,7 +253,7 @@ async fn idle_session(hand: &Hand, before: &BTreeMap<String, Requests>) -> Resul
 }
 
 /// Asserts that the new session does not poll: it sends only pings while nothing changes.
-async fn nothing_is_asked(hand: &Hand, before: &BTreeMap<String, Requests>) {
+async fn nothing_is_asked(hand: &ManualTopology, before: &BTreeMap<String, Requests>) {
     loop {
         let first = wait_for("the session is idle", LIMIT, async || idle_session(hand, before).await).await;
         let later = wait_for("five more packets have come", LIMIT, async || match idle_session(hand, before).await? {
@@ -271,7 +271,7 @@ async fn nothing_is_asked(hand: &Hand, before: &BTreeMap<String, Requests>) {
 
 /// A read-only error in a statement or at login makes the library reread `topology`, which remains authoritative.
 /// Otherwise it does not poll ZooKeeper.
-pub(crate) async fn a_refused_write_is_a_reason_to_look_again(hand: &Hand) {
+pub(crate) async fn a_refused_write_is_a_reason_to_look_again(hand: &ManualTopology) {
     const WRITE: &str = "DELETE FROM t WHERE id = 0";
     let before = wait_for("the ensemble tells of its sessions", LIMIT, async || sessions(hand).await).await;
     let watcher = hand.watcher().await;
@@ -312,7 +312,7 @@ async fn readers_stay_with_the_replica(watcher: &ZkWatcher, router: &Router) {
 
 /// ZooKeeper fails after a switchover is announced but before it happens. Clients use the last `topology` and can read
 /// its age. A restarted router uses its saved copy.
-pub(crate) async fn without_zookeeper_the_last_topology_stays(hand: &Hand) {
+pub(crate) async fn without_zookeeper_the_last_topology_stays(hand: &ManualTopology) {
     let watcher = hand.watcher().await;
     let group = GroupDataSource::new(&watcher, app(), ActiveDsSelector);
     let router = hand.cluster.start_router(json!({}));

@@ -1,0 +1,394 @@
+//! Executors for ZooKeeper and MySQL. Each runs one action at a time and reads the result back before the next.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tracing::{debug, info, warn};
+
+use super::rejoin::{persist_clone_done, persist_clone_start};
+use super::shared::{Busy, BusyGuard, Shared, now};
+use super::watcher::ServerHandle;
+use crate::host::datadir;
+use crate::host::presence::StopFile;
+use crate::model::action::{MysqlAction, MysqlKind, Purpose, Write};
+use crate::model::rejoin::CloneRecord;
+use crate::model::server::{Failure, LockedFor, Server};
+use crate::model::time::{Moment, in_ms};
+use crate::mysql::control::{ActionResult, ControlError};
+use crate::store::Persisted;
+use crate::zookeeper::lease_keeper::LeaseKeeper;
+use crate::zookeeper::viewer::Viewer;
+use crate::zookeeper::writer::{Outcome, Refusal, Writer};
+
+/// Maximum attempts to write an incident or history record.
+const ARCHIVE_ATTEMPTS: u32 = 5;
+
+/// After this many consecutive rejections, each followed by a full refresh, the ZooKeeper server is presumed stale. An
+/// election causes a few. Permanent rejections with another cause only lead to an occasional change of server.
+const RECONNECT_AFTER: u32 = 6;
+
+/// Slower actions are logged at `info` to explain a slow role change. A whole switchover normally takes half this time
+/// (`docs/benchmarks.md`).
+const SLOW: Duration = Duration::from_millis(200);
+/// Actions whose success is always logged at `info`.
+const LOGGED_AT_INFO: [MysqlKind; 6] = [
+    MysqlKind::FenceRemote,
+    MysqlKind::ForgetSource,
+    MysqlKind::FollowTarget,
+    MysqlKind::PersistReadOnly,
+    MysqlKind::LoadSemiSync,
+    MysqlKind::CreateHeartbeatTable,
+];
+
+/// Writes to ZooKeeper.
+#[derive(Debug, Clone)]
+pub struct ZookeeperExecutor {
+    /// Allows one write at a time.
+    pub busy: Busy,
+    /// Commits writes, holding the lease mutex for those that affect the lease.
+    pub keeper: Arc<LeaseKeeper>,
+    /// Reads the result back.
+    pub viewer: Viewer,
+    /// Access to the underlying session.
+    pub writer: Writer,
+    /// Number of consecutive rejected writes.
+    pub refused: Arc<AtomicU32>,
+}
+
+/// Returns the backoff after `refused` consecutive rejections: zero for the few that an election causes, then doubling
+/// up to 1 s. A permanent rejection (a manually edited node, an ACL) must not flood ZooKeeper.
+fn pause_after(refused: u32) -> Duration {
+    Duration::from_millis(10).saturating_mul(1 << refused.saturating_sub(3).min(7)).min(Duration::from_secs(1))
+        * u32::from(refused > 3)
+}
+
+impl ZookeeperExecutor {
+    /// Starts a write unless one is in progress. Returns whether it started.
+    pub fn start(&self, write: Write) -> bool {
+        let Some(taken) = self.busy.take() else { return false };
+        tokio::spawn(self.clone().run(write, taken));
+        true
+    }
+
+    async fn run(self, write: Write, taken: BusyGuard) {
+        let started = now();
+        let outcome = self.keeper.commit(&write).await;
+        let took = now().since(started);
+        let (purpose, ms) = (write.purpose.name(), in_ms(took));
+        // A failed refresh marks the view incomplete, so no decision uses it until it is fully reread.
+        match &outcome {
+            Outcome::Done { .. } => {
+                // The decision's log line already gave the details.
+                if took >= SLOW {
+                    info!(event = "written", purpose, ms, "ZooKeeper write completed slowly");
+                } else {
+                    debug!(event = "written", purpose, ms, "wrote to ZooKeeper");
+                }
+                self.refused.store(0, Ordering::Relaxed);
+                let _ = self.viewer.refresh(outcome.touched(&write)).await;
+            }
+            Outcome::Rejected { path, why, .. } => {
+                // Another writer was first. The next step sees its change.
+                let text = "ZooKeeper rejected a write; refreshing the cluster state";
+                match why {
+                    Refusal::BadVersion => debug!(event = "rejected", purpose, %path, %why, "{text}"),
+                    _ => info!(event = "rejected", purpose, %path, %why, "{text}"),
+                }
+                let _ = self.viewer.refresh_all().await;
+                let refused = self.refused.fetch_add(1, Ordering::Relaxed).saturating_add(1);
+                if refused.is_multiple_of(RECONNECT_AFTER) {
+                    self.writer.doubt(&format!("{path}: {why}, {refused} times in a row"));
+                }
+                tokio::time::sleep(pause_after(refused)).await;
+            }
+            Outcome::Unknown { why } => {
+                // The write may have been applied, or may still be. Read everything again before deciding
+                // (`docs/hazards.md#20-ambiguous-write`).
+                warn!(
+                    event = "unknown", purpose, %why,
+                    "no response to a ZooKeeper write; refreshing the cluster state"
+                );
+                let _ = self.viewer.refresh_all().await;
+            }
+            Outcome::NotDone { why } => {
+                info!(event = "not_done", purpose, %why, "a ZooKeeper write was not applied");
+                tokio::time::sleep(Duration::from_millis(50)).await; // no connection: the next step would ask again at once
+            }
+        }
+        drop(taken);
+    }
+}
+
+/// Writes queued incident and history records in the background, with limited retries.
+pub async fn write_archive_records(writer: Writer, mut notes: mpsc::Receiver<Write>) {
+    while let Some(note) = notes.recv().await {
+        for attempt in 1..=ARCHIVE_ATTEMPTS {
+            match writer.commit(&note).await {
+                Outcome::Done { .. } => break,
+                Outcome::Rejected { why, .. } => {
+                    info!(
+                        event = "note_refused", %why, purpose = note.purpose.name(),
+                        "ZooKeeper rejected an incident or history record"
+                    );
+                    break;
+                }
+                Outcome::Unknown { why } | Outcome::NotDone { why } if attempt == ARCHIVE_ATTEMPTS => {
+                    warn!(
+                        event = "note_dropped", %why, purpose = note.purpose.name(),
+                        "giving up on writing an incident or history record"
+                    );
+                }
+                Outcome::Unknown { .. } | Outcome::NotDone { .. } => tokio::time::sleep(Duration::from_secs(1)).await,
+            }
+        }
+    }
+}
+
+/// Keepalive interval for the executor's connections.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Keepalive timeout per connection.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Timeout for disk I/O.
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long one attempt to enable writes waits for the `opened` state to be persisted.
+const PERSIST_OPENED: Duration = Duration::from_secs(1);
+
+/// Returns whether `write` is an incident or history record.
+#[must_use]
+pub fn is_archive_record(write: &Write) -> bool {
+    matches!(write.purpose, Purpose::Incident | Purpose::History)
+}
+
+/// Executes actions on MySQL.
+#[derive(Debug, Clone)]
+pub struct MysqlExecutor {
+    /// Allows one action at a time.
+    pub busy: Busy,
+    /// The executor and its connections.
+    pub handle: Arc<tokio::sync::Mutex<ServerHandle>>,
+    /// Receives the results.
+    pub shared: Shared,
+    /// Holds the state file of a clone in progress.
+    pub state_dir: Arc<PathBuf>,
+    /// The file in which `prestop` records the incarnation that is being stopped.
+    pub stop_file: Arc<StopFile>,
+    /// The mysqld incarnation on which writes were enabled. Must be persisted before they are.
+    pub opened_file: Persisted<String>,
+}
+
+impl MysqlExecutor {
+    /// Keeps the connections open, because connecting takes longer than most actions. The executor is not marked busy,
+    /// so a concurrent action waits briefly instead of being dropped.
+    pub async fn keep_open(self) {
+        loop {
+            // The probes report an unresponsive server.
+            let _ = self.handle.lock().await.control().warm(KEEPALIVE_TIMEOUT).await;
+            tokio::time::sleep(KEEPALIVE_INTERVAL).await;
+        }
+    }
+
+    /// Starts an action, unless one is under way.
+    pub fn start(&self, action: MysqlAction) {
+        if let Some(taken) = self.busy.take() {
+            let opening = self.shared.server.inspect(|server| server.opening);
+            // Record immediately, so that no step relies on state that the action is about to undo.
+            self.shared.server.update(|server| server.action_begins(&action));
+            tokio::spawn(self.clone().run(action, taken, opening));
+        }
+    }
+
+    /// `opening` is the previous value of `Server::opening`: an earlier action may still enable
+    /// writes.
+    async fn run(self, action: MysqlAction, taken: BusyGuard, opening: Option<Moment>) {
+        let kind = action.kind();
+        let started = now();
+        let mut handle = self.handle.lock().await;
+        if kind == MysqlKind::Close {
+            // Record the fence first: the statement can take effect after a timeout or an agent crash.
+            self.shared.server.update(|server| server.fence_begins(started));
+        }
+        handle.control().no_ops = self.shared.server.inspect(|server| server.no_ops.clone());
+        let result = match self.persist_before_action(&mut handle, &action).await {
+            Ok(true) => handle.control().execute(&action).await,
+            // The clone has already started. Its result is polled from the server.
+            Ok(false) => return drop(taken),
+            Err(error) => Err(error),
+        };
+        if kind != MysqlKind::WaitApplied {
+            self.log_result(&action, now().since(started), &result);
+        }
+        if let Ok(done @ (ActionResult::Done | ActionResult::Closed { .. })) = &result {
+            self.shared.server.update(|server| {
+                anticipate(server, &action, done);
+                match kind {
+                    MysqlKind::Close => server.closed_for_switchover(),
+                    MysqlKind::Open => server.lift_fence(started),
+                    _ => {}
+                }
+            });
+        }
+        let result = match (&action, result) {
+            (MysqlAction::ForgetCopied { operation }, Ok(done)) => {
+                let noted = persist_clone_done(&self.state_dir, &self.shared.server, operation).await;
+                noted.map(|()| done).map_err(ControlError::NotInForce)
+            }
+            (_, result) => result,
+        };
+        // Only for the incarnation that dropped the data. A restarted mysqld has already read its UUID, which would
+        // then change at some later restart.
+        let same = |copy: &CloneRecord| handle.is_alive() && copy.incarnation == handle.incarnation();
+        if matches!(result, Ok(ActionResult::Cloning { dropped: true }))
+            && self.shared.server.inspect(|server| server.clone_record.as_ref().is_some_and(same))
+        {
+            self.forget_uuid().await;
+        }
+        let asked = now();
+        let facts = handle.facts().await;
+        drop(handle);
+        let fence_report = self.shared.guard_fence_report(facts.as_ref()).await;
+        self.shared.server.update(|server| {
+            server.action_returns(asked);
+            match &result {
+                Ok(done) => {
+                    let extra = match done {
+                        ActionResult::Diverged { extra } => Some(extra.clone()),
+                        _ => None,
+                    };
+                    server.action_succeeds(&action, extra, started, now());
+                    if let ActionResult::Locked { members } = done {
+                        server.locked = Some(LockedFor { members: members.clone(), begun: started });
+                    }
+                }
+                Err(error) => {
+                    if kind == MysqlKind::Open && !error.may_still_act() {
+                        server.opening = opening;
+                    }
+                    let touched = error.touched();
+                    server.action_fails(Failure { kind, why: error.to_string(), at: now(), touched });
+                }
+            }
+            if let Some(facts) = facts {
+                // Lift the fence together with the reading that shows the new source. A step in between would see an
+                // unfenced former primary without a source, and fence it. Keep the fence after `FollowTarget`: an
+                // undone switchover or an election needs what `Close` recorded.
+                if kind == MysqlKind::Follow && matches!(result, Ok(ActionResult::Done)) {
+                    server.lift_fence(started);
+                }
+                server.take_reading(facts, asked, fence_report.as_ref(), now());
+            }
+        });
+        drop(taken);
+    }
+}
+
+impl MysqlExecutor {
+    /// Logs an action's result. The decision's log line already gave the reason.
+    fn log_result(&self, action: &MysqlAction, took: Duration, result: &Result<ActionResult, ControlError>) {
+        let (kind, peer, ms) = (action.kind(), action.peer(), in_ms(took));
+        match result {
+            // `Diverged` is always slow, because the check waits for the primary's commits.
+            Ok(done) if took >= SLOW && !matches!(done, ActionResult::Diverged { .. }) => {
+                info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed slowly")
+            }
+            // No decision logs these, and their success is the last news of an old primary.
+            Ok(_) if LOGGED_AT_INFO.contains(&kind) => {
+                info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed")
+            }
+            Ok(_) => debug!(event = "done", action = kind.name(), peer, ms, "MySQL action completed"),
+            Err(error) if self.shared.server.inspect(|server| fails_again(server, kind)) => {
+                debug!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed again")
+            }
+            Err(error) => warn!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed"),
+        }
+    }
+
+    /// Removes `auto.cnf`, so that the restart after the clone generates a new UUID.
+    ///
+    /// An offline member may still have one of the dropped transactions. If its GTID were reused, that member would
+    /// skip the new transaction and differ permanently.
+    async fn forget_uuid(&self) {
+        let known = self.shared.server.inspect(|server| {
+            let (facts, _) = server.facts.as_ref()?;
+            Some((facts.files.clone()?, facts.server_uuid.clone()))
+        });
+        let Some((files, uuid)) = known else { return };
+        let forgotten = tokio::task::spawn_blocking(move || datadir::forget_uuid(Path::new(&files.datadir), &uuid));
+        let why = match tokio::time::timeout(DISK_TIMEOUT, forgotten).await {
+            Ok(Ok(Ok(()))) => return,
+            Ok(Ok(Err(error))) => error.to_string(),
+            _ => "disk I/O timed out".to_owned(),
+        };
+        warn!(
+            event = "auto_cnf", %why,
+            "cannot remove auto.cnf; hint: add the data directory to ReadWritePaths= in mysql-ha-agent.service"
+        );
+    }
+
+    /// Returns whether `prestop` has fenced this incarnation for a shutdown.
+    async fn is_being_stopped(&self, incarnation: &str) -> bool {
+        self.stop_file.read().await.is_some_and(|stopped| stopped.keeps_closed(incarnation, now()))
+    }
+
+    /// Persists and checks the state files that `action` depends on. Returns whether to execute it.
+    async fn persist_before_action(
+        &self,
+        handle: &mut ServerHandle,
+        action: &MysqlAction,
+    ) -> Result<bool, ControlError> {
+        match action.kind() {
+            MysqlKind::Clone => {}
+            MysqlKind::Open if !self.opened_file.recoverable_within(PERSIST_OPENED).await => {
+                let why = "cannot persist the `opened` state in state_dir or run_dir; hint: make state_dir writable";
+                return Err(ControlError::NotInForce(why.to_owned()));
+            }
+            MysqlKind::Open if self.is_being_stopped(&handle.incarnation()).await => {
+                return Err(ControlError::BeingStopped);
+            }
+            _ => return Ok(true),
+        }
+        let before = handle.control().last_clone().await?;
+        let incarnation = handle.incarnation();
+        persist_clone_start(&self.state_dir, &self.shared.server, action, incarnation, before)
+            .await
+            .map_err(ControlError::NotInForce)
+    }
+}
+
+/// Returns whether an action on another host failed again. It is retried at least every second, and `status` reports
+/// it.
+fn fails_again(server: &Server, kind: MysqlKind) -> bool {
+    let of_another = matches!(kind, MysqlKind::FenceRemote | MysqlKind::Reach);
+    of_another && server.failure_of(kind).is_some()
+}
+
+/// Applies what an action has verified to the view, ahead of the full reading. Clients are waiting for the next step
+/// (claim or publication), which runs on the ZooKeeper executor.
+///
+/// Never report a stopped IO thread here without the final received set: the vote would be incomplete.
+fn anticipate(server: &mut Server, action: &MysqlAction, done: &ActionResult) {
+    let Some((facts, at)) = &mut server.facts else { return };
+    match action {
+        MysqlAction::Close { .. } => {
+            if let ActionResult::Closed { executed } = done {
+                facts.read_only = true;
+                facts.super_read_only = true;
+                facts.executed = executed.clone();
+                *at = now();
+            }
+        }
+        MysqlAction::WaitApplied { set, .. } => facts.executed = facts.executed.union(set),
+        MysqlAction::Open { .. } => {
+            facts.read_only = false;
+            facts.super_read_only = false;
+            facts.offline_mode = false;
+            // Keep an earlier probe from overwriting this.
+            *at = now();
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,216 @@
+//! The read-only report of `promote --dry-run`: sessions that would block a switchover, the expected downtime, and
+//! failover readiness.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::config::Config;
+use crate::core::readiness::Forecast;
+use crate::local::target::own_target;
+use crate::model::reason::Reason;
+use crate::model::records::HistoryRecord;
+use crate::mysql::blockers;
+use crate::mysql::connect::LazyConnection;
+
+/// The dry-run report: `foresight` in `promote --dry-run --json`.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct DryRunReport {
+    /// Sessions that would block `super_read_only` on the primary. `None` if unknown.
+    pub held_up_by: Option<Vec<String>>,
+    /// Why the sessions could not be queried.
+    pub not_asked: Option<String>,
+    /// Maximum milliseconds until an unresponsive agent's lease expires. `None` while that agent responds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease_left_ms: Option<u64>,
+    /// The duration of earlier role changes of this kind, if any. It adds to `lease_left_ms`.
+    pub expected_gap: Option<Downtime>,
+    /// What would happen if the primary failed now.
+    pub failover: Forecast,
+}
+
+/// How long the cluster had no writable primary during the role changes in `history`.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
+pub struct Downtime {
+    /// The number of role changes in the sample.
+    pub changes: usize,
+    /// The median in milliseconds.
+    pub median_ms: f64,
+    /// The maximum in milliseconds.
+    pub longest_ms: f64,
+    /// True for switchovers, measured from read-only. False for failovers, measured from detection.
+    pub planned: bool,
+}
+
+impl Downtime {
+    /// Summarizes the switchovers (`planned`) or failovers in `history`, if there are any.
+    #[must_use]
+    pub fn of(history: &[HistoryRecord], planned: bool) -> Option<Self> {
+        let same = |record: &&HistoryRecord| match planned {
+            true => record.cause == Reason::Switchover,
+            false => record.cause.is_failover(),
+        };
+        let mut took: Vec<f64> = history.iter().filter(same).map(|record| record.phases.total()).collect();
+        took.sort_by(f64::total_cmp);
+        let (median_ms, longest_ms) = (*took.get(took.len().saturating_sub(1) / 2)?, *took.last()?);
+        Some(Self { changes: took.len(), median_ms, longest_ms, planned })
+    }
+
+    fn describe(&self) -> String {
+        let kind = if self.planned { "switchover" } else { "failover" };
+        if self.changes == 1 {
+            return format!("{:.0} ms (based on the last {kind})", self.median_ms);
+        }
+        format!(
+            "{:.0} ms (median of the last {} {kind}s, maximum {:.0} ms)",
+            self.median_ms, self.changes, self.longest_ms
+        )
+    }
+}
+
+/// Lists the blocking sessions on the primary at `address`, using the agent's account.
+///
+/// # Errors
+/// No account is configured, or the query fails.
+pub(super) async fn held_up_by(config: &Config, address: &str) -> Result<Vec<String>, String> {
+    const LIMIT: Duration = Duration::from_secs(3);
+    if !config.names_server() {
+        return Err("mysql.user is not configured on this host".to_owned());
+    }
+    let target = own_target(config).at(address).map_err(|bad| bad.to_string())?;
+    let sessions =
+        blockers::holding_up(&mut LazyConnection::new(target), LIMIT).await.map_err(|fault| fault.to_string())?;
+    Ok(sessions.iter().map(blockers::Session::for_how_long).collect())
+}
+
+impl DryRunReport {
+    /// Renders the report. `from` is the primary, if any.
+    #[must_use]
+    pub fn text(&self, from: Option<&str>) -> String {
+        let from = from.unwrap_or("the primary");
+        let mut lines = Vec::new();
+        match (&self.held_up_by, &self.not_asked) {
+            (Some(sessions), _) if sessions.is_empty() => {
+                lines.push(format!("no session would block super_read_only on {from}"));
+            }
+            (Some(sessions), _) => {
+                lines
+                    .extend(sessions.iter().map(|session| format!("would block super_read_only on {from}: {session}")));
+            }
+            (None, Some(why)) => lines.push(format!("cannot check for blocking sessions on {from}: {why}")),
+            (None, None) => {}
+        }
+        lines.push(format!("expected downtime: {}", self.describe_gap(from)));
+        let verdict = if self.failover.ready { "ready" } else { "NOT READY" };
+        // Sessions are queried only on a healthy primary.
+        let has_primary = self.held_up_by.is_some() || self.not_asked.is_some();
+        let label = if has_primary { format!("failover if {from} fails now") } else { "automatic failover".to_owned() };
+        lines.push(format!("{label}: {verdict}: {}", self.failover.text));
+        lines.join("\n") + "\n"
+    }
+
+    fn describe_gap(&self, from: &str) -> String {
+        let earlier = self
+            .expected_gap
+            .as_ref()
+            .map_or_else(|| "unknown (no comparable role change in the history)".to_owned(), Downtime::describe);
+        match self.lease_left_ms {
+            None | Some(0) => earlier,
+            Some(ms) => {
+                let left = ms.div_ceil(1000);
+                format!("up to {left} s until the lease of {from} expires (agent unresponsive), plus {earlier}")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::gtid::GtidSet;
+    use crate::model::records::Phases;
+    use crate::model::time::Wall;
+
+    fn took(cause: Reason, ms: f64) -> HistoryRecord {
+        HistoryRecord {
+            epoch: 2,
+            at: Wall::default(),
+            cause,
+            from: None,
+            to: "db2".into(),
+            phases: Phases { elected: ms, ..Phases::default() },
+            received: GtidSet::new(),
+            executed: GtidSet::new(),
+            lost: GtidSet::new(),
+            writes_stopped_ms: None,
+            asked_by: None,
+        }
+    }
+
+    #[test]
+    fn downtime_is_estimated_from_role_changes_of_the_same_kind() {
+        let history = [
+            took(Reason::Switchover, 93.0),
+            took(Reason::MysqlDown, 148.0),
+            took(Reason::Switchover, 40.0),
+            took(Reason::Switchover, 52.0),
+            took(Reason::Forced, 9_000.0),
+        ];
+        let planned = Downtime::of(&history, true).unwrap();
+        assert_eq!(planned.describe(), "52 ms (median of the last 3 switchovers, maximum 93 ms)");
+        let failover = Downtime::of(&history, false).unwrap();
+        assert_eq!(failover.describe(), "148 ms (based on the last failover)");
+        assert_eq!(Downtime::of(&[], true), None);
+    }
+
+    #[test]
+    fn renders_the_dry_run_report() {
+        let failover = Forecast { ready: true, reason: "ready", text: "db2 would".into(), would_be_lost: Some(0) };
+        let mut dry_run_report = DryRunReport {
+            held_up_by: Some(vec!["session 7".into()]),
+            not_asked: None,
+            lease_left_ms: None,
+            expected_gap: None,
+            failover,
+        };
+        let said = dry_run_report.text(Some("db1"));
+        let expected = "would block super_read_only on db1: session 7\n\
+                        expected downtime: unknown (no comparable role change in the history)\n\
+                        failover if db1 fails now: ready: db2 would\n";
+        assert_eq!(said, expected);
+        dry_run_report.held_up_by = Some(Vec::new());
+        assert!(dry_run_report.text(Some("db1")).starts_with("no session would block super_read_only on db1\n"));
+        dry_run_report.held_up_by = None;
+        dry_run_report.not_asked = Some("no route".into());
+        assert!(dry_run_report.text(Some("db1")).contains("blocking sessions on db1: no route"));
+        dry_run_report.not_asked = None;
+        assert!(dry_run_report.text(Some("db1")).contains("\nautomatic failover: ready"));
+    }
+
+    #[test]
+    fn remaining_lease_is_shown_before_the_failover() {
+        let failover = Forecast { ready: true, reason: "ready", text: "db2 would".into(), would_be_lost: Some(0) };
+        let expected_gap = Downtime::of(&[took(Reason::AgentLost, 148.0)], false);
+        let gap = |lease_left_ms| {
+            let failover = failover.clone();
+            let said = DryRunReport { held_up_by: None, not_asked: None, lease_left_ms, expected_gap, failover };
+            said.text(Some("db1")).lines().next().unwrap().to_owned()
+        };
+        let then = "148 ms (based on the last failover)";
+        assert_eq!(
+            gap(Some(7_400)),
+            format!("expected downtime: up to 8 s until the lease of db1 expires (agent unresponsive), plus {then}")
+        );
+        assert_eq!(gap(Some(0)), format!("expected downtime: {then}"));
+    }
+
+    #[tokio::test]
+    async fn primary_is_not_queried_without_an_account() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("agent.yaml");
+        std::fs::write(&file, "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n").unwrap();
+        let config = crate::config::load_client(&file).unwrap();
+        let asked = held_up_by(&config, "127.0.0.1:1").await;
+        assert_eq!(asked, Err("mysql.user is not configured on this host".to_owned()));
+    }
+}

@@ -1,0 +1,189 @@
+//! Plans `promote` when no primary can switch over. The result is an election that only the target may lead. It needs a
+//! quorum unless `--allow-data-loss` is given.
+
+use std::time::Duration;
+
+use super::plan::{Candidate, Plan};
+use super::side_effects::Warning;
+use crate::core::context::Context;
+use crate::core::eligibility::candidates::why_not_promotable;
+use crate::core::quorum::Lock;
+use crate::core::readiness::{Ages, ExpectedVotes, best_candidate};
+use crate::core::{policy, topology};
+use crate::model::records::{DurabilityMode, Topology};
+use crate::model::snapshot::ClusterSnapshot;
+use crate::model::time::Wall;
+
+/// Returns whether there is a primary whose agent can perform a switchover.
+pub(super) fn can_switch_over(ctx: &Context<'_>, topology: &Topology) -> bool {
+    let primary = topology.primary.as_ref().and_then(|name| ctx.agent(name));
+    primary.and_then(|agent| agent.server.as_ref()).is_some_and(|server| server.healthy)
+}
+
+/// Returns the maximum time until an unresponsive agent's lease expires, or `None` while that agent responds.
+///
+/// Its node can remain for as long, so a switchover may still look possible. The estimate compares the wall clocks of
+/// two hosts and is for display only.
+pub(super) fn silent_lease(snapshot: &ClusterSnapshot, ages: &Ages) -> Option<Duration> {
+    let (topology, lease) = (snapshot.topology.record()?, snapshot.lease.record()?);
+    let ago = |at: &Wall| (ages.between)(at, &ages.now);
+    let silent = match snapshot.agents.get(&lease.name) {
+        Some(agent) => ago(&agent.record.at).filter(|age| *age > ages.fresh_within)?,
+        None if topology.primary.is_some() => Duration::ZERO,
+        // The first agent to detect the loss recorded the time.
+        None => ago(&topology.since).unwrap_or_default(),
+    };
+    // A manual promotion does not wait for a paused lease either. It proves the old primary read-only instead.
+    let over = lease.released || lease.paused.is_some();
+    Some(if over { Duration::ZERO } else { Duration::from_millis(lease.ttl_ms).saturating_sub(silent) })
+}
+
+/// Completes the plan.
+pub(super) fn plan(mut plan: Plan, ctx: &Context<'_>, topology: &Topology, wanted: Option<&str>) -> Plan {
+    let ineligible = |name: &str| why_not_promotable(&ctx.view.snapshot, topology, name, plan.allow_newer);
+    let old = ctx.last_writer().map(str::to_owned);
+    plan.after_loss = true;
+    plan.from = Some(old.clone().unwrap_or_else(|| "nobody".to_owned()));
+    plan.candidates = topology.members.keys().map(|name| candidate(ctx, name, ineligible(name))).collect();
+    let votes = ExpectedVotes::without(ctx, None);
+    let missing = votes.obstacle(ctx, topology);
+    plan.refused = match (wanted.and_then(ineligible), &missing, plan.forced) {
+        (Some(why), ..) => Some(why),
+        (None, Some(why), false) => Some(format!(
+            "promotion could lose acknowledged writes: {why}; \
+             hint: bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'"
+        )),
+        // Under a paused lease, only force can replace a dead host: its server cannot be proven read-only.
+        (None, None, true) if policy::paused_lease(ctx) => None,
+        (None, None, true) => Some("promotion is possible without data loss; hint: omit --allow-data-loss".to_owned()),
+        (None, ..) => None,
+    };
+    if plan.refused.is_none() {
+        plan.to = wanted.or_else(|| best_candidate(ctx, topology, plan.allow_newer)).map(str::to_owned);
+        if plan.to.is_none() {
+            plan.refused = Some("no available server can be promoted".to_owned());
+        }
+    }
+    if plan.forced || topology.durability.mode == DurabilityMode::Async {
+        plan.would_be_lost = would_be_lost(ctx, topology, &votes.locks());
+    }
+    if plan.forced {
+        plan.second_writer = second_writer(ctx, old.as_deref());
+        let voters: Vec<&str> = votes.locks().into_iter().map(|(_, lock)| lock.record.name.as_str()).collect();
+        plan.warnings.extend(no_replica_left(topology.durability.mode, &voters, plan.to.as_deref()));
+    }
+    plan
+}
+
+/// Warns if no other server is available to acknowledge the commits of `target`.
+fn no_replica_left(mode: DurabilityMode, voters: &[&str], target: Option<&str>) -> Option<Warning> {
+    let target = target.filter(|_| mode == DurabilityMode::Lossless)?;
+    voters.iter().all(|voter| *voter == target).then(|| Warning {
+        problem: format!("no replica is left: writes on {target} hang until one connects or durability degrades"),
+        hint: "restore a replica; degrading takes degrade.check_period × degrade.allow_times, if enabled",
+    })
+}
+
+fn candidate(ctx: &Context<'_>, name: &str, against: Option<String>) -> Candidate {
+    let behind = ctx.agent(name).and_then(|agent| agent.server.as_ref()?.ineligible.first());
+    let behind = behind
+        .map(|ineligible| format!("; promoted automatically only as a last resort: {}", ineligible.why))
+        .unwrap_or_default();
+    let received = ctx
+        .agent(name)
+        .and_then(|agent| agent.server.as_ref())
+        .map(|server| format!("has received {}{behind}", server.received()));
+    let why = against.clone().or(received).unwrap_or_default();
+    Candidate { name: name.to_owned(), fit: against.is_none(), soon: false, why }
+}
+
+fn would_be_lost(ctx: &Context<'_>, topology: &Topology, votes: &[Lock<'_>]) -> String {
+    let lost = topology::not_received(topology, ctx, votes);
+    let known = if lost.is_empty() { String::new() } else { format!("{lost} and ") };
+    format!("{known}any commits since the last lease renewal that only unavailable servers have")
+}
+
+/// Returns a split-brain warning unless the lease was released or the old primary is reported read-only.
+fn second_writer(ctx: &Context<'_>, old: Option<&str>) -> Option<String> {
+    let released = ctx.lease_node().is_some_and(|lease| lease.record.released);
+    let read_only = old.and_then(|name| ctx.agent(name)).and_then(|agent| agent.server.as_ref());
+    if released || read_only.is_some_and(|server| !server.writable) {
+        return None;
+    }
+    let old = old.unwrap_or("the old primary");
+    Some(format!(
+        "{old} is not confirmed read-only; promotion waits for its lease to expire and fences it remotely if \
+         reachable; \
+         hint: make sure that mysqld on {old} is stopped"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::made_up::{at, seen};
+    use crate::host::clock;
+    use crate::model::snapshot::Node;
+
+    /// db1 is the primary with a 10 s lease. Its agent last published at second 10.
+    fn silent_since_10() -> ClusterSnapshot {
+        let topology = serde_json::json!({
+            "format": 1, "cluster": "c", "epoch": 2, "primary": "db1", "since": at(5), "reason": "switchover", "members": {},
+            "last_writer": "db1", "durability": {"mode": "lossless", "sync_replicas": 1},
+        });
+        let lease = serde_json::json!({"name": "db1", "epoch": 2, "sequence": 7, "ttl_ms": 10_000, "opened": true});
+        let agent = serde_json::json!({
+            "name": "db1", "address": "10.0.0.1:3306", "boot_id": "b", "instance": "i", "agent_version": "0", "at": at(10),
+            "priority": 100, "role": "primary", "row": "P11", "reason": "primary", "detail": "", "server": null,
+        });
+        ClusterSnapshot {
+            topology: Node::Present(seen(serde_json::from_value(topology).unwrap())),
+            lease: Node::Present(seen(serde_json::from_value(lease).unwrap())),
+            agents: [("db1".to_owned(), seen(serde_json::from_value(agent).unwrap()))].into(),
+            ..ClusterSnapshot::default()
+        }
+    }
+
+    /// Returns the lease's remaining seconds at `second`.
+    fn left(snapshot: &ClusterSnapshot, second: u32) -> Option<u64> {
+        let ages = Ages { now: at(second), between: clock::between, fresh_within: Duration::from_secs(4) };
+        silent_lease(snapshot, &ages).map(|left| left.as_secs())
+    }
+
+    #[test]
+    fn warns_when_no_replica_is_left_in_lossless_mode() {
+        let warns = |mode, target| no_replica_left(mode, &["db1"], target).is_some();
+        assert!(warns(DurabilityMode::Lossless, Some("db1")));
+        assert!(!warns(DurabilityMode::Lossless, Some("db2")));
+        assert!(!warns(DurabilityMode::Lossless, None));
+        assert!(!warns(DurabilityMode::Async, Some("db1")));
+    }
+
+    #[test]
+    fn lease_of_a_dead_agent_counts_from_its_last_report() {
+        let snapshot = silent_since_10();
+        assert_eq!(left(&snapshot, 12), None, "it lives: a planned switch");
+        assert_eq!((left(&snapshot, 16), left(&snapshot, 40)), (Some(4), Some(0)));
+        assert_eq!(left(&ClusterSnapshot::default(), 16), None);
+    }
+
+    #[test]
+    fn lease_counts_from_when_the_agent_node_vanished() {
+        let mut snapshot = silent_since_10();
+        snapshot.agents.clear();
+        assert_eq!(left(&snapshot, 12), Some(10), "nobody has noticed it yet");
+        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        (topology.record.primary, topology.record.since) = (None, at(12));
+        assert_eq!((left(&snapshot, 15), left(&snapshot, 40)), (Some(7), Some(0)));
+    }
+
+    #[test]
+    fn released_or_paused_lease_is_not_awaited() {
+        for paused in [None, Some("pause".to_owned())] {
+            let mut snapshot = silent_since_10();
+            let Node::Present(lease) = &mut snapshot.lease else { panic!() };
+            (lease.record.released, lease.record.paused) = (paused.is_none(), paused);
+            assert_eq!(left(&snapshot, 16), Some(0));
+        }
+    }
+}

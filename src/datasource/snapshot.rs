@@ -1,0 +1,342 @@
+//! The client's snapshot of the cluster, and how a new `topology` updates it. Uses no clock or I/O.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::listener::DsChangeEvent;
+use super::state::DsState;
+use crate::model::records::{Member, Topology};
+use crate::model::time::Moment;
+
+/// How long an apparently older `topology` must persist across rereads before it is accepted. By then it is taken to be
+/// recreated, not a stale read from a lagging ZooKeeper member.
+pub(super) const SETTLED: Duration = Duration::from_secs(3);
+
+/// Identifies a version of `topology`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Stamp {
+    /// The zxid that created the node.
+    pub(super) created: i64,
+    /// The node's data version.
+    pub(super) version: i32,
+    /// The epoch in the record.
+    pub(super) epoch: u64,
+}
+
+/// A `topology` that an application can persist with `serde`. It lets the application restart while ZooKeeper is
+/// unreachable ([`WatchOptions::beginning_with`](super::WatchOptions::beginning_with)).
+///
+/// ```
+/// # use mysql_ha_agent::datasource::LastTopology;
+/// fn kept(file: &std::path::Path) -> Option<LastTopology> {
+///     serde_json::from_slice(&std::fs::read(file).ok()?).ok()
+/// }
+/// assert!(kept("/nowhere".as_ref()).is_none());
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastTopology {
+    pub(super) stamp: Stamp,
+    pub(super) topology: Topology,
+}
+
+impl LastTopology {
+    /// Clears `closing` for use without ZooKeeper. A drain lasts milliseconds, and no update would end it.
+    pub(super) fn lasting(mut self) -> Self {
+        self.topology.closing = false;
+        self
+    }
+}
+
+/// What to do with a `topology` that was read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// It is in use already.
+    Known,
+    /// It is newer.
+    Take,
+    /// It appears older. Keep the current one and read again.
+    Reread,
+}
+
+/// Compares `read` with the version in use. `doubted` is the last rejected version and how long it has persisted.
+pub(super) fn compare_versions(in_use: Option<Stamp>, read: Stamp, doubted: Option<(Stamp, Duration)>) -> Verdict {
+    let Some(in_use) = in_use else { return Verdict::Take };
+    if read == in_use {
+        return Verdict::Known;
+    }
+    let newer = (read.created, read.version) > (in_use.created, in_use.version) && read.epoch >= in_use.epoch;
+    let settled = doubted.is_some_and(|(stamp, since)| stamp == read && since >= SETTLED);
+    if newer || settled { Verdict::Take } else { Verdict::Reread }
+}
+
+/// A snapshot of the last accepted `topology`. It is replaced atomically, so that a partial update cannot show two
+/// primaries or none.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Snapshot {
+    /// The snapshot's sequence number.
+    pub(super) number: u64,
+    /// The `topology` it was built from.
+    pub(super) last: Option<LastTopology>,
+    pub(super) servers: BTreeMap<String, Server>,
+}
+
+/// One server in a [`Snapshot`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Server {
+    pub(super) address: String,
+    uuid: String,
+    pub(super) state: DsState,
+    /// The snapshot since which it has been continuously available.
+    available_since: u64,
+    /// The snapshot since which it has been continuously writable.
+    writable_since: u64,
+}
+
+impl Snapshot {
+    pub(super) fn stamp(&self) -> Option<Stamp> {
+        self.last.as_ref().map(|last| last.stamp)
+    }
+
+    pub(super) fn epoch(&self) -> u64 {
+        self.stamp().map_or(0, |stamp| stamp.epoch)
+    }
+
+    pub(super) fn state(&self, name: &str) -> DsState {
+        self.servers.get(name).map_or(DsState::Na, |server| server.state)
+    }
+
+    /// Whether `name` is a primary that is draining for a switchover.
+    pub(super) fn is_closing(&self, name: &str) -> bool {
+        self.last.as_ref().is_some_and(|last| is_closing(&last.topology, name))
+    }
+
+    /// Returns the next snapshot and the state changes. A server removed from `topology` becomes `Na`.
+    ///
+    /// A server passes through `Na`, which invalidates its connections, if its address or UUID changed. So does one
+    /// that is writable in both epochs: it was lost and promoted again, and the updates were coalesced.
+    pub(super) fn next(&self, stamp: Stamp, topology: &Topology) -> (Snapshot, Vec<DsChangeEvent>) {
+        let number = self.number + 1;
+        let mut events = Vec::new();
+        let mut change = |name: &str, old: DsState, new: DsState| {
+            if old != new {
+                events.push(DsChangeEvent { name: name.to_owned(), old, new, epoch: stamp.epoch });
+            }
+        };
+        for (name, _) in self.servers.iter().filter(|(name, _)| !topology.members.contains_key(*name)) {
+            change(name, self.state(name), DsState::Na);
+        }
+        let mut servers = BTreeMap::new();
+        for (name, member) in &topology.members {
+            let state = state(topology, name, member);
+            let before = self.servers.get(name);
+            let promoted = stamp.epoch != self.epoch() && state.is_writable();
+            let same = before.filter(|it| {
+                (&it.address, &it.uuid) == (&member.address, &member.server_uuid)
+                    && !(promoted && it.state.is_writable())
+            });
+            if before.is_some() && same.is_none() {
+                change(name, self.state(name), DsState::Na);
+            }
+            change(name, same.map_or(DsState::Na, |it| it.state), state);
+            let available = same.filter(|it| it.state.is_available());
+            let writable = same.filter(|it| it.state.is_writable());
+            servers.insert(
+                name.clone(),
+                Server {
+                    address: member.address.clone(),
+                    uuid: member.server_uuid.clone(),
+                    state,
+                    available_since: available.map_or(number, |it| it.available_since),
+                    writable_since: writable.map_or(number, |it| it.writable_since),
+                },
+            );
+        }
+        // Report the loss of the old primary before the new primary.
+        events.sort_by_key(|event| event.new.is_writable());
+        let last = LastTopology { stamp, topology: topology.clone() };
+        (Snapshot { number, last: Some(last), servers }, events)
+    }
+
+    /// Whether a connection to `name` from snapshot `opened` is still valid, for writing if `writes` is set. Any loss
+    /// in between invalidates it, because the server was fenced or dead.
+    pub(super) fn still_good(&self, name: &str, opened: u64, writes: bool) -> bool {
+        self.servers.get(name).is_some_and(|server| {
+            server.state.is_available()
+                && server.available_since <= opened
+                && (!writes || server.state.is_writable() && server.writable_since <= opened)
+        })
+    }
+
+    /// Whether `name` is the primary, a readable replica exists, and either is new since snapshot `opened`. If neither
+    /// is new, the reader already passed over that replica, perhaps for lag or refused logins.
+    pub(super) fn outgrown(&self, name: &str, opened: u64) -> bool {
+        let primary = self.servers.get(name).filter(|server| server.state.is_writable());
+        let mut replicas = self.servers.values().filter(|it| it.state.is_readable() && !it.state.is_writable());
+        primary.is_some_and(|primary| replicas.any(|it| primary.writable_since.max(it.available_since) > opened))
+    }
+}
+
+/// Returns a member's state for clients. A draining primary counts as `Read`. It stays writable for a few milliseconds
+/// so that running work can finish, but new work would be rejected.
+fn state(topology: &Topology, name: &str, member: &Member) -> DsState {
+    if is_closing(topology, name) { DsState::Read } else { DsState::from(member.state) }
+}
+
+fn is_closing(topology: &Topology, name: &str) -> bool {
+    topology.closing && topology.primary.as_deref() == Some(name)
+}
+
+impl fmt::Display for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(stamp) = self.stamp() else { return f.write_str("`topology` has not been read yet") };
+        write!(f, "epoch {}", stamp.epoch)?;
+        self.servers.iter().try_for_each(|(name, server)| write!(f, ", {name} {}", server.state))
+    }
+}
+
+/// A replica's published lag, and when it was seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Lag {
+    pub(super) published: Duration,
+    pub(super) seen: Moment,
+}
+
+impl Lag {
+    /// Returns the lag plus the age of the report, since a stopped agent cannot report that its replica falls behind.
+    pub(super) fn at(self, now: Moment) -> Duration {
+        self.published + now.since(self.seen)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::zookeeper::tree::Tree;
+
+    fn stamp(created: i64, version: i32, epoch: u64) -> Stamp {
+        Stamp { created, version, epoch }
+    }
+
+    #[test]
+    fn older_topology_is_reread_before_it_is_accepted() {
+        let in_use = Some(stamp(5, 7, 3));
+        let long = Some((stamp(5, 6, 2), SETTLED));
+        let short = Some((stamp(5, 6, 2), SETTLED - Duration::from_millis(1)));
+        for (what, in_use, read, doubted, expected) in [
+            ("the first", None, stamp(5, 7, 3), None, Verdict::Take),
+            ("read again after a reconnection", in_use, stamp(5, 7, 3), None, Verdict::Known),
+            ("a change within the epoch", in_use, stamp(5, 8, 3), None, Verdict::Take),
+            ("the next epoch", in_use, stamp(5, 8, 4), None, Verdict::Take),
+            ("a member that lags behind", in_use, stamp(5, 6, 2), None, Verdict::Reread),
+            ("the same, for a while", in_use, stamp(5, 6, 2), short, Verdict::Reread),
+            ("it is all there is: a tree that was restored", in_use, stamp(5, 6, 2), long, Verdict::Take),
+            ("another one than that", in_use, stamp(5, 5, 2), long, Verdict::Reread),
+            ("an old epoch written by hand", in_use, stamp(5, 8, 2), None, Verdict::Reread),
+            ("a tree that was made anew", in_use, stamp(9, 0, 1), None, Verdict::Reread),
+            ("the same, settled", in_use, stamp(9, 0, 1), Some((stamp(9, 0, 1), SETTLED)), Verdict::Take),
+        ] {
+            assert_eq!(compare_versions(in_use, read, doubted), expected, "{what}");
+        }
+    }
+
+    /// Parses `db1=READ_WRITE db2=READ@other`. `@` puts a different server under that name.
+    fn topology(text: &str) -> Topology {
+        let member = |word: &str| {
+            let (name, state) = word.split_once('=').unwrap();
+            let (state, server) = state.split_once('@').unwrap_or((state, name));
+            format!(r#""{name}": {{"address": "{server}:3306", "server_uuid": "{server}", "state": "{state}"}}"#)
+        };
+        let members: Vec<String> = text.split_whitespace().map(member).collect();
+        let json = format!(
+            r#"{{"format": 1, "cluster": "orders", "epoch": 1, "primary": null, "since": "", "reason": "adopted",
+                "members": {{{}}}, "last_writer": null, "durability": {{"mode": "async", "sync_replicas": 1}}}}"#,
+            members.join(",")
+        );
+        Tree::new("/mysql-ha", "orders").topology(json.as_bytes()).unwrap()
+    }
+
+    /// Applies the steps, and returns the final snapshot and the last step's events. `!` starts a new epoch.
+    fn after(steps: &[&str]) -> (Snapshot, String) {
+        let mut last = (Snapshot::default(), Vec::new());
+        let mut epoch = 1;
+        for (at, step) in steps.iter().enumerate() {
+            epoch += u64::from(step.starts_with('!'));
+            let stamp = stamp(1, i32::try_from(at).unwrap(), epoch);
+            last = last.0.next(stamp, &topology(step.trim_start_matches('!')));
+        }
+        let events: Vec<String> = last.1.iter().map(|it| format!("{} {}>{}", it.name, it.old, it.new)).collect();
+        (last.0, events.join(", "))
+    }
+
+    #[test]
+    fn new_topology_reports_changed_states() {
+        for (steps, expected) in [
+            (&["db1=READ_WRITE db2=READ"][..], "db2 NA>READ, db1 NA>READ_WRITE"),
+            (&["db1=READ_WRITE db2=READ", "db1=READ_WRITE db2=READ"], ""),
+            (&["db1=READ_WRITE db2=READ", "db1=NA db2=READ"], "db1 READ_WRITE>NA"),
+            // The new primary sorts first by name but is reported last.
+            (&["db1=READ db2=READ_WRITE", "db1=READ_WRITE db2=NA"], "db2 READ_WRITE>NA, db1 READ>READ_WRITE"),
+            (&["db1=READ_WRITE db2=READ", "db1=READ_WRITE"], "db2 READ>NA"),
+            (&["db1=READ", "db1=READ@new"], "db1 READ>NA, db1 NA>READ"),
+            (&["db1=NA", "db1=READ@new"], "db1 NA>READ"),
+            // A loss and a new promotion, coalesced into one update.
+            (&["db1=READ_WRITE", "!db1=READ_WRITE"], "db1 READ_WRITE>NA, db1 NA>READ_WRITE"),
+            (&["db1=READ_WRITE db2=READ", "!db1=READ db2=READ_WRITE"], "db1 READ_WRITE>READ, db2 READ>READ_WRITE"),
+        ] {
+            assert_eq!(after(steps).1, expected, "{steps:?}");
+        }
+    }
+
+    #[test]
+    fn draining_primary_is_read_only_while_zookeeper_is_connected() {
+        let mut topology = topology("db1=READ_WRITE db2=READ");
+        (topology.primary, topology.closing) = (Some("db1".to_owned()), true);
+        let (snapshot, _) = Snapshot::default().next(stamp(1, 0, 1), &topology);
+        assert_eq!((snapshot.state("db1"), snapshot.state("db2")), (DsState::Read, DsState::Read));
+        assert_eq!((snapshot.is_closing("db1"), snapshot.is_closing("db2")), (true, false));
+        let last = snapshot.last.clone().unwrap().lasting();
+        let (without_news, _) = snapshot.next(last.stamp, &last.topology);
+        assert_eq!((without_news.state("db1"), without_news.is_closing("db1")), (DsState::ReadWrite, false));
+    }
+
+    #[test]
+    fn connection_is_invalid_once_its_server_was_lost() {
+        // The connection to db1 was opened under the first snapshot.
+        for (steps, reads, writes) in [
+            (&["db1=READ_WRITE"][..], true, true),
+            (&["db1=READ_WRITE", "db1=READ_WRITE db2=READ"], true, true),
+            (&["db1=READ_WRITE", "db1=READ"], true, false),
+            (&["db1=READ_WRITE", "db1=READ", "db1=READ_WRITE"], true, false),
+            (&["db1=READ_WRITE", "db1=NA"], false, false),
+            (&["db1=READ_WRITE", "db1=NA", "db1=READ_WRITE"], false, false),
+            (&["db1=READ_WRITE", "!db1=READ_WRITE"], false, false),
+            (&["db1=READ_WRITE", "db1=READ_WRITE@new"], false, false),
+            (&["db1=READ_WRITE", "db2=READ_WRITE"], false, false),
+            (&["db1=READ", "db1=READ_WRITE"], true, false),
+        ] {
+            let (snapshot, _) = after(steps);
+            assert_eq!(snapshot.still_good("db1", 1, false), reads, "to read: {steps:?}");
+            assert_eq!(snapshot.still_good("db1", 1, true), writes, "to write: {steps:?}");
+        }
+    }
+
+    #[test]
+    fn readers_leave_the_primary_when_a_replica_appears() {
+        // The connection to db1 was opened under the first snapshot.
+        for (steps, outgrown) in [
+            (&["db1=READ db2=READ_WRITE"][..], false),
+            (&["db1=READ db2=READ_WRITE", "!db1=READ_WRITE db2=NA"], false),
+            (&["db1=READ db2=READ_WRITE", "!db1=READ_WRITE db2=NA", "db1=READ_WRITE db2=READ"], true),
+            // The reader fell back to the primary.
+            (&["db1=READ_WRITE db2=NA", "db1=READ_WRITE db2=READ"], true),
+            (&["db1=READ_WRITE db2=NA", "db1=READ_WRITE db2=NA"], false),
+            // The reader fell back because db2 lags too much.
+            (&["db1=READ_WRITE db2=READ", "db1=READ_WRITE db2=READ"], false),
+        ] {
+            assert_eq!(after(steps).0.outgrown("db1", 1), outgrown, "{steps:?}");
+        }
+    }
+}

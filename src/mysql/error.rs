@@ -1,0 +1,237 @@
+//! MySQL errors, classified by what they imply about the server.
+
+use std::io;
+use std::time::Duration;
+
+use mysql_async::{DriverError, Error, IoError};
+
+use crate::tls::diagnosis;
+use crate::tls::files::Files;
+
+/// Why a connection or statement failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MysqlError {
+    /// The server is alive but rejects the login.
+    #[error(
+        "{at}: access denied ({message}); \
+         hint: check mysql.user and mysql.password, and that the account is not locked or expired"
+    )]
+    RefusedPassword {
+        /// The server.
+        at: String,
+        /// The error message.
+        message: String,
+    },
+    /// A certificate is invalid, or the two sides disagree on using TLS.
+    #[error("{at}: {why}")]
+    Tls {
+        /// The server.
+        at: String,
+        /// The problem, with a hint.
+        why: String,
+    },
+    /// The server is alive but has reached a connection limit.
+    #[error(
+        "{at}: connection limit reached ({message}); \
+         hint: raise max_connections, or set mysql.admin to the server's admin_address"
+    )]
+    TooManyConnections {
+        /// The server.
+        at: String,
+        /// The server's message.
+        message: String,
+    },
+    /// A write was rejected by `read_only`, `super_read_only` or a read-only transaction.
+    #[error("{at}: the server is read-only ({message})")]
+    ReadOnly {
+        /// The server.
+        at: String,
+        /// The server's message.
+        message: String,
+    },
+    /// The server is alive but cannot list sessions, so waiting commits cannot be ruled out.
+    #[error(
+        "{at}: cannot list sessions: performance_schema is OFF; \
+         hint: set performance_schema=ON in my.cnf and restart mysqld"
+    )]
+    Blind {
+        /// The server.
+        at: String,
+    },
+    /// Any other error that the server reported.
+    #[error("{at}: error {code}: {message}")]
+    Server {
+        /// The server.
+        at: String,
+        /// MySQL's error number.
+        code: u16,
+        /// The server's message.
+        message: String,
+    },
+    /// The connection was killed or the server is gone. The statement's outcome is unknown.
+    #[error("{at}: connection lost ({why}); statement outcome unknown")]
+    Lost {
+        /// The server.
+        at: String,
+        /// The cause.
+        why: String,
+    },
+    /// The server did not respond in time. The statement's outcome is unknown.
+    #[error("{at}: no response within {} ms", after.as_millis())]
+    Timeout {
+        /// The server.
+        at: String,
+        /// The timeout.
+        after: Duration,
+    },
+    /// Nothing is listening at the address.
+    #[error("{at}: cannot connect ({why}); hint: check that mysqld is running and the address is correct")]
+    Refused {
+        /// The server.
+        at: String,
+        /// The operating system's error.
+        why: String,
+    },
+}
+
+/// MySQL error numbers (mysqld_error.h).
+pub(crate) mod code {
+    pub(crate) const NO_SUCH_DATABASE: u16 = 1049;
+    pub(crate) const PARSE_ERROR: u16 = 1064;
+    pub(crate) const NO_SUCH_THREAD: u16 = 1094;
+    pub(crate) const NO_SUCH_TABLE: u16 = 1146;
+    pub(crate) const UNKNOWN_VARIABLE: u16 = 1193;
+    pub(crate) const LOCK_WAIT_TIMEOUT: u16 = 1205;
+    pub(crate) const DEADLOCK: u16 = 1213;
+    pub(crate) const INTERRUPTED: u16 = 1317;
+    pub(crate) const QUERY_TIMEOUT: u16 = 3024;
+    pub(crate) const OFFLINE_MODE: u16 = 3032;
+}
+
+impl MysqlError {
+    /// Diagnoses a failed connection to `host` that used `files`. Returns `None` if the error is unrelated to TLS.
+    pub(crate) fn of_tls(error: &Error, at: &str, host: &str, files: Option<&Files>) -> Option<Self> {
+        // ER_SECURE_TRANSPORT_REQUIRED.
+        const PLAIN_REFUSED: u16 = 3159;
+        let why = match (error, files) {
+            (Error::Server(server), None) if server.code == PLAIN_REFUSED => {
+                format!("the server requires TLS ({}); hint: set mysql.tls.ca_file", server.message)
+            }
+            (Error::Driver(DriverError::NoClientSslFlagFromServer), _) => {
+                "the server has TLS disabled; hint: set ssl_ca, ssl_cert and ssl_key in my.cnf, or remove mysql.tls"
+                    .to_owned()
+            }
+            (Error::Io(IoError::Io(error)), Some(files)) => diagnosis::of_io(error, host, files)?,
+            (Error::Io(IoError::Tls(error)), _) => format!("TLS failed: {error}; hint: check the files in mysql.tls"),
+            _ => return None,
+        };
+        Some(Self::Tls { at: at.to_owned(), why })
+    }
+
+    /// Classifies a driver error. `connecting` means that it occurred during connection setup.
+    pub(crate) fn of(error: Error, at: &str, connecting: bool) -> Self {
+        let at = at.to_owned();
+        match error {
+            // A real server sends at most MYSQL_ERRMSG_SIZE bytes.
+            Error::Server(error) => Self::of_server(at, error.code, format!("{:.512}", error.message)),
+            Error::Io(IoError::Io(error)) => Self::of_io(at, &error, connecting),
+            Error::Driver(DriverError::ConnectionClosed) => Self::Lost { at, why: "closed by the server".into() },
+            // MySQL hides missing accounts by requesting an auth plugin chosen from the user name, sometimes
+            // `sha256_password` (observed on 9.7).
+            Error::Driver(DriverError::UnknownAuthPlugin { name }) => {
+                let message = format!("the account does not exist, or uses {name} instead of caching_sha2_password");
+                Self::RefusedPassword { at, message }
+            }
+            other => Self::Lost { at, why: other.to_string() },
+        }
+    }
+
+    fn of_server(at: String, code: u16, message: String) -> Self {
+        match code {
+            // The password has expired. MySQL's message for 1820 does not say so, and both can be localized.
+            1820 | 1862 => {
+                let message = "the password has expired: ALTER USER … IDENTIFIED BY … PASSWORD EXPIRE NEVER".into();
+                Self::RefusedPassword { at, message }
+            }
+            // Denied, denied without password, host not allowed, host blocked, account locked.
+            1045 | 1698 | 1130 | 1129 | 3118 => Self::RefusedPassword { at, message },
+            // The server's limit, the account's two limits, the operating system's limit on threads.
+            1040 | 1203 | 1226 | 1135 => Self::TooManyConnections { at, message },
+            // 1290 covers every option that forbids a statement, not only read-only.
+            1290 if message.contains("read-only") || message.contains("read_only") => Self::ReadOnly { at, message },
+            1792 | 1836 => Self::ReadOnly { at, message },
+            // Shutdown in progress, connection killed, disconnected for inactivity.
+            1053 | 1927 | 3169 | 4031 => Self::Lost { at, why: message },
+            _ => Self::Server { at, code, message },
+        }
+    }
+
+    fn of_io(at: String, error: &io::Error, connecting: bool) -> Self {
+        let nobody = matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound);
+        match connecting && nobody {
+            true => Self::Refused { at, why: error.to_string() },
+            false => Self::Lost { at, why: error.to_string() },
+        }
+    }
+
+    /// Returns the error number of an otherwise unclassified server error.
+    #[must_use]
+    pub fn code(&self) -> Option<u16> {
+        match self {
+            Self::Server { code, .. } => Some(*code),
+            _ => None,
+        }
+    }
+
+    /// Whether the account lacks a privilege: for a schema, a table, a column, a statement or a routine.
+    #[must_use]
+    pub fn is_denied(&self) -> bool {
+        matches!(self.code(), Some(1044 | 1142 | 1143 | 1227 | 1370))
+    }
+
+    /// Whether the connection cannot be used any more.
+    #[must_use]
+    pub fn breaks(&self) -> bool {
+        matches!(self, Self::Lost { .. } | Self::Timeout { .. } | Self::Refused { .. } | Self::Tls { .. })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn server(code: u16, message: &str) -> MysqlError {
+        MysqlError::of(
+            Error::Server(mysql_async::ServerError { code, message: message.into(), state: "HY000".into() }),
+            "db1:3306",
+            false,
+        )
+    }
+
+    #[test]
+    fn distinguishes_a_refusal_from_a_dead_server() {
+        assert!(matches!(server(1045, "Access denied"), MysqlError::RefusedPassword { .. }));
+        assert!(matches!(server(1040, "Too many connections"), MysqlError::TooManyConnections { .. }));
+        assert!(matches!(server(1135, "Can't create a new thread"), MysqlError::TooManyConnections { .. }));
+        let io =
+            |kind, connecting| MysqlError::of(Error::Io(IoError::Io(io::Error::from(kind))), "db1:3306", connecting);
+        assert!(matches!(io(io::ErrorKind::ConnectionRefused, true), MysqlError::Refused { .. }));
+        assert!(matches!(io(io::ErrorKind::ConnectionReset, false), MysqlError::Lost { .. }));
+    }
+
+    #[test]
+    fn other_options_that_forbid_a_statement_are_not_read_only() {
+        let read_only =
+            "The MySQL server is running with the --super-read-only option so it cannot execute this statement";
+        assert!(matches!(server(1290, read_only), MysqlError::ReadOnly { .. }));
+        let other =
+            "The MySQL server is running with the --secure-file-priv option so it cannot execute this statement";
+        assert_eq!(server(1290, other).code(), Some(1290));
+    }
+
+    #[test]
+    fn messages_include_hints() {
+        assert!(server(1045, "x").to_string().contains("mysql.password"));
+        assert!(server(1040, "x").to_string().contains("mysql.admin"));
+    }
+}

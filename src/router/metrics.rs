@@ -1,0 +1,42 @@
+//! Per-port metrics.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::balance::OpenConnections;
+
+/// Counters that connections update and the HTTP endpoints read.
+#[derive(Debug, Default)]
+pub(super) struct PortMetrics {
+    pub(super) open: OpenConnections,
+    /// Connections that are waiting for a server.
+    pub(super) held: AtomicU64,
+    pub(super) led: AtomicU64,
+    /// Connections refused because all slots were in use.
+    pub(super) refused_max_connections: AtomicU64,
+    /// Connections refused because no server was available within `route.wait`.
+    pub(super) refused_no_server: AtomicU64,
+    /// Bytes from applications to servers.
+    pub(super) asked: AtomicU64,
+    /// Bytes from servers to applications.
+    pub(super) answered: AtomicU64,
+}
+
+/// Counts a connection as waiting until dropped.
+pub(super) struct WaitingGuard<'a>(&'a AtomicU64);
+
+impl PortMetrics {
+    pub(super) fn new(open: OpenConnections) -> Self {
+        Self { open, ..Self::default() }
+    }
+
+    pub(super) fn hold(&self) -> WaitingGuard<'_> {
+        self.held.fetch_add(1, Ordering::Relaxed);
+        WaitingGuard(&self.held)
+    }
+}
+
+impl Drop for WaitingGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}

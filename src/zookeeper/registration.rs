@@ -1,0 +1,266 @@
+//! Registers this agent's name and publishes its observations.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::info;
+use zookeeper_client::{Error, Stat};
+
+use super::Clock;
+use super::session::{CallError, LiveSession};
+use super::tree::decode;
+use super::writer::{Outcome, Refusal, Writer};
+use crate::model::action::{Op, Path, Record};
+use crate::model::records::AgentRecord;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::model::time::Moment;
+
+/// Matches any version. We are the node's only writer while we own the name.
+const ANY: i32 = -1;
+
+/// Maximum retries of a write that conflicts with what was just read.
+const TRIES: u32 = 20;
+
+/// Why the name could not be registered.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RegistrationError {
+    /// Another agent uses the name (exit code 5).
+    #[error(
+        "another agent named \"{name}\" is running ({other}); \
+         hint: set a unique `name`, or stop the other agent and wait for its session to expire"
+    )]
+    Taken {
+        /// The name.
+        name: String,
+        /// A description of the other agent.
+        other: String,
+    },
+    /// ZooKeeper rejected the request.
+    #[error("creating {node}: {why}")]
+    Refused {
+        /// The node.
+        node: String,
+        /// The cause.
+        why: Refusal,
+    },
+    /// ZooKeeper did not respond. Retry once connected. The retry detects if this attempt succeeded.
+    #[error("registering the agent name: {0}")]
+    NoAnswer(String),
+}
+
+/// This agent's `agents/<name>` node.
+#[derive(Debug)]
+pub struct Registration {
+    writer: Writer,
+    clock: Clock,
+    name: String,
+    /// See [`Registration::after`].
+    predecessor: Option<String>,
+    /// The session that registered the name, or 0.
+    session: AtomicI64,
+}
+
+/// The owner of an existing node.
+enum Owner {
+    /// The current session.
+    Ours,
+    /// An earlier session of this process, or our dead predecessor.
+    Former,
+    Other(String),
+}
+
+impl Registration {
+    /// Creates the handle for the agent `name`. Writes nothing.
+    #[must_use]
+    pub fn new(writer: Writer, name: String, clock: Clock) -> Self {
+        Registration { writer, clock, name, predecessor: None, session: AtomicI64::new(0) }
+    }
+
+    /// Sets the instance id of a predecessor that is proven dead by something other than the `state_dir` lock. Its node
+    /// is replaced immediately, whatever directory it names.
+    #[must_use]
+    pub fn after(self, predecessor: Option<String>) -> Self {
+        Registration { predecessor, ..self }
+    }
+
+    /// Registers the name. Call it in every new session, because an ephemeral node cannot change its owner.
+    ///
+    /// An existing node is replaced immediately if it belongs to this process or to the one given to
+    /// [`Registration::after`]. If `predecessor_is_dead` (the caller has locked `state_dir`), so is a node with our
+    /// boot id and `state_dir`. Otherwise this waits as long as a dead agent's session can last. If the node survives
+    /// or is refreshed, its owner is alive. `view` is used only for wakeups.
+    ///
+    /// # Errors
+    /// See [`RegistrationError`].
+    pub async fn claim(
+        &self,
+        own: &AgentRecord,
+        predecessor_is_dead: bool,
+        view: &mut watch::Receiver<Arc<ClusterSnapshot>>,
+    ) -> Result<(), RegistrationError> {
+        let path = Path::Agent(self.name.clone());
+        let node = self.writer.tree.node(&path);
+        let mut stranger: Option<(Stat, Moment)> = None;
+        let mut tries = 0..TRIES;
+        loop {
+            view.mark_unchanged();
+            let live = self.writer.session_handle.live().map_err(RegistrationError::NoAnswer)?;
+            let found = match live.read_back(&node).await {
+                Ok(found) => found,
+                Err(CallError::Zookeeper(Error::NoAuth)) => {
+                    return Err(RegistrationError::Refused { node, why: Refusal::NoAuth });
+                }
+                Err(error) => return Err(RegistrationError::NoAnswer(error.to_string())),
+            };
+            let record = || Record::Agent(Box::new(own.clone()));
+            let ops = match &found {
+                None => vec![Op::Create(path.clone(), record())],
+                Some((bytes, stat)) => match self.owner(own, predecessor_is_dead, bytes, stat, &live) {
+                    Owner::Ours => vec![Op::Set(path.clone(), record(), stat.version)],
+                    Owner::Former => {
+                        vec![Op::Delete(path.clone(), stat.version), Op::Create(path.clone(), record())]
+                    }
+                    Owner::Other(other) => {
+                        let known = stranger.is_some();
+                        let (first, since) = stranger.get_or_insert((*stat, (self.clock)()));
+                        let left = (*since + session_expiry_wait(&live)).until((self.clock)());
+                        if refreshed(first, stat) || left.is_zero() {
+                            return Err(RegistrationError::Taken { name: self.name.clone(), other });
+                        }
+                        if !known {
+                            info!(
+                                event = "name_taken",
+                                node, other, "agent name in use; waiting for the other session to expire"
+                            );
+                        }
+                        // Read the node again after either a change or the timeout.
+                        let _ = timeout(left, view.changed()).await;
+                        continue;
+                    }
+                },
+            };
+            match self.writer.transact(&live, &ops).await {
+                Outcome::Done { .. } => {
+                    self.session.store(live.id, Ordering::Release);
+                    return Ok(());
+                }
+                // For a create, `NoNode` means that the parent is missing.
+                Outcome::Rejected { why: Refusal::NoNode, .. } if found.is_none() => {
+                    return Err(RegistrationError::Refused { node, why: Refusal::NoNode });
+                }
+                // Either another client was faster, or our server disagrees with the leader despite the sync.
+                Outcome::Rejected {
+                    why: why @ (Refusal::NodeExists | Refusal::BadVersion | Refusal::NoNode), ..
+                } => {
+                    if tries.next().is_none() {
+                        self.writer.doubt(&format!("{node}: {why}"));
+                        return Err(RegistrationError::NoAnswer(format!(
+                            "{node}: ZooKeeper reads and writes are inconsistent: {why}"
+                        )));
+                    }
+                }
+                Outcome::Rejected { why, .. } => return Err(RegistrationError::Refused { node, why }),
+                Outcome::Unknown { why } | Outcome::NotDone { why } => return Err(RegistrationError::NoAnswer(why)),
+            }
+        }
+    }
+
+    fn owner(
+        &self,
+        own: &AgentRecord,
+        predecessor_is_dead: bool,
+        bytes: &[u8],
+        stat: &Stat,
+        live: &LiveSession,
+    ) -> Owner {
+        if stat.ephemeral_owner == live.id {
+            return Owner::Ours;
+        }
+        match decode::<AgentRecord>(bytes) {
+            Ok(other) => {
+                let known = other.instance == own.instance || self.predecessor.as_ref() == Some(&other.instance);
+                if known || (predecessor_is_dead && same_place(own, &other)) {
+                    Owner::Former
+                } else {
+                    Owner::Other(format!("{}, instance {}", other.address, other.instance))
+                }
+            }
+            Err(why) => Owner::Other(format!("unreadable agent record: {why}")),
+        }
+    }
+
+    /// Publishes an observation. A lease holder publishes as part of its renewal instead.
+    pub async fn publish(&self, record: &AgentRecord) -> Outcome {
+        let live = match self.writer.session_handle.live() {
+            Ok(live) => live,
+            Err(why) => return Outcome::NotDone { why },
+        };
+        let Some(set) = self.carried(record, &live) else {
+            return Outcome::NotDone { why: "the agent is not registered in this session yet".to_owned() };
+        };
+        match self.writer.transact(&live, &[set]).await {
+            Outcome::Rejected { why: Refusal::NoNode, .. } => {
+                // The node was deleted manually.
+                let create = Op::Create(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())));
+                self.writer.transact(&live, &[create]).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Returns the operation that publishes `record`, or `None` if the name is not registered in this session.
+    pub(super) fn carried(&self, record: &AgentRecord, live: &LiveSession) -> Option<Op> {
+        let taken = self.session.load(Ordering::Acquire) == live.id;
+        taken.then(|| Op::Set(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())), ANY))
+    }
+}
+
+/// Returns whether `other` held the `state_dir` lock that we hold now. The boot id is not enough, since containers
+/// share it. The address may change at a restart, and a primary's agent that waited for its predecessor would lose the
+/// lease. The address is therefore only a fallback for older agents that do not publish their `state_dir`.
+fn same_place(own: &AgentRecord, other: &AgentRecord) -> bool {
+    let same_home = if other.home.is_some() { other.home == own.home } else { other.address == own.address };
+    same_home && other.boot_id == own.boot_id
+}
+
+/// Returns whether updates prove the owner alive. One write may have been in flight when it died, but not two.
+fn refreshed(first: &Stat, now: &Stat) -> bool {
+    now.czxid != first.czxid || now.version > first.version.saturating_add(1)
+}
+
+/// Returns how long a dead client's session can last: the timeout, rounded up to a ZooKeeper tick. Clients cannot query
+/// the tick, but it is at most half the minimum session timeout.
+fn session_expiry_wait(live: &LiveSession) -> Duration {
+    live.granted * 3 / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn agent(address: &str, boot_id: &str, home: Option<&str>) -> AgentRecord {
+        let json = serde_json::json!({
+            "name": "db1", "address": address, "boot_id": boot_id, "home": home, "instance": "i", "agent_version": "0",
+            "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "primary", "row": "P11", "reason": "primary", "detail": "",
+            "server": null,
+        });
+        serde_json::from_value(json).unwrap()
+    }
+
+    #[test]
+    fn predecessor_is_identified_by_state_dir_not_address() {
+        let own = agent("db1:3306", "boot", Some("home"));
+        for (other, expected) in [
+            (agent("10.0.0.1:3306", "boot", Some("home")), true),
+            (agent("db1:3306", "boot", Some("another")), false),
+            (agent("db1:3306", "another", Some("home")), false),
+            (agent("db1:3306", "boot", None), true),
+            (agent("10.0.0.1:3306", "boot", None), false),
+        ] {
+            assert_eq!(same_place(&own, &other), expected, "{other:?}");
+        }
+    }
+}

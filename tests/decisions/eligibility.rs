@@ -1,0 +1,518 @@
+//! Promotion eligibility and errant transactions.
+
+use std::time::Duration;
+
+use mysql_ha_agent::core::context::Context;
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::eligibility::candidates::why_not_promotable;
+use mysql_ha_agent::core::eligibility::filters;
+use mysql_ha_agent::core::readiness::{Ages, cooldown_active, forecast};
+use mysql_ha_agent::core::switchover::obstacle;
+use mysql_ha_agent::model::action::{Action, Op, Path, Record};
+use mysql_ha_agent::model::filtered::FilteredData;
+use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_agent::model::records::{
+    DurabilityMode, Incident, Ineligibility, IneligibleKind, Limits, MemberState, Mode, Progress, Topology, Vote,
+};
+use mysql_ha_agent::model::server::{DiskSpace, Examined, Verdict};
+use mysql_ha_agent::model::snapshot::Node;
+use mysql_ha_agent::model::time::{Moment, Wall};
+use support::world::{
+    NOW, World, address, asked, gtids, names, primary, replica, request, seen, unadopted, uuid, vacant, voted,
+};
+
+/// What a decision writes to ZooKeeper.
+fn ops(decision: &Decision) -> Vec<Op> {
+    let written = |action: &Action| match action {
+        Action::Write(write) => write.ops.clone(),
+        _ => Vec::new(),
+    };
+    decision.outcome.actions.iter().flat_map(written).collect()
+}
+
+fn vote(decision: &Decision) -> Option<Vote> {
+    ops(decision).into_iter().find_map(|op| match op {
+        Op::Create(Path::NewLock, Record::Vote(vote)) => Some(vote),
+        _ => None,
+    })
+}
+
+fn incident(decision: &Decision) -> Option<Incident> {
+    ops(decision).into_iter().find_map(|op| match op {
+        Op::Create(Path::NewIncident, Record::Incident(incident)) => Some(incident),
+        _ => None,
+    })
+}
+
+fn topology(decision: &Decision) -> Option<Topology> {
+    ops(decision).into_iter().find_map(|op| match op {
+        Op::Set(Path::Topology, Record::Topology(topology), _) => Some(*topology),
+        _ => None,
+    })
+}
+
+/// Advances time past db2's voting delay.
+fn votes(world: World) -> World {
+    world.with(|w| {
+        w.now = NOW + Duration::from_secs(1);
+        w.view.server.facts.as_mut().unwrap().1 = w.now;
+    })
+}
+
+/// Moves to `seconds` after `NOW`, with a fresh probe and lease renewal.
+pub(crate) fn later(world: &mut World, seconds: u64) {
+    world.now = NOW + Duration::from_secs(seconds);
+    world.view.server.facts.as_mut().unwrap().1 = world.now;
+    if let Node::Present(lease) = &mut world.view.snapshot.lease {
+        lease.first_seen = world.now;
+    }
+}
+
+fn little_disk_space(world: &mut World) {
+    world.view.server.disk_space = Some(DiskSpace { path: "/data".into(), free: 100 << 20, total: 100 << 30 });
+}
+
+type Change = fn(&mut World);
+
+const HARD: [(IneligibleKind, Change, &str); 7] = [
+    (IneligibleKind::SourceDelay, |w| w.channel().delay = Duration::from_secs(3600), "3600 s"),
+    (IneligibleKind::Address, |w| w.view.own.address = address("db1"), "mysql.advertise db1:3306"),
+    (IneligibleKind::SemiSync, |w| w.facts().semi_sync.source = None, "packaging/mysql-ha.cnf"),
+    (IneligibleKind::BinaryLog, |w| w.facts().no_binary_log = true, "skip_log_bin"),
+    (IneligibleKind::BinaryLog, |w| w.facts().no_replica_updates = true, "log_replica_updates"),
+    (IneligibleKind::SeveralSources, |w| w.facts().channels = vec!["other".into()], "FOR CHANNEL"),
+    (IneligibleKind::PerformanceSchema, |w| w.facts().no_performance_schema = true, "performance_schema is OFF"),
+];
+
+const FILTERS: [Change; 2] = [
+    |w| w.channel().filters = vec!["Replicate_Do_DB: app".into()],
+    |w| w.facts().log_filters = vec!["Binlog_Ignore_DB: scratch".into()],
+];
+
+#[test]
+fn ineligibility_is_reported_and_does_not_stop_replication() {
+    let filters = FILTERS.map(|change| (IneligibleKind::Filters, change, "rejoin --clone"));
+    let room: (IneligibleKind, Change, &str) = (IneligibleKind::DiskNearlyFull, little_disk_space, "/data");
+    let login: (IneligibleKind, Change, &str) =
+        (IneligibleKind::LoginRefused, |w| w.view.server.login_refused = Some("access denied".into()), "access denied");
+    for (fault, change, part) in HARD.into_iter().chain(filters).chain([room, login]) {
+        let decision = replica().with(change).step();
+        let found: Vec<(IneligibleKind, bool)> =
+            decision.ineligible.iter().map(|one| (one.fault, one.why.contains(part))).collect();
+        assert_eq!((decision.rule, found), ("F7", vec![(fault, true)]), "{:?}", decision.ineligible);
+    }
+    assert_eq!(replica().step().ineligible, vec![]);
+}
+
+#[test]
+fn unsuitable_server_is_not_admitted() {
+    for (_, change, part) in HARD.into_iter().skip(3) {
+        let decision = unadopted("db2").with(change).step();
+        assert_eq!((decision.rule, names(&decision)), ("S1", vec!["Refuse".to_owned()]), "{}", decision.outcome.detail);
+        assert!(decision.outcome.detail.contains(part));
+    }
+}
+
+/// A long query on a replica can block a replicated `ALTER`, and with it the promotion.
+#[test]
+fn stalled_applier_is_handled() {
+    let mut world = voted().with(|w| w.facts().executed = gtids(7));
+    for (seconds, expected) in [(0, "WaitApplied"), (1, "WaitApplied"), (4, "StartApplier")] {
+        later(&mut world, seconds);
+        assert_eq!(names(&world.step()), [expected], "after {seconds} s");
+    }
+    world.view.server.applier_started = Some(world.now);
+    assert_eq!(names(&world.step()), ["WaitApplied"], "not all the time");
+}
+
+/// Changing to a new source takes tenths of a second and must not disconnect readers.
+#[test]
+fn replica_stays_readable_while_changing_source() {
+    let state = |age: u64, healthy: bool| {
+        let mut world = primary();
+        world.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db2"));
+        world.agent("db3").healthy = healthy;
+        let Node::Present(master) = &mut world.view.snapshot.master else { panic!("it is the primary") };
+        master.first_seen = NOW - Duration::from_secs(age);
+        topology(&world.step()).map_or(MemberState::Read, |next| next.members["db3"].state)
+    };
+    assert_eq!(state(1, true), MemberState::Read);
+    assert_eq!(state(1, false), MemberState::Na);
+    assert_eq!(state(6, true), MemberState::Na);
+}
+
+/// Upgrading a replica's agent must not affect readers.
+#[test]
+fn replica_stays_readable_during_an_agent_restart() {
+    let gone = primary().with(|world| drop(world.view.snapshot.agents.remove("db3")));
+    let back = primary().with(|world| world.view.snapshot.agents.get_mut("db3").unwrap().record.server = None);
+    for mut world in [gone, back] {
+        assert!(topology(&world.step()).is_none_or(|next| next.members["db3"].state == MemberState::Read));
+        *world.primary_state().quiet.get_mut("db3").unwrap() = NOW - Duration::from_secs(4);
+        assert_eq!(topology(&world.step()).unwrap().members["db3"].state, MemberState::Na);
+    }
+}
+
+/// This applies even if the server already counts as the last writer.
+#[test]
+fn failure_to_enable_writes_defers_to_other_candidates() {
+    let gave_up = |w: &mut World| {
+        w.local().eligibility.write_enable_failure = Some((NOW, "no plugin".into()));
+        w.topology().last_writer = Some("db2".into());
+    };
+    assert_eq!(vote(&votes(vacant().with(gave_up)).step()).unwrap().priority, 0);
+    let alone = votes(vacant().with(gave_up)).with(|w| w.agent("db3").healthy = false);
+    assert_eq!(vote(&alone.clone().step()).unwrap().priority, 100);
+    let later = votes(vacant().with(gave_up))
+        .with(|w| w.local().eligibility.write_enable_failure.as_mut().unwrap().0 = Moment(0));
+    assert_eq!(vote(&later.clone().step()).unwrap().priority, 100);
+}
+
+/// An election must not wait out `SOURCE_DELAY` for transactions that only the delayed replica has. If other voters
+/// have them too, the delay stays.
+#[test]
+fn delayed_replica_with_the_only_copy_applies_immediately() {
+    let delayed = |others: u64, seconds: u64| {
+        let mut world = vacant().lock(1, "db3", others).lock(2, "db2", 9);
+        world.vote(2).incarnation = world.facts().data_incarnation();
+        world.facts().executed = gtids(5);
+        world.channel().delay = Duration::from_secs(3600);
+        world.vote(2).priority = 0;
+        world.step();
+        world.now = NOW + Duration::from_secs(seconds);
+        let decision = world.step();
+        (decision.rule, names(&decision))
+    };
+    assert_eq!(delayed(8, 2), ("R9", vec!["LiftDelay".to_owned()]));
+    assert_eq!(delayed(8, 1), ("R9", vec![]), "others may still vote");
+    assert_eq!(delayed(9, 2), ("R9", vec![]));
+}
+
+#[test]
+fn ineligible_candidate_still_votes() {
+    assert_eq!(vote(&votes(vacant()).step()).unwrap().priority, 100);
+    for (fault, change, _) in HARD {
+        let vote = vote(&votes(vacant().with(change)).step()).unwrap_or_else(|| panic!("{fault:?} does not vote"));
+        assert_eq!((vote.priority, &vote.received), (0, &gtids(9)), "{fault:?}");
+    }
+    // With no other candidate, the agent reports why it is not promoted.
+    let alone = votes(vacant().with(HARD[0].1)).lock(1, "db2", 9).with(|w| {
+        (w.vote(1).priority, w.vote(1).incarnation) = (0, w.facts().data_incarnation());
+    });
+    let decision = alone.clone().step();
+    assert_eq!((decision.rule, decision.outcome.reason), ("R9", Reason::NotTrusted), "{}", decision.outcome.detail);
+    assert!(decision.outcome.detail.contains("delay"), "{}", decision.outcome.detail);
+    // The last writer stays eligible despite these faults.
+    for change in HARD.iter().map(|(_, change, _)| *change).chain(FILTERS) {
+        let last = votes(vacant().with(change)).with(|w| {
+            w.topology().last_writer = Some("db2".into());
+            w.lease().opened = false;
+        });
+        assert_eq!(vote(&last.clone().step()).map(|vote| vote.priority), Some(100));
+    }
+}
+
+#[test]
+fn filtered_replica_does_not_vote() {
+    for change in FILTERS {
+        let decision = voted().with(change).step();
+        assert_eq!((decision.rule, decision.outcome.reason), ("R6", Reason::NotTrusted), "{}", decision.outcome.detail);
+        assert_eq!(names(&decision), ["Withdraw"], "what it has received cannot be fetched from it whole");
+    }
+}
+
+/// Writes that a filter skipped are missing permanently, and later probes cannot detect that.
+#[test]
+fn removed_filter_counts_until_the_data_is_replaced() {
+    let read = |w: &mut World, at: u64, change: Change| {
+        change(w);
+        let facts = w.facts().clone();
+        let at = w.now + Duration::from_millis(at);
+        w.now = at;
+        w.view.server.take_reading(facts, at, None, at);
+    };
+    let gone: Change = |w| w.channel().filters.clear();
+    let seen = |w: &mut World| {
+        read(w, 1, FILTERS[0]);
+        read(w, 1, gone);
+    };
+    let told = replica().with(seen).step().ineligible;
+    assert_eq!(told.iter().map(|ineligible| ineligible.fault).collect::<Vec<_>>(), [IneligibleKind::Filters]);
+    for part in ["Replicate_Do_DB: app", "earlier replication filter", "rejoin --clone", "--data-complete"] {
+        assert!(told[0].why.contains(part), "{}", told[0].why);
+    }
+    let decision = voted().with(seen).step();
+    assert_eq!((decision.rule, names(&decision)), ("R6", vec!["Withdraw".to_owned()]), "{}", decision.outcome.detail);
+    // The next agent process reads this from the state file. If `state_dir` is lost, it uses the old agent record.
+    let noted = replica().with(seen).view.server.filtered.unwrap();
+    assert_eq!(FilteredData::parse(&noted.text()), Some(noted.clone()));
+    let lost = replica().with(|w| {
+        let record = &mut w.view.snapshot.agents.get_mut("db2").unwrap().record;
+        record.instance = "before".into();
+        record.server.as_mut().unwrap().filtered = Some(noted.filters.clone());
+    });
+    assert_eq!(filters::taken_over(&Context { view: &lost.view, now: lost.now }), Some(noted));
+    // A filter does not count if the applier was stopped, or if the data has been replaced.
+    let stopped = replica().with(|w| {
+        read(w, 1, |w| {
+            w.channel().sql_running = false;
+            FILTERS[0](w);
+        });
+        read(w, 1, |w| {
+            w.channel().sql_running = true;
+            w.channel().filters.clear();
+        });
+    });
+    assert_eq!(stopped.clone().step().ineligible, vec![]);
+    let fresh = replica().with(seen).with(|w| read(w, 1, |w| w.facts().server_uuid = uuid("db9")));
+    assert_eq!(fresh.view.server.filtered, None);
+}
+
+#[test]
+fn binlog_filters_shared_by_all_members_are_accepted() {
+    let alike = |w: &mut World| {
+        FILTERS[1](w);
+        let log_filters = w.facts().log_filters.clone();
+        for name in ["db1", "db3"] {
+            w.agent(name).log_filters = log_filters.clone();
+        }
+    };
+    assert_eq!(replica().with(alike).step().ineligible, vec![]);
+    assert_ne!(voted().with(alike).step().rule, "R6");
+}
+
+fn filters(world: &mut World, name: &str) {
+    world.agent(name).ineligible = vec![Ineligibility { fault: IneligibleKind::Filters, why: "filters".into() }];
+}
+
+#[test]
+fn a_filtered_replica_neither_joins_the_sync_set_nor_stays_in_it() {
+    let outside = primary().with(|w| {
+        w.topology().durability.sync = vec!["db2".into()];
+        w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
+    });
+    let joined = topology(&outside.clone().step()).expect("db3 is recorded as a replica");
+    assert_eq!(joined.durability.sync, ["db2", "db3"]);
+    let joined = topology(&outside.with(|w| filters(w, "db3")).step()).expect("db3 is recorded as a replica");
+    assert_eq!((joined.durability.sync, joined.members["db3"].state), (vec!["db2".to_owned()], MemberState::Read));
+    let decision = primary().with(|w| filters(w, "db3")).step();
+    assert_eq!((decision.rule, topology(&decision).unwrap().durability.retiring), ("D3", vec!["db3".to_owned()]));
+    // It is not readmitted while it has the filter.
+    let asked = primary().with(|w| {
+        w.topology().durability.retiring = vec!["db3".into()];
+        filters(w, "db3");
+    });
+    assert_ne!(asked.clone().step().rule, "D3", "{:?}", asked.clone().step());
+}
+
+#[test]
+fn cluster_wide_problems_only_lower_the_priority() {
+    let priority = |world: World| vote(&votes(world.with(little_disk_space)).step()).unwrap().priority;
+    assert_eq!(priority(vacant()), 0);
+    let ineligible = |w: &mut World| {
+        let why = "full".to_owned();
+        w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::DiskNearlyFull, why }];
+    };
+    assert_eq!(priority(vacant().with(ineligible)), 100, "all disks are full");
+    assert_eq!(priority(vacant().with(|w| w.agent("db3").healthy = false)), 100, "nobody else is there");
+    // Both have received transactions up to `last`; db3 has applied 9 of them.
+    let behind = |last: u64, applies: bool| {
+        vacant().with(|w| {
+            w.agent("db2").executed = gtids(last);
+            let server = w.agent("db3");
+            server.retrieved = gtids(last);
+            server.source.as_mut().unwrap().sql_running = applies;
+        })
+    };
+    assert_eq!(priority(behind(9, false)), 0, "its applier has stopped, with nothing left to do");
+    assert_eq!(priority(behind(12, true)), 0, "it applies the last three");
+    assert_eq!(priority(behind(12, false)), 100, "its applier has stopped before that");
+    assert_eq!(priority(behind(1_000, true)), 100, "it would take long");
+}
+
+/// The agents cannot tell which replica's address is wrong. The primary's is right, since replicas connect to it.
+#[test]
+fn replicas_sharing_an_address_lead_as_a_last_resort() {
+    let shares = |w: &mut World, name: &str| {
+        w.view.snapshot.agents.get_mut("db3").unwrap().record.address = address(name);
+        w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::SharedAddress, why: String::new() }];
+    };
+    let told = replica().with(|w| shares(w, "db2")).step().ineligible;
+    assert!(
+        told.len() == 1 && told[0].fault == IneligibleKind::SharedAddress && told[0].why.starts_with("db3 has"),
+        "{told:?}"
+    );
+    let priority = |world: World| vote(&votes(world).step()).unwrap().priority;
+    assert_eq!(priority(vacant().with(|w| shares(w, "db2"))), 100);
+    assert_eq!(primary().with(|w| shares(w, "db1")).step().ineligible, vec![]);
+}
+
+#[test]
+fn stalled_threads_are_reported_after_a_delay() {
+    let mut world = replica();
+    let read = |world: &mut World, second: u64| {
+        later(world, second);
+        world.step().ineligible.into_iter().map(|ineligible| (ineligible.fault, ineligible.why)).collect::<Vec<_>>()
+    };
+    world.facts().executed = gtids(5);
+    for second in 0..30 {
+        assert_eq!(read(&mut world, second), vec![], "{second}");
+    }
+    // The stall counts from the second probe, one second after the first.
+    let told = read(&mut world, 31);
+    assert!(told[0].0 == IneligibleKind::NoProgress && told[0].1.contains("applier"), "{told:?}");
+    world.facts().executed = gtids(6);
+    assert_eq!(read(&mut world, 32), vec![], "it goes on");
+    // The IO thread receives nothing although the primary is ahead.
+    let mut world = replica();
+    world.facts().executed = gtids(9);
+    world.lease().watermark = gtids(12);
+    let told = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
+    assert!(told[0].0 == IneligibleKind::NoProgress && told[0].1.contains("IO thread"), "{told:?}");
+    // `SOURCE_DELAY` is not a stall.
+    let mut world = replica();
+    world.facts().executed = gtids(5);
+    world.channel().delay = Duration::from_secs(60);
+    let told = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
+    assert_eq!(told.iter().map(|told| told.0).collect::<Vec<_>>(), [IneligibleKind::SourceDelay]);
+}
+
+#[test]
+fn newer_version_leads_only_with_allow_newer() {
+    let newer = |w: &mut World| w.agent("db2").version = "10.0.1".into();
+    let mut world = primary().with(newer);
+    let against = |world: &World, allow: bool| {
+        let ctx = Context { view: &world.view, now: world.now };
+        let record = ctx.topology().unwrap().record.clone();
+        let switch = obstacle(&ctx, &record, "db2", allow).map(|against| against.why);
+        (switch, why_not_promotable(&world.view.snapshot, &record, "db2", allow))
+    };
+    let (switch, election) = against(&world, false);
+    for why in [switch.unwrap(), election.unwrap()] {
+        assert!(why.contains("db1 (9.7.0), db3 (9.7.0)") && why.contains("--allow-newer"), "{why}");
+    }
+    assert_eq!(against(&world, true), (None, None));
+    for version in ["9.7.9", "9.6.0", "8.4.5-log"] {
+        world.agent("db2").version = version.into();
+        assert_eq!(against(&world, false), (None, None), "{version}");
+    }
+    // In a failover, the lost primary's version does not matter.
+    let lost = vacant().with(newer);
+    assert_eq!(vote(&votes(lost.clone()).step()).unwrap().priority, 0, "db3 could not follow");
+    let rest = lost.with(|w| w.agent("db3").version = "10.0.0".into());
+    assert_eq!(vote(&votes(rest).step()).unwrap().priority, 100);
+    // The primary's agent honours `--allow-newer`.
+    let refused = asked().with(newer).step();
+    assert_eq!(refused.outcome.reason, Reason::SwitchoverRefused, "{}", refused.outcome.detail);
+    let meant = asked().with(newer).with(|w| {
+        let mut record = request(Progress::Requested);
+        record.allow_newer = true;
+        w.view.snapshot.switchover = Node::Present(seen(record, 0, Duration::ZERO));
+    });
+    assert_eq!(meant.clone().step().outcome.reason, Reason::Switchover);
+}
+
+#[test]
+fn server_with_a_different_uuid_is_not_the_member() {
+    let world = primary().with(|w| w.agent("db2").server_uuid = uuid("db9"));
+    let Node::Present(topology) = &world.view.snapshot.topology else { panic!() };
+    let why = why_not_promotable(&world.view.snapshot, &topology.record, "db2", false).unwrap();
+    assert!(why.contains("server_uuid of db2 has changed") && why.contains(&uuid("db9")), "{why}");
+}
+
+#[test]
+fn diverged_server_is_reported_once_with_details() {
+    let mut world = replica().with(|w| w.view.server.errant = gtids(2));
+    assert_eq!(incident(&world.step()), None, "what its binary log tells is waited for");
+    let verdict = Verdict { unacknowledged: gtids(2), why: String::new() };
+    let examined = |extra| Examined {
+        extra,
+        verdict: verdict.clone(),
+        copy: Some("/state/diverged/1".into()),
+        whole: true,
+        fault: None,
+        heartbeats: false,
+    };
+    world.view.server.examined = Some(examined(gtids(1)));
+    assert_eq!(incident(&world.step()), None, "of another set");
+    world.view.server.examined = Some(examined(gtids(2)));
+    let decision = world.step();
+    let told = incident(&decision).expect("an incident");
+    assert_eq!((told.kind, told.subject.as_str()), (Reason::Diverged, "db2"));
+    for part in ["2 errant transactions", "never acknowledged", "/state/diverged/1"] {
+        assert!(told.detail.contains(part) && decision.outcome.detail.contains(part), "{told:?}");
+    }
+    assert_eq!(incident(&world.step()), None, "once");
+    world.view.server.errant = gtids(3);
+    assert_eq!(incident(&world.step()), None);
+    later(&mut world, 11);
+    assert_eq!(
+        incident(&world.step()).map(|told| told.kind),
+        Some(Reason::Diverged),
+        "a disk that hangs keeps nothing back"
+    );
+}
+
+/// `status` lists only the candidates for automatic promotion.
+#[test]
+fn readiness_finds_automatic_candidates() {
+    let said = |change: fn(&mut World)| {
+        let world = primary().with(change);
+        forecast(&Context { view: &world.view, now: world.now }, false).text
+    };
+    let manual = |w: &mut World| w.view.snapshot.agents.get_mut("db3").unwrap().record.mode = Mode::Manual;
+    assert!(said(|_| ()).starts_with("db2 or db3 would be promoted automatically"), "{}", said(|_| ()));
+    assert!(said(manual).starts_with("db2 would be promoted automatically"), "{}", said(manual));
+    let copied = |w: &mut World| {
+        w.agent("db3").ineligible = vec![Ineligibility { fault: IneligibleKind::Address, why: String::new() }]
+    };
+    assert!(said(copied).starts_with("db2 would be promoted automatically"), "{}", said(copied));
+    let late = |w: &mut World| {
+        w.topology().durability.mode = DurabilityMode::Async;
+        w.agent("db2").lag_ms = Some(30_001);
+        w.agent("db3").lag_ms = Some(0);
+    };
+    assert!(said(late).starts_with("db3 would be promoted automatically"), "{}", said(late));
+}
+
+/// The caller's own configuration may be minimal and lack these limits.
+#[test]
+fn readiness_uses_the_limits_of_the_candidates() {
+    let limited = |cooldowns: [u64; 2], max_lag_ms| {
+        primary().with(|w| {
+            w.topology().reason = Reason::MysqlDown;
+            for (name, cooldown_ms) in ["db2", "db3"].into_iter().zip(cooldowns) {
+                let agent = &mut w.view.snapshot.agents.get_mut(name).unwrap().record;
+                agent.limits = Some(Limits { cooldown_ms, max_lag_ms });
+            }
+        })
+    };
+    let ages = Ages {
+        now: Wall::default(),
+        between: |_, _| Some(Duration::from_secs(120)),
+        fresh_within: Duration::from_secs(1),
+    };
+    let cools = |cooldowns| {
+        let world = limited(cooldowns, 30_000);
+        cooldown_active(&Context { view: &world.view, now: world.now }, &ages, None)
+    };
+    assert!(cools([3_600_000, 3_600_000]), "two minutes of an hour are over");
+    assert!(!cools([3_600_000, 60_000]), "one of them may");
+    let ready = |max_lag_ms| {
+        let mut world = limited([0, 0], max_lag_ms);
+        world.topology().durability.mode = DurabilityMode::Async;
+        forecast(&Context { view: &world.view, now: world.now }, false).ready
+    };
+    assert!(ready(500) && !ready(499), "both lag by half a second");
+}
+
+#[test]
+fn readiness_counts_the_loss_in_async_mode() {
+    let world = primary().with(|w| {
+        w.topology().durability.mode = DurabilityMode::Async;
+        w.agent("db1").executed = gtids(12);
+    });
+    let found = forecast(&Context { view: &world.view, now: world.now }, false);
+    assert_eq!(found.would_be_lost, Some(3), "{}", found.text);
+    assert!(found.text.contains("about 3 transactions would be lost"), "{}", found.text);
+}

@@ -1,0 +1,386 @@
+//! Eviction and readmission of a member without an agent, and the tracking of its replication accounts.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::durability::eviction::Eviction;
+use mysql_ha_agent::model::action::{MysqlAction, MysqlKind, Op, Path, Record};
+use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Pause, Topology};
+use mysql_ha_agent::model::server::{AccountChange, Failure, LockedFor};
+use mysql_ha_agent::model::snapshot::Node;
+use mysql_ha_agent::model::time::Wall;
+use support::world::{
+    NOW, T, VERSION, World, account, address, beat_at, gtids, primary, replica, seen, uuid, voted, write,
+};
+
+use super::scenarios::Add;
+
+pub(crate) fn scenarios(case: Add<'_>) {
+    learning(case);
+    eviction(case);
+    letting_in(case);
+    locks_taken_over(case);
+    used_as_recorded(case);
+}
+
+fn one(name: &str) -> BTreeSet<String> {
+    [name.to_owned()].into()
+}
+
+fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
+}
+
+fn learning(case: Add<'_>) {
+    case("D9", "primary", "Members", "by which account a member replicates is not recorded", {
+        primary().with(|w| drop(w.topology().durability.accounts.remove("db3")))
+    });
+    case("D9", "primary", "Members", "its channel uses another account than its file names", {
+        primary().with(|w| w.agent("db3").source.as_mut().unwrap().user = Some("repl".into()))
+    });
+    case("D9", "primary", "Members", "its agent is of an earlier version now: it obeys no entry", {
+        primary().with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().record.replication_user = None)
+    });
+    case("P11", "primary", "", "its agent has just started and not seen its server: the entry stays", {
+        primary().with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().record.server = None)
+    });
+    case("P11", "primary", "", "somebody who is not in S does not tell", {
+        primary().with(|w| {
+            w.topology().durability.forget("db3");
+            w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
+            w.agent("db3").source.as_mut().unwrap().sql_running = false;
+            w.topology().durability.accounts.remove("db3");
+        })
+    });
+}
+
+/// db3 is retiring, and its agent has been gone for `since`.
+fn gone(since: Duration) -> World {
+    primary().with(|w| {
+        w.view.snapshot.agents.remove("db3");
+        w.facts().replicas.retain(|connected| *connected != uuid("db3"));
+        let topology = w.topology();
+        topology.members.get_mut("db3").unwrap().state = MemberState::Na;
+        topology.durability.retiring = vec!["db3".into()];
+        w.primary_state().evictions.absent = [("db3".into(), NOW - since)].into();
+    })
+}
+
+fn long_gone() -> World {
+    gone(T + ms(1))
+}
+
+/// `topology` records that db1 evicts db3.
+fn recorded() -> World {
+    long_gone().with(|w| w.topology().durability.evicted = [("db3".into(), one("db1"))].into())
+}
+
+fn evicted(users: BTreeSet<String>) -> MysqlAction {
+    MysqlAction::ShutOut { member: "db3".into(), users }
+}
+
+/// Records an account change that was requested 2 s ago. `begun` and `ended` are in ms before `NOW`.
+fn changed(w: &mut World, action: MysqlAction, begun: u64, ended: u64) {
+    w.primary_state().evictions.eviction = Some(Eviction { member: "db3".into(), epoch: 7, asked: NOW - ms(2_000) });
+    w.view.server.accounts = Some(AccountChange { action, begun: NOW - ms(begun), ended: NOW - ms(ended) });
+}
+
+/// db3's account was locked in this epoch, and a heartbeat was sent `beat` ms ago.
+fn done(beat: u64) -> World {
+    recorded().with(|w| {
+        changed(w, evicted(one(&account("db3"))), 1_000, 500);
+        w.view.server.heartbeat = Some(beat_at(NOW - ms(beat)));
+    })
+}
+
+fn failed(w: &mut World, age: Duration) {
+    w.view.server.failure =
+        Some(Failure { kind: MysqlKind::ShutOut, why: "denied".into(), at: NOW - age, touched: true });
+}
+
+fn eviction(case: Add<'_>) {
+    case("D10", "primary", "Members", "its agent is gone: recorded first", long_gone());
+    case("P11", "primary", "", "its agent has been gone for T", gone(T));
+    case("P11", "primary", "", "its account is ours too", {
+        long_gone().with(|w| {
+            w.view.snapshot.agents.get_mut("db1").unwrap().record.replication_user = Some(account("db3"));
+        })
+    });
+    case("P11", "primary", "", "its account is that of a server outside S too", {
+        long_gone().with(|w| {
+            let mut other = w.view.snapshot.agents["db2"].clone();
+            other.record.name = "db4".into();
+            other.record.replication_user = Some(account("db3"));
+            other.record.server = None;
+            w.view.snapshot.agents.insert("db4".into(), other);
+        })
+    });
+    case("P11", "primary", "", "its account was never recorded", {
+        long_gone().with(|w| drop(w.topology().durability.accounts.remove("db3")))
+    });
+    case("P11", "primary", "", "nobody else would be left", long_gone().with(|w| w.agent("db2").acknowledging = false));
+    case("D2", "degraded", "AwaitAcknowledgements", "degraded", {
+        long_gone().with(|w| w.topology().durability.degraded = true)
+    });
+    let pause = || Pause { operation: "op".into(), at: Wall::default(), for_ms: None, reason: String::new() };
+    case("P11", "primary", "", "a pause: agents may be away on purpose", {
+        long_gone().with(|w| w.view.snapshot.pause = Node::Present(seen(pause(), 0, Duration::ZERO)))
+    });
+    case("P11", "primary", "", "not retiring yet", long_gone().with(|w| w.topology().durability.retiring.clear()));
+
+    case("D10", "shut_out", "ShutOut", "recorded: locked", recorded());
+    case("D10", "primary", "Members", "another primary has recorded itself: we too", {
+        recorded().with(|w| w.topology().durability.evicted = [("db3".into(), one("db2"))].into())
+    });
+    case("P11", "primary", "", "it has failed just now", recorded().with(|w| failed(w, ms(5_001))));
+    // The two actions have independent retry delays.
+    let both_fail = |kinds: [MysqlKind; 2]| {
+        recorded().with(move |w| {
+            w.local().unfenced = Some("db3".into());
+            for (kind, age) in kinds.into_iter().zip([900, 400]) {
+                let why = "no answer".into();
+                w.view.server.action_fails(Failure { kind, why, at: NOW - ms(age), touched: true });
+            }
+        })
+    };
+    case("P11", "old_primary_unfenced", "", "it has failed just now, and a fence over the network since", {
+        both_fail([MysqlKind::ShutOut, MysqlKind::FenceRemote])
+    });
+    case("P11", "old_primary_unfenced", "", "the same the other way round", {
+        both_fail([MysqlKind::FenceRemote, MysqlKind::ShutOut])
+    });
+    case("D10", "shut_out", "ShutOut", "it has failed a minute ago", recorded().with(|w| failed(w, ms(60_001))));
+    case("D10", "shut_out", "ShutOut", "done before it was recorded: done again", {
+        recorded().with(|w| changed(w, evicted(one(&account("db3"))), 2_001, 500))
+    });
+    case("D10", "shut_out", "ShutOut", "done in an earlier epoch", {
+        done(400).with(|w| w.primary_state().evictions.eviction.as_mut().unwrap().epoch = 6)
+    });
+    case("D10", "shut_out", "ShutOut", "another account was locked", {
+        recorded().with(|w| changed(w, evicted(one("repl")), 1_000, 500))
+    });
+    case("D10", "shut_out", "ShutOut", "let in since", {
+        done(400).with(|w| changed(w, MysqlAction::LetIn { member: "db3".into() }, 300, 200))
+    });
+    case("D10", "primary", "Members", "done, and a heartbeat sent since is acknowledged: out of S", done(499));
+    case("P11", "primary", "", "done, and the heartbeat was sent before", done(500));
+    case("P11", "primary", "", "done, and it is connected all the same", {
+        done(499).with(|w| w.facts().replicas.push(uuid("db3")))
+    });
+    case("P11", "primary", "", "done, and the server was not read since", {
+        done(499).with(|w| w.view.server.facts.as_mut().unwrap().1 = NOW - ms(500))
+    });
+    case("D1", "primary", "AwaitAcknowledgements", "done, and commits do not wait any more", {
+        done(499).with(|w| w.facts().semi_sync.source.as_mut().unwrap().on = false)
+    });
+}
+
+/// db1 has locked db3's account, and db3's agent is back.
+fn back() -> World {
+    primary().with(|w| w.topology().durability.evicted = [("db3".into(), one("db1"))].into())
+}
+
+/// Like `back`, with db3 outside the sync set.
+fn back_outside(acknowledges: bool) -> World {
+    back().with(|w| {
+        w.topology().durability.sync.retain(|name| name != "db3");
+        w.agent("db3").acknowledges = Some(acknowledges);
+        w.agent("db3").acknowledging = acknowledges;
+    })
+}
+
+fn letting_in(case: Add<'_>) {
+    case("D11", "primary", "LetIn", "it is back, and counts in S", back());
+    case("D11", "primary", "LetIn", "it is back, and acknowledges nothing", back_outside(false));
+    case("P11", "primary", "Members", "it is back, and may acknowledge: recorded first", back_outside(true));
+    case("D3", "primary", "Members", "it is back, retiring, and follows: taken back first", {
+        back().with(|w| w.topology().durability.retiring = vec!["db3".into()])
+    });
+    case("P11", "primary", "", "it is back, retiring, and may acknowledge", {
+        back().with(|w| {
+            w.topology().durability.retiring = vec!["db3".into()];
+            w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
+            w.agent("db3").source.as_mut().unwrap().sql_running = false;
+        })
+    });
+    case("P11", "primary", "", "its agent is gone", {
+        back().with(|w| {
+            w.view.snapshot.agents.remove("db3");
+            w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
+            w.topology().durability.sync.retain(|name| name != "db3");
+        })
+    });
+    case("P11", "primary", "", "another primary has locked it, not we", {
+        back().with(|w| w.topology().durability.evicted = [("db3".into(), one("db2"))].into())
+    });
+    case("D11", "primary", "LetIn", "it has left the cluster", {
+        back().with(|w| {
+            w.view.snapshot.agents.remove("db3");
+            w.topology().members.remove("db3");
+            w.topology().durability.forget("db3");
+        })
+    });
+    case("D11", "primary", "LetIn", "async: nobody is waited for", {
+        back_outside(true).with(|w| {
+            w.topology().durability.mode = DurabilityMode::Async;
+            w.view.own.durability = DurabilityMode::Async;
+            w.topology().durability.sync.clear();
+        })
+    });
+    case("P11", "primary", "", "it has failed just now", back().with(|w| failed(w, ms(5_001))));
+    case("D11", "primary", "Members", "unlocked: recorded", {
+        back().with(|w| changed(w, MysqlAction::LetIn { member: "db3".into() }, 300, 200))
+    });
+    case("D11", "primary", "LetIn", "another member was unlocked", {
+        back().with(|w| changed(w, MysqlAction::LetIn { member: "db2".into() }, 300, 200))
+    });
+}
+
+/// `topology` was recreated without db3. Its account is still locked on db1, so it cannot connect.
+fn refused() -> World {
+    back_outside(false).with(|w| {
+        w.topology().durability.evicted.clear();
+        w.topology().durability.forget("db3");
+        w.topology().members.remove("db3");
+        let source = w.agent("db3").source.as_mut().unwrap();
+        (source.io_running, source.server_uuid) = (false, None);
+        source.error = Some("Account is locked.".into());
+        w.facts().replicas.retain(|connected| *connected != uuid("db3"));
+    })
+}
+
+/// Like `refused`, after a lookup has found the accounts of `members` locked.
+fn found(members: &[&str]) -> World {
+    refused().with(|w| {
+        let members = members.iter().map(|name| (*name).to_owned()).collect();
+        w.primary_state().evictions.lock_search = Some((w.topology().epoch, NOW - ms(500)));
+        w.view.server.locked = Some(LockedFor { members, begun: NOW - ms(400) });
+    })
+}
+
+fn locks_taken_over(case: Add<'_>) {
+    case("D13", "primary", "FindLocked", "a replica is refused: is it locked out here?", refused());
+    case("D13", "primary", "FindLocked", "looked for in an earlier term", {
+        found(&["db3"])
+            .with(|w| w.primary_state().evictions.lock_search = Some((w.topology().epoch - 1, NOW - ms(500))))
+    });
+    case("D13", "primary", "Members", "it is, and nobody has recorded it", found(&["db3"]));
+    case("P11", "primary", "", "it is not: the operator's own lock stays", found(&[]));
+    case("P11", "primary", "", "it is, and may acknowledge without being in S", {
+        found(&["db3"]).with(|w| w.agent("db3").acknowledges = Some(true))
+    });
+    case("P11", "primary", "", "somebody else is, whose agent is gone", found(&["db4"]));
+    case("D11", "primary", "LetIn", "recorded: the ordinary way", {
+        found(&["db3"]).with(|w| w.topology().durability.evicted = [("db3".into(), one("db1"))].into())
+    });
+    case("D11", "primary", "LetIn", "the same, let in before this server got the data of another", {
+        found(&["db3"]).with(|w| {
+            w.topology().durability.evicted = [("db3".into(), one("db1"))].into();
+            changed(w, MysqlAction::LetIn { member: "db3".into() }, 900, 800);
+        })
+    });
+    case("P11", "primary", "", "a replica is refused by another server than ours", {
+        refused().with(|w| w.agent("db3").source.as_mut().unwrap().address = address("db2"))
+    });
+}
+
+fn used_as_recorded(case: Add<'_>) {
+    let entry = |w: &mut World, user: &str| drop(w.topology().durability.accounts.insert("db2".into(), one(user)));
+    case("F14", "following", "Acknowledge", "the recorded account is another than the file's: switches off", {
+        replica().with(|w| entry(w, "repl"))
+    });
+    case("F14", "following", "Acknowledge", "the recorded account is another than the channel's: switches off", {
+        replica().with(|w| w.channel().user = "repl".into())
+    });
+    case("F7", "following", "", "no account is recorded: as in earlier versions", {
+        replica().with(|w| w.topology().durability.accounts.clear())
+    });
+    let both = || {
+        replica().with(|w| {
+            w.channel().user = "repl".into();
+            w.topology().durability.accounts.get_mut("db2").unwrap().insert("repl".into());
+        })
+    };
+    case("F7", "following", "Follow", "the file names another account, and both are recorded", both());
+    case("F7", "following", "", "the same, and it was not let in by it", {
+        both().with(|w| {
+            w.view.server.failure =
+                Some(Failure { kind: MysqlKind::Follow, why: "denied".into(), at: NOW - ms(60_000), touched: true });
+        })
+    });
+}
+
+/// Returns the `topology` that a decision writes, and the transaction's other operations.
+fn next(decision: &Decision) -> (Topology, Vec<Op>) {
+    let ops = write(decision).ops.clone();
+    let (set, checks): (Vec<Op>, Vec<Op>) = ops.into_iter().partition(|op| matches!(op, Op::Set(Path::Topology, ..)));
+    match set.into_iter().next() {
+        Some(Op::Set(_, Record::Topology(next), VERSION)) => (*next, checks),
+        other => panic!("no topology is recorded: {other:?}"),
+    }
+}
+
+#[test]
+fn interleaving_18_account_is_recorded_with_a_version_check() {
+    let told = primary().with(|w| {
+        w.topology().durability.accounts.remove("db3");
+        w.agent("db3").source.as_mut().unwrap().user = Some("repl".into());
+    });
+    let (topology, checks) = next(&told.clone().step());
+    let both: BTreeSet<String> = ["repl".to_owned(), account("db3")].into();
+    assert_eq!(topology.durability.accounts["db3"], both, "that of its file and that of its channel");
+    assert_eq!(checks, [Op::Check(Path::Agent("db3".into()), VERSION)]);
+}
+
+#[test]
+fn interleaving_06_evicted_member_leaves_the_sync_set_with_a_floor() {
+    let (topology, beside) = next(&done(499).step());
+    let told = |op: &Op| matches!(op, Op::Create(Path::NewIncident, Record::Incident(told)) if told.subject == "db3");
+    assert!(beside.iter().all(told) && beside.len() == 1, "told with the record, or not at all: {beside:?}");
+    let durability = topology.durability;
+    assert_eq!((durability.sync, durability.retiring), (vec!["db2".to_owned()], vec![]));
+    assert_eq!(durability.floor, gtids(9), "what was executed before the heartbeat");
+    assert_eq!(durability.evicted["db3"], one("db1"), "who is to unlock it");
+    assert_eq!(durability.accounts["db3"], one(&account("db3")), "the next primary has to lock it too");
+}
+
+/// The account is locked only on the previous primary.
+#[test]
+fn interleaving_06_eviction_carries_over_to_the_next_primary() {
+    let claim = |change: fn(&mut World)| {
+        let mut world = voted().with(|w| {
+            w.topology().durability.sync = vec!["db2".into()];
+            w.topology().durability.evicted = [("db3".into(), one("db1"))].into();
+        });
+        world = world.with(change);
+        let decision = world.step();
+        assert_eq!(decision.rule, "R14", "{}", decision.outcome.detail);
+        next(&decision).0.durability.sync
+    };
+    let gone = claim(|w| drop((w.view.snapshot.agents.remove("db3"), w.view.snapshot.locks.remove(&2))));
+    assert_eq!(gone, ["db2", "db3"]);
+    assert_eq!(claim(|w| w.agent("db3").acknowledges = Some(true)), ["db2", "db3"]);
+    assert_eq!(claim(|w| w.agent("db3").acknowledges = Some(false)), ["db2"], "its agent says that it does not");
+}
+
+#[test]
+fn status_reports_evicted_and_unevictable_members() {
+    let detail = |mut world: World| world.step().outcome.detail;
+    let shared = detail(long_gone().with(|w| {
+        w.view.snapshot.agents.get_mut("db1").unwrap().record.replication_user = Some(account("db3"));
+    }));
+    assert!(shared.contains("'repl_db3' is shared with db1"), "{shared}");
+    let out = detail(recorded().with(|w| w.topology().durability.sync = vec!["db2".into()]));
+    assert!(out.contains("db3: evicted") && out.contains("locked on db1"), "{out}");
+    let denied = detail(recorded().with(|w| failed(w, ms(1))));
+    assert!(denied.contains("denied"), "{denied}");
+}
+
+#[test]
+fn readmitted_member_is_no_longer_locked() {
+    let mut w = found(&["db3", "db4"]);
+    let readmit = MysqlAction::LetIn { member: "db3".into() };
+    w.view.server.action_succeeds(&readmit, None, NOW - ms(2), NOW - ms(1));
+    assert_eq!(w.view.server.locked.unwrap().members, one("db4"), "else it would be recorded once more");
+}

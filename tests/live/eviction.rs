@@ -1,0 +1,95 @@
+//! A dead replica with its own replication account is evicted, so that it cannot block a failover.
+
+use serde_json::{Value, json};
+use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed};
+use support::{ClusterOptions, Kind, run, wait_for};
+
+fn own_accounts() -> ClusterOptions {
+    ClusterOptions { own_accounts: true, ..lossless().standalone() }
+}
+
+/// Waits until `topology` records a separate account for each replica and the cluster has settled.
+async fn each_by_its_own(scene: &TestBed) {
+    let recorded =
+        |topology: &Value| topology["durability"]["accounts"] == json!({"db2": ["repl_db2"], "db3": ["repl_db3"]});
+    scene.cluster.wait_for_topology("each replicates by its own account", LIMIT, recorded).await;
+    at_rest(&scene.cluster, "db1").await;
+}
+
+fn sync(expected: Value) -> impl Fn(&Value) -> bool {
+    move |topology| topology["durability"]["sync"] == expected && topology["primary"].is_string()
+}
+
+/// After db3 is evicted, db2 can be promoted without its vote. db2 then counts db3 in the sync set until it has
+/// repeated the eviction. db3 is readmitted when it returns.
+#[test]
+#[ignore = "needs servers"]
+fn interleaving_06_a_dead_host_leaves_the_sync_set_and_the_other_alone_can_take_over() {
+    run("shut_out", async |stage| {
+        let scene = TestBed::start(&stage, own_accounts()).await;
+        let cluster = &scene.cluster;
+        each_by_its_own(&scene).await;
+        cluster.kill_host("db3");
+        let topology = cluster.wait_for_topology("db3 is shut out", LIMIT, sync(json!(["db2"]))).await;
+        assert_eq!(topology["durability"]["shut_out"], json!({"db3": ["db1"]}), "{topology}");
+        let status = cluster.subcommand("db1", &["status", "--json"]).await;
+        assert_eq!(status.code, 1, "{status:?}");
+        let agent = cluster.tree.get("agents/db1").await.expect("ZooKeeper answers").expect("db1 has an agent");
+        let detail = agent["detail"].to_string();
+        assert!(detail.contains("db3") && detail.contains("evicted from the sync set"), "{agent}");
+        assert!(status.stdout.contains("db3: the agent is not running; evicted"), "{status:?}");
+        scene.writer.wait_for_acknowledged(50).await;
+
+        let paused = scene.writer.pause_between_writes().await;
+        cluster.host("db1").kill(Kind::Mysqld);
+        drop(paused);
+        let topology = cluster.wait_for_topology("db2 takes over", LIMIT, |it| it["primary"] == "db2").await;
+        assert_eq!(topology["durability"]["sync"], json!(["db3"]), "locked at db1 alone: {topology}");
+        cluster.start_mysqld("db1").await;
+        cluster.wait_for_topology("db3 is shut out again", LIMIT, sync(json!(["db1"]))).await;
+        scene.writer.wait_for_acknowledged(50).await;
+
+        cluster.start_host("db3", true).await;
+        at_rest(cluster, "db2").await;
+        let by_db1 = json!({"db3": ["db1"]});
+        let readmit = |topology: &Value| topology["durability"]["shut_out"] == by_db1;
+        cluster.wait_for_topology("db2 has let it in", LIMIT, readmit).await;
+        cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(0);
+        at_rest(cluster, "db1").await;
+        let topology = cluster.wait_for_topology("db1 too", LIMIT, |it| it["durability"]["shut_out"].is_null()).await;
+        assert_eq!(topology["primary"], "db1");
+        scene.end().await;
+    });
+}
+
+/// A shared account cannot be locked, so the dead replica stays in the sync set. `status` and `check` report that.
+#[test]
+#[ignore = "needs servers"]
+fn interleaving_06_a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
+    run("shut_out_shared", async |stage| {
+        let scene = TestBed::start(&stage, lossless().standalone()).await;
+        let cluster = &scene.cluster;
+        let before = epoch(cluster).await;
+        cluster.kill_host("db3");
+        let asked = |topology: &Value| topology["durability"]["retiring"] == json!(["db3"]);
+        cluster.wait_for_topology("db3 is asked to leave", LIMIT, asked).await;
+        wait_for("status says that it stays", LIMIT, async || {
+            let status = cluster.subcommand("db1", &["status", "--json"]).await;
+            let said = status.stdout.contains("'repl' is shared with db1, db2");
+            if said { Ok(()) } else { Err(status.stdout) }
+        })
+        .await;
+        // 3 s is enough for an eviction, which takes an account lock and one heartbeat.
+        renewed(cluster, 10).await;
+        let topology = cluster.wait_for_topology("there is one", LIMIT, |_| true).await;
+        assert_eq!(topology["durability"]["sync"], json!(["db2", "db3"]), "{topology}");
+        assert!(topology["durability"]["shut_out"].is_null(), "{topology}");
+        let check = cluster.subcommand("db1", &["check", "--json"]).await;
+        assert!(check.has_finding("own-replication-account", "warn"), "{check:?}");
+        assert!(check.stdout.contains("'repl' is shared with db2:"), "{check:?}");
+        cluster.start_host("db3", true).await;
+        at_rest(cluster, "db1").await;
+        assert_eq!(epoch(cluster).await, before);
+        scene.end().await;
+    });
+}

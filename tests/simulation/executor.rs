@@ -1,0 +1,351 @@
+//! Simulates the MySQL actions of `src/mysql`.
+
+use std::collections::BTreeSet;
+
+use mysql_ha_agent::model::action::{MysqlAction, MysqlKind};
+use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::server::Failure;
+
+use super::mysqld::{Replication, address, uuid};
+use super::world::World;
+
+/// The statement timeout, in milliseconds.
+const STEP: u64 = 1000;
+
+/// The result of polling an action.
+enum Done {
+    NotYet,
+    Yes,
+    Diverged(GtidSet),
+    Failed(String),
+}
+
+fn host_of(at: &str) -> usize {
+    (0..9).find(|host| address(*host) == at).unwrap()
+}
+
+impl World {
+    /// Runs one tick of the MySQL executor.
+    pub(crate) fn act(&mut self, i: usize) {
+        let Some(doing) = &self.agents[i].doing else { return };
+        if self.t < doing.ready {
+            return;
+        }
+        let (action, started) = (doing.action.clone(), doing.started);
+        let done = match (self.servers[i].up, self.servers[i].frozen) {
+            (false, _) => Done::Failed("connection refused".into()),
+            (true, true) if self.t - started < STEP => Done::NotYet,
+            (true, true) => Done::Failed("no answer in time".into()),
+            _ => self.look(i, &action, started),
+        };
+        let kind = action.kind();
+        let now = self.now(i);
+        let begun = now - std::time::Duration::from_millis(self.t - started);
+        let server = &mut self.agents[i].server;
+        if !matches!(done, Done::NotYet) {
+            server.action_returns(now);
+        }
+        let why = match done {
+            Done::NotYet => return,
+            Done::Failed(why) => {
+                server.action_fails(Failure { kind, why: why.clone(), at: now, touched: true });
+                Some(why)
+            }
+            Done::Yes | Done::Diverged(_) => {
+                let extra = match done {
+                    Done::Diverged(extra) => Some(extra),
+                    _ => None,
+                };
+                server.action_succeeds(&action, extra, begun, now);
+                match kind {
+                    MysqlKind::Close => server.closed_for_switchover(),
+                    MysqlKind::Open | MysqlKind::Follow => server.lift_fence(now),
+                    _ => {}
+                }
+                self.hosts[i].fenced = server.fenced;
+                None
+            }
+        };
+        if kind != MysqlKind::WaitApplied {
+            self.say(i, format!("mysql {kind:?}: {}", why.as_deref().unwrap_or("done")));
+        }
+        if self.servers[i].answers() {
+            self.read_facts(i);
+        }
+        self.agents[i].doing = None;
+        self.agents[i].dirty = true;
+    }
+
+    fn look(&mut self, i: usize, action: &MysqlAction, started: u64) -> Done {
+        let over = |limit: std::time::Duration| u128::from(self.t - started) >= limit.as_millis();
+        match action {
+            MysqlAction::StopIo => {
+                self.servers[i].replica_enabled = false;
+                self.stop_io(i);
+                Done::Yes
+            }
+            MysqlAction::StartApplier => {
+                if let Some(channel) = &mut self.servers[i].channel {
+                    channel.sql = true;
+                }
+                Done::Yes
+            }
+            MysqlAction::WaitApplied { set, limit } => {
+                let applied = self.servers[i].executed.gtids().contains(set);
+                if applied || over(*limit) { Done::Yes } else { Done::NotYet }
+            }
+            // Delayed replicas are not simulated.
+            MysqlAction::LiftDelay => Done::Yes,
+            MysqlAction::Fetch { from, set, limit } => {
+                let late = over(*limit);
+                let received = self.servers[i].received().contains(set);
+                if received {
+                    self.stop_io(i);
+                }
+                if received || late {
+                    return Done::Yes;
+                }
+                let source = host_of(from);
+                if self.purged == Some(source) {
+                    self.stop_io(i);
+                    return Done::Failed("the source has purged it".into());
+                }
+                if !self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == source && channel.io) {
+                    // Fall back to the agent account if the replication account is locked.
+                    let own = self.servers[i].user.clone();
+                    let locked = self.servers[source].locked.contains_key(&own);
+                    self.servers[i].replica_enabled = false;
+                    self.servers[i].point_at(source, if locked { "agent" } else { &own });
+                    self.servers[i].channel.as_mut().unwrap().first_arrival = self.t + self.fetch_time;
+                }
+                Done::NotYet
+            }
+            MysqlAction::Follow { address, server_uuid, acknowledge } => {
+                self.follow(i, host_of(address), server_uuid, &GtidSet::new(), *acknowledge)
+            }
+            MysqlAction::Compare { address, server_uuid } => {
+                let primary = host_of(address);
+                if !self.reaches(i, primary) || !self.servers[primary].answers() {
+                    return Done::Failed("cannot connect".into());
+                }
+                let extra = self.beyond(i, primary, server_uuid, &GtidSet::new());
+                if extra.is_empty() { Done::Yes } else { Done::Diverged(extra) }
+            }
+            MysqlAction::FollowTarget { address, server_uuid, final_set, acknowledge } => {
+                self.follow(i, host_of(address), server_uuid, final_set, *acknowledge)
+            }
+            MysqlAction::Acknowledge { on } => {
+                let server = &mut self.servers[i];
+                server.replica_enabled = *on;
+                let runs = server.channel.as_ref().is_some_and(|channel| channel.io);
+                // STOP and START are two statements.
+                if runs && self.first_half(i, 5, 40) {
+                    self.stop_io(i);
+                    return Done::NotYet;
+                }
+                if self.agents[i].doing.as_ref().unwrap().half_way
+                    && let Some(channel) = self.servers[i].channel.as_mut()
+                {
+                    (channel.io, channel.connected, channel.acknowledges, channel.readmit) = (true, false, *on, None);
+                }
+                Done::Yes
+            }
+            MysqlAction::AwaitAcknowledgements { count } => {
+                for tx in self.servers[i].wait_for(*count) {
+                    self.acknowledge(i, tx);
+                }
+                Done::Yes
+            }
+            MysqlAction::CommitMarker => {
+                let _ = self.servers[i].commit(self.t, false);
+                Done::Yes
+            }
+            MysqlAction::ForgetSource => {
+                let server = &mut self.servers[i];
+                if !server.executed.gtids().contains(&server.received()) {
+                    return Done::Failed("not everything received is applied".into());
+                }
+                server.channel = None;
+                Done::Yes
+            }
+            MysqlAction::Open { not_after, acknowledgements } => {
+                let server = &mut self.servers[i];
+                if server.channel.is_some() && !server.executed.gtids().contains(&server.received()) {
+                    return Done::Failed("not everything received is applied".into());
+                }
+                let now = self.now(i);
+                // Stop receiving now. The channel is reset later.
+                self.stop_io(i);
+                let server = &mut self.servers[i];
+                if *acknowledgements > 0 {
+                    server.acknowledgements = *acknowledgements;
+                }
+                server.offline = false;
+                if now > *not_after {
+                    return Done::Failed("too late".into());
+                }
+                (server.super_read_only, server.closing) = (false, false);
+                Done::Yes
+            }
+            MysqlAction::LookBeforeClose => Done::Yes,
+            MysqlAction::Close { limit } => {
+                let late = over(*limit);
+                let server = &mut self.servers[i];
+                server.closing = true;
+                if server.waiting.is_empty() {
+                    (server.super_read_only, server.closing) = (true, false);
+                    Done::Yes
+                } else if late {
+                    server.closing = false;
+                    Done::Failed("commits wait".into())
+                } else {
+                    Done::NotYet
+                }
+            }
+            MysqlAction::Reach { address, limit } => {
+                let other = host_of(address);
+                let answers = self.reaches(i, other) && self.servers[other].answers();
+                match (answers, over(*limit)) {
+                    (true, _) => Done::Yes,
+                    (false, true) => Done::Failed("no answer in time".into()),
+                    (false, false) => Done::NotYet,
+                }
+            }
+            MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
+                let late = over(*limit);
+                let old = host_of(address);
+                assert_eq!(uuid(old), *server_uuid);
+                if self.outages.account_refused {
+                    return Done::Failed("access denied".into());
+                }
+                if self.reaches(i, old) && self.servers[old].answers() {
+                    let server = &mut self.servers[old];
+                    // Block new writes, and give waiting commits half the timeout to be acknowledged.
+                    if *acknowledged && !over(*limit / 2) && !server.waiting.is_empty() {
+                        server.closing = true;
+                        return Done::NotYet;
+                    }
+                    server.closing = false;
+                    // `offline_mode` and read-only take separate round trips. The local agent may enable writes in
+                    // between.
+                    let (t, doing) = (self.t, self.agents[i].doing.as_mut().unwrap());
+                    if !doing.half_way {
+                        (doing.half_way, doing.ready) = (true, t + 5);
+                        server.go_offline();
+                    } else if server.waiting.is_empty() {
+                        server.super_read_only = true;
+                        server.go_offline();
+                        return Done::Yes;
+                    }
+                }
+                if late {
+                    // Our blocked statement is killed or ends with its connection. On an unreachable server, the
+                    // pending statement is the local agent's and continues.
+                    self.servers[old].closing &= !self.reaches(i, old);
+                    return Done::Failed("no answer in time".into());
+                }
+                Done::NotYet
+            }
+            MysqlAction::ShutOut { .. } | MysqlAction::LetIn { .. } if self.servers[i].super_read_only => {
+                Done::Failed("read-only".into())
+            }
+            MysqlAction::ShutOut { member, users } => self.evicted(i, member, users),
+            MysqlAction::LetIn { member } => {
+                self.servers[i].locked.retain(|_, of| of != member);
+                Done::Yes
+            }
+            // Only the live tests cover cloning.
+            MysqlAction::Clone(_) | MysqlAction::EndCopy | MysqlAction::ForgetCopied { .. } => {
+                panic!("server {i} is rebuilt: {action:?}")
+            }
+            // These need replication errors or binary log contents, which are not simulated.
+            MysqlAction::FindLocked | MysqlAction::GiveHeartbeats { .. } | MysqlAction::ReconcileNoOps { .. } => {
+                panic!("server {i}: {action:?}")
+            }
+            MysqlAction::DisconnectReplicas { .. } => panic!("server {i} has no unmanaged replicas"),
+            // Simulated servers start with the plugins loaded.
+            MysqlAction::LoadSemiSync { .. } => panic!("server {i} lacks plugins"),
+            MysqlAction::FlushBinaryLog
+            | MysqlAction::PersistReadOnly
+            | MysqlAction::CreateHeartbeatTable
+            | MysqlAction::EndClientConnections => Done::Yes,
+        }
+    }
+
+    /// Locks the accounts and kills their connections. Completes once a poll finds none.
+    fn evicted(&mut self, i: usize, member: &str, users: &BTreeSet<String>) -> Done {
+        for user in users {
+            self.servers[i].locked.insert(user.clone(), member.to_owned());
+        }
+        let mut none = true;
+        for server in &mut self.servers {
+            let theirs = |channel: &&mut Replication| channel.source == i && users.contains(&channel.user);
+            let channel = server.channel.as_mut().filter(theirs).filter(|channel| channel.readmit.is_some());
+            if let Some(channel) = channel {
+                (channel.connected, channel.readmit, none) = (false, None, false);
+            }
+        }
+        if none { Done::Yes } else { Done::NotYet }
+    }
+
+    fn stop_io(&mut self, i: usize) {
+        if let Some(channel) = &mut self.servers[i].channel {
+            (channel.io, channel.connected, channel.readmit) = (false, false, None);
+        }
+    }
+
+    /// Returns the server's errant GTIDs relative to `primary`, as `mysql::follow` does.
+    fn beyond(&self, i: usize, primary: usize, server_uuid: &str, promised: &GtidSet) -> GtidSet {
+        let mut own = self.servers[i].received().subtract(promised);
+        if self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == primary) {
+            own = own.subtract(&format!("{server_uuid}:1-9999999").parse().unwrap());
+        }
+        own.subtract(&self.servers[primary].executed.gtids())
+    }
+
+    /// Returns whether the first of an action's two statements should take effect now.
+    fn first_half(&mut self, i: usize, least: u64, most: u64) -> bool {
+        let (t, takes) = (self.t, self.chance.between(least, most));
+        let doing = self.agents[i].doing.as_mut().unwrap();
+        if doing.half_way {
+            return false;
+        }
+        (doing.half_way, doing.ready) = (true, t + takes);
+        true
+    }
+
+    fn follow(&mut self, i: usize, primary: usize, server_uuid: &str, promised: &GtidSet, acknowledge: bool) -> Done {
+        assert_eq!(uuid(primary), server_uuid);
+        if self.agents[i].doing.as_ref().unwrap().half_way {
+            let server = &mut self.servers[i];
+            server.replica_enabled = acknowledge;
+            let user = server.user.clone();
+            server.point_at(primary, &user);
+            return Done::Yes;
+        }
+        if !self.reaches(i, primary) || !self.servers[primary].answers() {
+            return Done::Failed("cannot connect".into());
+        }
+        // Like `mysql::follow`, set read-only first. A waiting commit blocks that.
+        if !self.servers[i].super_read_only && !self.servers[i].waiting.is_empty() {
+            return Done::Failed("commits wait".into());
+        }
+        let server = &mut self.servers[i];
+        (server.super_read_only, server.offline, server.closing) = (true, false, false);
+        let extra = self.beyond(i, primary, server_uuid, promised);
+        if !extra.is_empty() {
+            return Done::Diverged(extra);
+        }
+        self.servers[i].acknowledgements = 0;
+        // The IO thread is stopped for CHANGE REPLICATION SOURCE. START REPLICA comes last.
+        if self.first_half(i, 10, 100) {
+            self.stop_io(i);
+            return Done::NotYet;
+        }
+        let server = &mut self.servers[i];
+        server.replica_enabled = acknowledge;
+        let user = server.user.clone();
+        server.point_at(primary, &user);
+        Done::Yes
+    }
+}

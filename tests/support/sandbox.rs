@@ -1,0 +1,161 @@
+//! A test's environment: its directory, network and async runtime.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use super::network::Network;
+use super::process::{OrphanPolicy, command};
+
+/// The directory and network of one test. Cheap to clone.
+#[derive(Clone)]
+pub struct Sandbox(Arc<Inner>);
+
+struct Inner {
+    folder: PathBuf,
+    /// A separate directory, because a Unix socket path is limited to 107 bytes.
+    sockets: PathBuf,
+    network: Network,
+    bond: OrphanPolicy,
+    clusters: AtomicU8,
+}
+
+/// Runs a test in a new environment. Its files are removed on success, and kept after a panic until the test runs
+/// again. Use `--test-threads=2` on a small machine.
+pub fn run<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
+    run_bound(name, "target/live", OrphanPolicy::Bound, body)
+}
+
+/// Like [`run`], but on a real disk: `tests/run` mounts a tmpfs over the usual directory.
+pub fn run_on_disk<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
+    run_bound(name, "target/live-disk", OrphanPolicy::Bound, body)
+}
+
+/// Like [`run`], but keeps the files and leaves the processes running, unless the body panics.
+pub fn run_kept<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
+    run_bound(name, "target/live", OrphanPolicy::Free, body)
+}
+
+fn run_bound<T: Send>(name: &str, parent: &str, bond: OrphanPolicy, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
+    let perform = move || {
+        let stage = Sandbox::new(name, parent, bond);
+        // Enter before spawning threads. They inherit the namespace, and create their sockets in it.
+        stage.network().enter();
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(4)
+            .enable_all()
+            .build()
+            .expect("a runtime can be built");
+        runtime.block_on(body(stage))
+    };
+    // Use a new thread, so that the test runner's thread stays in its own namespace.
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name(name.into()).spawn_scoped(scope, perform);
+        thread.expect("one more thread can be started").join()
+    })
+    .unwrap_or_else(|panic| {
+        // Repeat the message after the diagnostics, because often only the end of a log is read or kept.
+        let reason =
+            panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+        eprintln!("\n{name} failed: {}", reason.unwrap_or("for a reason that is no text"));
+        std::panic::resume_unwind(panic)
+    })
+}
+
+impl Sandbox {
+    fn new(name: &str, parent: &str, bond: OrphanPolicy) -> Self {
+        command(&[&repository().join("tests/servers").display().to_string()]);
+        let live = repository().join(parent);
+        sweep(&live, name);
+        let folder = live.join(format!("{name}-{}", std::process::id()));
+        // Tests in one process may run concurrently.
+        static NUMBER: AtomicU8 = AtomicU8::new(0);
+        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+        let sockets = std::env::temp_dir().join(format!("{SOCKETS}{number}-{}", std::process::id()));
+        for path in [&folder, &sockets] {
+            std::fs::create_dir_all(path).unwrap_or_else(|error| panic!("cannot make {}: {error}", path.display()));
+        }
+        Self(Arc::new(Inner { folder, sockets, network: Network::new(bond), bond, clusters: AtomicU8::new(0) }))
+    }
+
+    /// Returns the test's directory.
+    pub fn folder(&self) -> &Path {
+        &self.0.folder
+    }
+
+    /// Returns the directory for Unix sockets.
+    pub fn sockets(&self) -> &Path {
+        &self.0.sockets
+    }
+
+    /// Whether hosts can be cut off and packets dropped; with loopback addresses they cannot.
+    pub fn can_partition(&self) -> bool {
+        matches!(self.0.network, Network::Namespaces(_))
+    }
+
+    /// Panics unless each host has its own network and mount namespaces.
+    pub fn require_namespaces(&self) {
+        assert!(self.can_partition(), "this test needs namespaces: run it as root, without MYSQL_HA_NET=loopback");
+    }
+
+    pub(super) fn network(&self) -> &Network {
+        &self.0.network
+    }
+
+    pub(super) fn bond(&self) -> OrphanPolicy {
+        self.0.bond
+    }
+
+    pub(super) fn next_cluster(&self) -> u8 {
+        self.0.clusters.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns a path in `target/servers`, which `tests/servers` populates.
+    pub(super) fn servers(&self, name: &str) -> PathBuf {
+        repository().join("target/servers").join(name)
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            std::fs::write(self.folder.join(KEPT), "").unwrap_or_default();
+            eprintln!("\nthe files of this test are kept in {}", self.folder.display());
+        } else if self.bond == OrphanPolicy::Free {
+            return;
+        } else {
+            std::fs::remove_dir_all(&self.folder).unwrap_or_default();
+        }
+        std::fs::remove_dir_all(&self.sockets).unwrap_or_default();
+        if let Network::Namespaces(hub) = &mut self.network {
+            hub.kill();
+        }
+    }
+}
+
+const SOCKETS: &str = "mysql-ha-live-";
+/// Marks the folder of a test that failed.
+const KEPT: &str = "FAILED";
+
+/// The repository's top folder.
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/support")
+}
+
+/// Removes files left by killed runs and by earlier failures of this test. Their processes and namespaces are gone.
+fn sweep(live: &Path, name: &str) {
+    for (folder, prefix) in [(live.to_path_buf(), ""), (std::env::temp_dir(), SOCKETS)] {
+        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+            let file = entry.file_name().to_string_lossy().into_owned();
+            let Some((what, pid)) = file.rsplit_once('-').filter(|_| file.starts_with(prefix)) else { continue };
+            let dead = pid.parse::<u32>().is_ok_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
+            let kept = what != name && entry.path().join(KEPT).exists();
+            if dead && !kept && !entry.path().join(LEFT_RUNNING).exists() {
+                std::fs::remove_dir_all(entry.path()).unwrap_or_default();
+            }
+        }
+    }
+}
+
+/// Marks a folder whose servers were left running on purpose.
+pub(super) const LEFT_RUNNING: &str = "RUNNING";

@@ -1,0 +1,89 @@
+//! Runs subcommands of the binary under test on a host.
+
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::cluster::Cluster;
+use super::network::Namespace;
+
+/// The result of a subcommand.
+#[derive(Debug)]
+pub struct CommandOutput {
+    /// The exit code; -1 when a signal ended it.
+    pub code: i32,
+    /// The standard output.
+    pub stdout: String,
+    /// The standard error.
+    pub stderr: String,
+}
+
+impl CommandOutput {
+    /// Parses stdout as JSON. Panics with the full output if it is invalid.
+    pub fn json(&self) -> Value {
+        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}) in {self:?}"))
+    }
+
+    /// Returns the findings for `rule` in the output of `check --json`.
+    pub fn findings(&self, rule: &str) -> Vec<Value> {
+        let report = self.json();
+        let findings = report["findings"].as_array().into_iter().flatten();
+        findings.filter(|finding| finding["rule"] == rule).cloned().collect()
+    }
+
+    /// Whether `check --json` reported `rule` with `verdict`.
+    pub fn has_finding(&self, rule: &str, verdict: &str) -> bool {
+        self.findings(rule).iter().any(|finding| finding["verdict"] == verdict)
+    }
+
+    /// Panics with the full output unless the exit code is `code`.
+    pub fn expect_code(self, code: i32) -> Self {
+        assert_eq!(self.code, code, "unexpected exit code: {self:?}");
+        self
+    }
+}
+
+/// The binary under test: `MYSQL_HA_AGENT`, or the one that Cargo built with the same profile as this program.
+pub fn binary() -> PathBuf {
+    if let Some(path) = std::env::var_os("MYSQL_HA_AGENT") {
+        return path.into();
+    }
+    let program = std::env::current_exe().expect("this program has a path");
+    let profile = program.ancestors().nth(2).expect("this program is in PROFILE/deps or PROFILE/examples");
+    profile.join("mysql-ha-agent")
+}
+
+impl Cluster {
+    /// Returns the command line that runs a subcommand in a host's namespaces with its configuration.
+    pub fn subcommand_line(&self, host: &str, words: &[&str]) -> Vec<String> {
+        let host = self.host(host);
+        let mut line: Vec<String> = Vec::new();
+        if let Some(pid) = host.namespace.as_ref().map(Namespace::pid) {
+            line.push("nsenter".into());
+            line.extend(super::network::enter(pid));
+        }
+        line.push(binary().display().to_string());
+        line.extend(words.iter().map(ToString::to_string));
+        line.extend([String::from("--config"), host.config().display().to_string()]);
+        line
+    }
+
+    /// Runs a subcommand on a host with its configuration. Panics if it takes more than a minute.
+    pub async fn subcommand(&self, host: &str, words: &[&str]) -> CommandOutput {
+        let line = self.subcommand_line(host, words);
+        let mut command = tokio::process::Command::new(&line[0]);
+        command.envs(self.host(host).environment.iter().cloned());
+        command.args(&line[1..]).stdin(Stdio::null()).kill_on_drop(true);
+        let output = tokio::time::timeout(Duration::from_secs(60), command.output()).await;
+        let output = output
+            .unwrap_or_else(|_| panic!("`{}` did not end within a minute", line.join(" ")))
+            .unwrap_or_else(|error| panic!("cannot start `{}`: {error}", line.join(" ")));
+        CommandOutput {
+            code: output.status.code().unwrap_or(-1),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }
+    }
+}
