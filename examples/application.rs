@@ -2,7 +2,8 @@
 //! `APP_PASSWORD=secret cargo run --example application -- zk1:2181,zk2:2181,zk3:2181 orders`
 //!
 //! First run this on the primary:
-//! `CREATE DATABASE app; CREATE TABLE app.visits (id BIGINT UNSIGNED PRIMARY KEY); CREATE USER app IDENTIFIED BY 'secret'; GRANT ALL ON app.* TO app;`
+//! `CREATE DATABASE app; CREATE TABLE app.visits (id BIGINT UNSIGNED PRIMARY KEY); CREATE USER app IDENTIFIED BY
+//! 'secret'; GRANT ALL ON app.* TO app;`
 use std::{env, error::Error, time::Duration};
 
 use mysql_async::{OptsBuilder, Pool, prelude::*};

@@ -38,7 +38,7 @@ impl RoleChanges {
         }
         match topology.reason {
             Reason::Switchover => metrics.switchovers.with_label_values(&["done"]).inc(),
-            // Not failovers. `note_switch` counts an undone switchover.
+            // Not failovers. `count_switchover` counts an undone switchover.
             Reason::Adopted | Reason::Bootstrap | Reason::SwitchoverUndone => {}
             reason => metrics.failovers.with_label_values(&[reason.code()]).inc(),
         }

@@ -142,7 +142,7 @@ impl ServerCell {
         self.sender.send_if_modified(|server| {
             let before = server.clone();
             edit(server);
-            // Queue the update here, so that changes are persisted in order (case 11 in `core::fenced`).
+            // Queue the update here, so that changes are persisted in order (case 11 in `core::fencing::tracking`).
             if let Some(writers) = self.writers.as_ref().filter(|_| fence_state(server) != fence_state(&before)) {
                 writers.fence.set(fence_state(server));
             }

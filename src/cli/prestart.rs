@@ -59,7 +59,7 @@ pub struct Report {
     cut: bool,
     /// Whether `--dry-run` was given.
     dry_run: bool,
-    /// The rule that prevented a rewind, if any (`src/core/rewind.rs`).
+    /// The rule that prevented a rewind, if any (`src/core/recovery/rewind.rs`).
     #[serde(rename = "row", skip_serializing_if = "Option::is_none")]
     rule: Option<&'static str>,
     /// The human-readable result.

@@ -2,8 +2,8 @@
 //!
 //! A member can be removed only once it provably cannot acknowledge, for example after its agent confirmed leaving the
 //! sync set. Eviction is not enough, because it locks the account on only one server. The next primary needs the
-//! member's record to count and evict it again ([`crate::core::durability::eviction`]). Without that record, a host that
-//! resumes and replicates from the next primary would acknowledge without being counted.
+//! member's record to count and evict it again ([`crate::core::durability::eviction`]). Without that record, a host
+//! that resumes and replicates from the next primary would acknowledge without being counted.
 //!
 //! The operator must therefore run `DROP USER` for the account on the primary. That is acknowledged and replicated, so
 //! every later primary applies it before enabling writes. This subcommand verifies that no member still has the account

@@ -15,19 +15,19 @@
 //!    both before it was sent and after it returned (`Heartbeat::acknowledged_by`).
 //! 3. **It was written in an earlier epoch.** A heartbeat counts only in the epoch of its lease.
 //! 4. **`topology` changes while the primary cannot read it.** The winner of a new epoch has waited P. Only the holder
-//!    of `master` changes S or k, in the order of [`crate::core::durability::sync_set`], so S contains every acknowledging
-//!    replica even after an ambiguous write. If that write recorded `degraded`, no replica is promoted.
+//!    of `master` changes S or k, in the order of `core::durability::sync_set`, so S contains every
+//!    acknowledging replica even after an ambiguous write. If that write recorded `degraded`, no replica is promoted.
 //! 5. **P shrinks after a configuration change, and the reply is lost.** The holder assumes the smaller P from the
-//!    moment it sends it (`Held::proof`). **A winner replaces the lease of a still writable primary and
+//!    moment it sends it (`LocalLease::proof`). **A winner replaces the lease of a still writable primary and
 //!    dies.** The next winner reads the new lease, so that keeps the larger P until its holder enables writes
-//!    ([`crate::core::election::leader`], [`super::lease::Renew`]).
+//!    (`core::election::leader`, [`super::lease::Renew`]).
 //! 6. **The primary reconnects after its lease expired.** If its session survived, it just renews. Otherwise rule P12
 //!    rewrites `topology` and recreates `master` in the same epoch, in one transaction that checks the `topology` and
 //!    `lease` versions. If a claim comes first, the primary sees the new epoch and fences (S4). It publishes nothing
 //!    else until its lease is valid (`leased`), or it would fight over `topology` with members that clear the primary.
 //! 7. **Replicas reconnect before the primary**, and see no `master` and an expired lease. Stopping their IO threads
-//!    would block a healthy primary. They wait (R1, [`crate::core::election::voting`]), for up to T while they keep receiving
-//!    transactions. Writes continue meanwhile.
+//!    would block a healthy primary. They wait (R1, `core::election::voting`), for up to T while they keep
+//!    receiving transactions. Writes continue meanwhile.
 //! 8. **Only the primary loses ZooKeeper.** It cannot tell this from an outage, and would notice the election only by
 //!    missing acknowledgements. Its fence would block on those commits and end in SIGKILL, leaving errant transactions.
 //!    So a replica first fences it remotely, with a timeout, while still acknowledging (R15). Commits in flight then

@@ -8,7 +8,7 @@
 //! and count its GTIDs. That agent may merely be stalled, and could restart the thread after the count, for a primary
 //! that runs on the failsafe. Also, only that agent knows the server's incarnation
 //! (`docs/hazards.md#7-relay-log-loss`). Remote votes would gain little: a member with its own replication account is
-//! evicted once its agent has been gone for a session timeout (`rows/shut_out.rs`). Its vote is missed only if the
+//! evicted once its agent has been gone for a session timeout (`durability::eviction`). Its vote is missed only if the
 //! primary fails within about that time.
 
 use std::collections::BTreeSet;

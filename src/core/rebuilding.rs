@@ -118,8 +118,8 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
     }
 }
 
-/// Hands a clone that failed at `since` over to an operator. The report ([`crate::core::report::agent_record`]) is delayed,
-/// because a completed clone can look failed until mysqld exits.
+/// Hands a clone that failed at `since` over to an operator. The report ([`crate::core::report::agent_record`]) is
+/// delayed, because a completed clone can look failed until mysqld exits.
 fn left_to_operator(ctx: &Context<'_>, since: Moment, text: String) -> Outcome {
     let reason = if ctx.now.since(since) < RETRY_DELAY { Reason::Rebuilding } else { Reason::WaitingForRejoin };
     Outcome::wait(Role::Replica, reason, text)

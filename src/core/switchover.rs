@@ -4,12 +4,12 @@
 //! deadline and then enable writes. If we die after the release, the others hold an election once the hold has expired
 //! on their clocks. If a long statement blocks read-only, the switchover is undone before anything else has changed.
 //!
-//! `topology` tells clients to drain `DRAIN_TIME` before writes are disabled. They finish current work and hold new work,
-//! instead of seeing errors 1290 and 3032.
+//! `topology` tells clients to drain `DRAIN_TIME` before writes are disabled. They finish current work and hold new
+//! work, instead of seeing errors 1290 and 3032.
 //!
 //! The request's timeout covers the whole switchover, which mostly waits for the target or for locks. Writes block only
-//! briefly. Each attempt to disable them gets `DISABLE_WRITES_TIMEOUT`, and they resume if it fails. The target must take over
-//! within `HANDOVER_TIMEOUT`, or the switchover is rolled back.
+//! briefly. Each attempt to disable them gets `DISABLE_WRITES_TIMEOUT`, and they resume if it fails. The target must
+//! take over within `HANDOVER_TIMEOUT`, or the switchover is rolled back.
 
 use std::time::Duration;
 
@@ -420,7 +420,7 @@ fn release(ctx: &Context<'_>, state: &mut Switchover) -> Option<Outcome> {
     let facts = final_facts(ctx, switch)?;
     switch.deadline = switch.deadline.min(switch.closing? + HANDOVER_TIMEOUT);
     if ctx.now >= switch.deadline {
-        // We still hold `master`, so `read_only_primary` will re-enable writes.
+        // We still hold `master`, so rule P6 will re-enable writes.
         let why = "the deadline passed before the role could be released".to_owned();
         // Record that writes were blocked, so that W1 gives the same answer if this one is lost.
         schedule_retry(switch, &why, true, ctx.now);

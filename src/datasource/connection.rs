@@ -42,7 +42,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// # async fn main() {
 /// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-/// #     let group = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
+/// #     let group = GroupDataSource::new(&watcher, Default::default(),
+/// ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
 /// #     assert!(example(&group).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
 /// # async fn example(group: &GroupDataSource) -> Result<(), Box<dyn std::error::Error>> {
@@ -93,7 +94,8 @@ pub(super) struct Opened {
 /// # async fn main() {
 /// #     // An unreachable address.
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-/// #     let primary = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
+/// #     let primary = GroupDataSource::new(&watcher, Default::default(),
+/// ActiveDsSelector).waiting_up_to(std::time::Duration::ZERO);
 /// #     assert!(matches!(example(&primary).await, Err(Error::NoneInTime { .. })));
 /// # }
 /// # async fn example(primary: &GroupDataSource) -> Result<(), Error> {
@@ -160,7 +162,7 @@ impl Origin {
     pub async fn outgrown(&self) {
         let mut snapshots = self.source.watcher().snapshot();
         let outgrown = snapshots.wait_for(|now| !self.writes && now.outgrown(self.source.member(), self.opened));
-        // Cannot fail: see `no_good_any_more`.
+        // Cannot fail: see `until_invalid`.
         let _ = outgrown.await.map(drop);
     }
 

@@ -40,9 +40,9 @@ const SLAVE: &str = "slave";
 /// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
 /// #     assert!(example(&watcher, Default::default()).await.unwrap_err().to_string().contains("timed out after"));
 /// # }
-/// # async fn example(watcher: &ZkWatcher, account: mysql_async::OptsBuilder) -> Result<(), Box<dyn std::error::Error>> {
-/// let shop = RoutingDataSource::of_cluster(watcher, account, PoolOptions::default().waiting_up_to(Duration::from_secs(1)));
-/// let visits = shop.scope("slave", async {
+/// # async fn example(watcher: &ZkWatcher, account: mysql_async::OptsBuilder) -> Result<(), Box<dyn std::error::Error>>
+/// { let shop = RoutingDataSource::of_cluster(watcher, account,
+/// PoolOptions::default().waiting_up_to(Duration::from_secs(1))); let visits = shop.scope("slave", async {
 ///     let mut replica = shop.get_connection().await?;
 ///     Ok::<Option<u64>, Box<dyn std::error::Error>>(replica.query_first("SELECT COUNT(*) FROM visits").await?)
 /// });

@@ -153,7 +153,7 @@ impl Files {
 
 fn read_marker(state_dir: &std::path::Path, cluster: &str) -> Result<Marker, StoreError> {
     // A clone clears `super_read_only` to drop tables, and must not be fenced. The server was read-only and had no
-    // lease when it began (`core::rejoin`). Even a malformed clone record counts.
+    // lease when it began (`core::recovery::preconditions`). Even a malformed clone record counts.
     match store::clone_state(state_dir).try_read() {
         Ok(None) => {}
         // An I/O error proves nothing, so keep the last known marker.

@@ -28,8 +28,9 @@
 //!    stops if the lease is valid. The agent may have enabled writes again, and its commits briefly wait for replicas
 //!    that the fence disconnected (observed: mysqld killed 0.3 s after a renewal). An agent that finds a read-only
 //!    server, a valid lease and the guard's fence report enables writes again (P6). Without the report it would assume
-//!    a manual change. The guard reports in its own file before and after the fence, and [`crate::core::fencing::tracking`]
-//!    explains why both are needed. It clears the report when it sees the server writable.
+//!    a manual change. The guard reports in its own file before and after the fence, and
+//!    [`crate::core::fencing::tracking`] explains why both are needed. It clears the report when it sees the server
+//!    writable.
 //! 5. **A stalled agent, an operator or a script enables writes after the deadline**
 //!    (`docs/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every
 //!    [`files::POLL_INTERVAL`] and fences again (G10).

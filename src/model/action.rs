@@ -25,8 +25,8 @@ pub enum Action {
     Write(Write),
     /// Finish a `rejoin` request and remove it from `state_dir`.
     Rejoined(RejoinResult),
-    /// Start mysqld's systemd unit ([`crate::core::recovery::restart`]), ignoring its start rate limit. The unit is rechecked
-    /// first, and an operator's job is never replaced. Dropped if another start is in progress.
+    /// Start mysqld's systemd unit ([`crate::core::recovery::restart`]), ignoring its start rate limit. The unit is
+    /// rechecked first, and an operator's job is never replaced. Dropped if another start is in progress.
     StartUnit,
     /// Run the `pre_promote` hook for this promotion attempt ([`crate::core::hooks::pre_promote`]).
     AskHook(String),
@@ -101,7 +101,8 @@ pub enum MysqlAction {
         /// The heartbeats' GTIDs, all untagged.
         set: GtidSet,
     },
-    /// Commit an empty transaction on the primary for each GTID of `set` that it lacks ([`crate::core::eligibility::no_ops`]).
+    /// Commit an empty transaction on the primary for each GTID of `set` that it lacks
+    /// ([`crate::core::eligibility::no_ops`]).
     ReconcileNoOps {
         /// `host:port` of the primary.
         address: String,

@@ -536,11 +536,12 @@ pub struct ServerRecord {
     /// Transactions that the primary does not have.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub errant: GtidSet,
-    /// Errant heartbeats that are being, or were, copied to the primary ([`crate::core::replica::heartbeats`]). Other members
-    /// may have replicated them from there.
+    /// Errant heartbeats that are being, or were, copied to the primary (`core::replica::heartbeats`). Other
+    /// members may have replicated them from there.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub given: GtidSet,
-    /// Transactions that change no data and that the primary is not yet known to have ([`crate::core::eligibility::no_ops`]).
+    /// Transactions that change no data and that the primary is not yet known to have
+    /// ([`crate::core::eligibility::no_ops`]).
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub no_ops: GtidSet,
     /// Its replication filters. On a primary, those it would have as a replica.

@@ -26,7 +26,8 @@ pub struct RejoinRequest {
     pub operation: String,
     /// Clone the server regardless of its data.
     pub clone: bool,
-    /// An operator declares the data complete despite a replication filter ([`crate::model::filtered`]) or a failed clone.
+    /// An operator declares the data complete despite a replication filter ([`crate::model::filtered`]) or a failed
+    /// clone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub data_complete: bool,
     /// The required donor, if any.

@@ -386,7 +386,8 @@ pub struct Examined {
     pub whole: bool,
     /// Why the copy is incomplete or missing, with a hint.
     pub fault: Option<String>,
-    /// Whether all are agent heartbeats, which contain no client writes and need no copy ([`crate::core::replica::heartbeats`]).
+    /// Whether all are agent heartbeats, which contain no client writes and need no copy
+    /// (`core::replica::heartbeats`).
     pub heartbeats: bool,
 }
 

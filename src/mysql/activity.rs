@@ -1,4 +1,5 @@
-//! What a server is doing, from `performance_schema` alone: these queries need neither InnoDB nor the binary log's lock.
+//! What a server is doing, from `performance_schema` alone: these queries need neither InnoDB nor the binary log's
+//! lock.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Replaces the local data with the CLONE plugin. [`crate::core::recovery::preconditions`] describes the plugin's behaviour on 9.7.
+//! Replaces the local data with the CLONE plugin. [`crate::core::recovery::preconditions`] describes the plugin's
+//! behaviour on 9.7.
 
 use std::time::Duration;
 

@@ -65,7 +65,7 @@ pub(crate) async fn follow(
         let missing = super::relay_log::reset_if_damaged(control, address, server_uuid).await?;
         if !missing.is_empty() {
             // These may have been acknowledged. The agent must observe the loss before the server receives again,
-            // so that its vote does not count until it has caught up (`core::high_water`).
+            // so that its vote does not count until it has caught up (`model::high_water_mark`).
             return Ok(ActionResult::NotYet { missing });
         }
     }
@@ -336,7 +336,7 @@ async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: Gtid
     }
     // If the applier stops between the last check and the change, the relay log is purged. That is harmless once
     // everything is applied. A lagging replica accepts the risk instead of waiting for hours: it receives the lost
-    // transactions again, and its vote does not count until then (`core::high_water`).
+    // transactions again, and its vote does not count until then (`model::high_water_mark`).
     control.wait_applied(&missing, APPLIER_WAIT).await.map(drop)
 }
 

@@ -1,5 +1,5 @@
-//! Tests the rules of `core::rewind`, which decide what `prestart` may roll back. db2 died as the primary of epoch 6,
-//! and db1 took over in epoch 7.
+//! Tests the rules of `core::recovery::rewind`, which decide what `prestart` may roll back. db2 died as the primary of
+//! epoch 6, and db1 took over in epoch 7.
 
 use std::time::Duration;
 

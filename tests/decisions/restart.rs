@@ -238,7 +238,7 @@ fn attempts_back_off_are_recorded_and_give_up() {
     assert_eq!(world.local().restart, None);
 }
 
-/// A unit that is in transition or was stopped manually is left alone (cases 1 and 2 in `core::rows::restart`).
+/// A unit that is in transition or was stopped manually is left alone (cases 1 and 2 in `core::recovery::restart`).
 #[test]
 fn a_unit_that_is_not_failed_is_left_alone() {
     let with = |unit: Unit| left(down(replica(), Terminator::Fence).with(|w| says(w, unit)));
@@ -251,7 +251,7 @@ fn a_unit_that_is_not_failed_is_left_alone() {
     assert!(left(down(replica(), Terminator::Fence).with(|w| w.view.server.unit = None)).contains("querying systemd"));
 }
 
-/// A server that must stay down (case 8 in `core::rows::restart`).
+/// A server that must stay down (case 8 in `core::recovery::restart`).
 #[test]
 fn pause_and_manual_fence_keep_mysqld_down() {
     let fenced = || down(replica(), Terminator::Fence);
@@ -268,7 +268,7 @@ fn pause_and_manual_fence_keep_mysqld_down() {
 }
 
 /// Only one start runs at a time, and unit states read before it returned are ignored (cases 5 and 9 in
-/// `core::rows::restart`).
+/// `core::recovery::restart`).
 #[test]
 fn pending_start_is_awaited_and_rechecked() {
     let mut world = patient(down(replica(), Terminator::Fence), INITIAL_DELAY);

@@ -1,5 +1,5 @@
-//! Election steps, from stopping the IO thread to the claim (`core/rows/race.rs`, `core/rows/lead.rs`,
-//! `core/election.rs`), and changing the source to the winner (`core/rows/replica.rs`).
+//! Election steps, from stopping the IO thread to the claim (`core::election`,
+//! `core::quorum`), and changing the source to the winner (`core::replica`).
 
 use crate::ensemble::send;
 use crate::proof;
@@ -7,7 +7,7 @@ use crate::role::{holds, in_sync, last_writer};
 use crate::rules::{Rule, Scope};
 use crate::world::{Kind, Lock, Mode, Server, Servers, World, Writes, bit, servers};
 
-/// Models `race::vacancy`: `master` is missing, or its lease has expired.
+/// Models `vacancy::cause`: `master` is missing, or its lease has expired.
 pub(crate) fn vacancy(scope: &Scope, world: &World, server: Server) -> bool {
     let tree = &world.tree;
     tree.master != Some(server) && (tree.master.is_none() || tree.lease.age >= scope.lease)
@@ -47,7 +47,7 @@ pub(crate) fn stop_io(scope: &Scope, next: &mut World, server: Server) {
     }
 }
 
-/// Models `race::own_transactions`: whether the server has errant transactions.
+/// Models `voting::errant_transactions`: whether the server has errant transactions.
 fn diverged(scope: &Scope, world: &World, server: Server) -> bool {
     let (tree, received) = (&world.tree, world.host(server).received());
     let writer = last_writer(scope, tree);
@@ -72,7 +72,7 @@ pub(crate) fn vote(scope: &Scope, world: &World, server: Server) -> Option<World
     Some(next)
 }
 
-/// Returns the votes that count (`election::counted`).
+/// Returns the votes that count (`quorum::counted`).
 fn counting<'w>(scope: &Scope, world: &'w World) -> impl Iterator<Item = (Server, &'w Lock)> {
     let all = !scope.keeps(Rule::VoteVersion);
     let locks = servers().filter_map(|server| Some((server, world.tree.locks[server as usize].as_ref()?)));
@@ -84,7 +84,7 @@ fn counted(scope: &Scope, world: &World) -> Servers {
     counting(scope, world).fold(0, |all, (server, _)| all | bit(server))
 }
 
-/// Returns the union of the counted votes' received sets (`election::received`).
+/// Returns the union of the counted votes' received sets (`quorum::received`).
 fn received(scope: &Scope, world: &World) -> Writes {
     counting(scope, world).fold(0, |all, (_, lock)| all | lock.received)
 }
@@ -92,7 +92,7 @@ fn received(scope: &Scope, world: &World) -> Writes {
 /// Rules R12 and R13: applies all transactions in the counted votes, fetching them from reachable voters.
 ///
 /// A fetch of any length is one step: it acknowledges nothing, and it is stopped before the claim
-/// (`lead::is_fetching`).
+/// (`state::is_fetching`).
 pub(crate) fn prepare(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let counted = counted(scope, world);
@@ -112,7 +112,7 @@ pub(crate) fn prepare(scope: &Scope, world: &World, server: Server) -> Option<Wo
     Some(next)
 }
 
-/// `election::quorum_missing`.
+/// `quorum::quorum_missing`.
 fn quorum(scope: &Scope, world: &World, counted: Servers) -> bool {
     let tree = &world.tree;
     if counted & bit(last_writer(scope, tree)) != 0 {

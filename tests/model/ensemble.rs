@@ -103,7 +103,7 @@ fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, ep
     }
     let floor = world.host(server).executed;
     let tree = &mut world.tree;
-    // As in `changes::claimed`, the last writer changes only when another server records `opened`.
+    // As in `topology::claimed`, the last writer changes only when another server records `opened`.
     tree.last_writer = last_writer(scope, tree);
     tree.epoch = epoch;
     tree.primary = None;

@@ -74,7 +74,7 @@
 //!   ([`without_ensemble_and_replicas_it_is_read_only_within_the_ttl`]).
 //! - All agents must use the same P, so `lease` records it as `proof_ms`.
 //!
-//! The agents use `core::timing::failsafe_window` (5 s by default), which also allows a full timeout for reading the
+//! The agents use `model::timing::failsafe_window` (5 s by default), which also allows a full timeout for reading the
 //! server's state before each heartbeat. If no P fits, the failsafe is off and `check` reports it. The agents do not
 //! need the second constraint: they stop early only if the primary's host is unreachable and nothing is received.
 //!

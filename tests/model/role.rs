@@ -1,11 +1,11 @@
-//! Steps of the holder of `master`: renewal, promotion and release (`core/rows/primary.rs`, `switchover.rs`).
+//! Steps of the holder of `master`: renewal, promotion and release (`core::primary`, `core::switchover`).
 
 use crate::ensemble::{lose, send};
 use crate::rules::{Rule, Scope};
 use crate::time;
 use crate::world::{Kind, Mode, Server, Tree, World, bit, others};
 
-/// Returns whether the server holds `master` and the lease in the current epoch (`primary::holder`).
+/// Returns whether the server holds `master` and the lease in the current epoch (`Context::term`).
 pub(crate) fn holds(world: &World, server: Server) -> bool {
     let tree = &world.tree;
     let held = world.host(server).held.as_ref();
@@ -92,7 +92,7 @@ pub(crate) fn publish(scope: &Scope, world: &World, server: Server) -> Option<Wo
         (true, true) => tree.sync & others(server),
         (true, false) => 0,
     };
-    // `changes::note_incarnations`: a joining member's current incarnation is recorded.
+    // `topology::record_incarnations`: a joining member's current incarnation is recorded.
     tree.known |= tree.sync & !before;
     if tree.locks[server as usize].take().is_some() {
         next.lock_changed(server);

@@ -1,4 +1,4 @@
-//! A semi-sync replica that acknowledges commits but never votes (`core::unmanaged`).
+//! A semi-sync replica that acknowledges commits but never votes (`core::durability::unmanaged`).
 
 use crate::invariants::{NOTHING_LOST, ONE_WRITER};
 use crate::role::in_sync;

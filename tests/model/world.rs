@@ -8,7 +8,7 @@
 //! - **Watches**: seeing a new lease late only lengthens a wait, which is the same as delaying the next step. Waits
 //!   therefore count from the write.
 //! - **Vote order**: any voter with a quorum may claim, not only the first. This allows more than the agents do
-//!   (`election::leader`), so the claim's own checks must ensure safety.
+//!   (`quorum::leader`), so the claim's own checks must ensure safety.
 
 /// A server, with its agent: 0, 1 or 2 (printed as db1, db2, db3).
 pub(crate) type Server = u8;

@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// Ends the controller's write, as `ZookeeperLane` does.
+    /// Ends the controller's write, as `ZookeeperExecutor` does.
     pub(crate) fn wrote(&mut self, i: usize, outcome: &Outcome) {
         let purpose = self.agents[i].executor.as_ref().map(|write| write.purpose);
         let result = if matches!(outcome, Outcome::Done { .. }) { "done".to_owned() } else { format!("{outcome:?}") };

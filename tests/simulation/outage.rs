@@ -3,8 +3,8 @@
 //! In half of the outages ZooKeeper is unreachable and sessions expire. In the others it stalls, and every session then
 //! gets a full timeout, as after a ZooKeeper leader election.
 //!
-//! `Story::Calm` also briefly partitions the primary's host in half of the outages. Commits must resume as soon as the
-//! partition ends, even if a replica had considered the primary dead.
+//! `FaultScenario::Calm` also briefly partitions the primary's host in half of the outages. Commits must resume as soon
+//! as the partition ends, even if a replica had considered the primary dead.
 
 use mysql_ha_agent::model::records::DurabilityMode;
 use support::rng::Rng;
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    /// Starts and ends the brief partitions of `Story::Calm`.
+    /// Starts and ends the brief partitions of `FaultScenario::Calm`.
     pub(crate) fn moments(&mut self) {
         let t = self.t;
         let Some((begins, ends)) = self.outages.moment else { return };

@@ -1,4 +1,5 @@
-//! Code blocks from the documentation, for the tests that run them. `tests/interface/conditions.rs` maps blocks to tests.
+//! Code blocks from the documentation, for the tests that run them. `tests/interface/conditions.rs` maps blocks to
+//! tests.
 
 /// The pages whose blocks are tested.
 const PAGES: &[&str] = &[

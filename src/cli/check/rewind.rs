@@ -1,7 +1,7 @@
 //! Reports in advance what would keep `prestart` from rewinding this server after a crash.
 //!
-//! The conditions mirror [`crate::core::recovery::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the systemd
-//! drop-in) and `birth-time` are in [`super::unit`].
+//! The conditions mirror [`crate::core::recovery::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the
+//! systemd drop-in) and `birth-time` are in [`super::unit`].
 
 use std::io::ErrorKind;
 

@@ -7,8 +7,9 @@
 //!
 //! - A lock does not end existing connections, and a killed connection reconnects (6). The order is: lock, kill,
 //!   verify, wait for a heartbeat, record the removal.
-//! - The member may use another account. Accounts are recorded before use ([`record_accounts`], `accounts_are_recorded`), conditional on the
-//!   version of `agents/<member>` (18). A member that is still listed as connected is not removed.
+//! - The member may use another account. Accounts are recorded before use (`record_accounts`,
+//!   `accounts_are_recorded`), conditional on the version of `agents/<member>` (18). A member that is still listed as
+//!   connected is not removed.
 //! - Locking a shared account would cut off other replicas or our agent. A member with one stays in the sync set and is
 //!   reported ([`dedicated_accounts`]).
 //! - A crash could leave an untracked lock, so the intent is recorded first (`Durability::evicted`). Locks are not
@@ -28,8 +29,8 @@
 //!   which rules out readmission. One executor runs both, and a server-side lock orders a dead process's statements.
 //! - An account statement that waited for semi-sync would block all logins (16), so it is not written to the binlog.
 //! - Recreating `topology` loses track of locks, including those on former primaries. A primary that sees a replica
-//!   rejected searches for marked accounts and records them ([`recover_locks`]). Normal readmission follows.
-//! - A clone can bring back a lock on a readmitted member. It is then unlocked again ([`readmit`]).
+//!   rejected searches for marked accounts and records them (`recover_locks`). Normal readmission follows.
+//! - A clone can bring back a lock on a readmitted member. It is then unlocked again (`readmit`).
 //! - Agents may be stopped deliberately during a pause, so no member is evicted then.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -21,11 +21,12 @@
 //! - A member's host crashes, loses acknowledged transactions, and votes without them
 //!   (`docs/hazards.md#7-relay-log-loss`). → S records each member's incarnation, and a vote from another one does not
 //!   count. The primary records a new incarnation once a later heartbeat is acknowledged and the member has received
-//!   everything before it ([`record_incarnation`]). Each acknowledged write is then on k members whose votes count. Earlier
-//!   writes are on the members that acknowledged the heartbeat, and the old incarnation cannot have acknowledged later
-//!   ones.
+//!   everything before it ([`record_incarnation`]). Each acknowledged write is then on k members whose votes count.
+//!   Earlier writes are on the members that acknowledged the heartbeat, and the old incarnation cannot have
+//!   acknowledged later ones.
 //! - A delayed write clears `degraded` after semi-sync was disabled again, so unreplicated commits look protected. →
-//!   The primary rewrites `topology` before it disables semi-sync, which makes older writes fail (`semi_sync::degrade`).
+//!   The primary rewrites `topology` before it disables semi-sync, which makes older writes fail
+//!   (`semi_sync::degrade`).
 //! - Source-side semi-sync is off, has timed out, or has too low an ack count (`docs/hazards.md#9-semi-sync-fallback`).
 //!   → Every probe checks it. If it cannot be enforced, the cluster is recorded as degraded, which prevents automatic
 //!   promotion.
@@ -54,7 +55,7 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     let locked = |name: &str| durability.is_locked_at(name, ctx.me());
     let receives =
         |name: &str| replica_record(ctx, name).is_some_and(|agent| locked(name) || topology::receives(agent));
-    // A filtered replica cannot supply all that it acknowledged (`fitness`). Others may return even while degraded,
+    // A filtered replica cannot supply all that it acknowledged (`eligibility`). Others may return even while degraded,
     // since restoring semi-sync needs them.
     let lacks_data = |name: &str| ctx.agent(name).is_some_and(problems::lacks_data);
     let comes_back =

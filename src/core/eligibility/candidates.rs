@@ -77,8 +77,8 @@ pub fn why_not_promotable(
     newer.map(|why| format!("{to} cannot be promoted: {why}"))
 }
 
-/// Returns whether an agent's record shows that it can vote. That does not make it promotable, and its vote may not count
-/// towards the quorum (`quorum::quorum_missing`).
+/// Returns whether an agent's record shows that it can vote. That does not make it promotable, and its vote may not
+/// count towards the quorum (`quorum::quorum_missing`).
 pub(crate) fn can_vote(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     let member = ctx.topology().and_then(|topology| topology.record.members.get(&agent.name));
     let usable = agent.server.as_ref().zip(member).is_some_and(|(server, member)| {

@@ -5,10 +5,11 @@
 //! priority 0. The leader can fetch from it.
 //!
 //! **Filters are the exception.** A filtered replica acknowledges a whole transaction, but may log an empty one under
-//! that GTID. Fetching from it would silently lose an acknowledged write, so it does not vote ([`cannot_vote`]). If
+//! that GTID. Fetching from it would silently lose an acknowledged write, so it does not vote (`cannot_vote`). If
 //! it may be the only member with a write, the quorum fails and no server is promoted. This lasts until its data is
 //! replaced, even if the filter is removed ([`crate::model::filtered`]). Filters that all members share are exempt
-//! ([`crate::core::eligibility::filters`]). The primary never adds such a replica to the sync set, and retires it if it is already there.
+//! ([`crate::core::eligibility::filters`]). The primary never adds such a replica to the sync set, and retires it if it
+//! is already there.
 //!
 //! **Some problems only make a server the last resort.** They leave the data intact and can affect all servers at once,
 //! like a nearly full disk or a long `ALTER TABLE`.
@@ -146,8 +147,8 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     all
 }
 
-/// Reports filters that may have dropped data, including past replication filters ([`crate::model::filtered`]). Binary log
-/// filters count only if members differ, because a write that all of them exclude never gets a GTID.
+/// Reports filters that may have dropped data, including past replication filters ([`crate::model::filtered`]). Binary
+/// log filters count only if members differ, because a write that all of them exclude never gets a GTID.
 fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Ineligibility> {
     let shared = filters::shared(ctx);
     let replication = facts.channel.as_ref().map(|channel| channel.filters.as_slice());

@@ -410,7 +410,7 @@ mod tests {
         }
     }
 
-    /// The guard does not report an operator's read-only as its own fence (case 6 in `core::fenced`).
+    /// The guard does not report an operator's read-only as its own fence (case 6 in `core::fencing::tracking`).
     #[test]
     fn external_read_only_is_not_reported_as_a_fence() {
         let mut memory = acquainted();
@@ -423,7 +423,7 @@ mod tests {
         );
     }
 
-    /// Case 5 in `core::fenced`.
+    /// Case 5 in `core::fencing::tracking`.
     #[test]
     fn interrupted_fence_is_reported_as_finished_once_confirmed() {
         let mut memory = acquainted();

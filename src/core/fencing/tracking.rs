@@ -37,7 +37,7 @@
 //!     writes.
 //! 12. **A fence finds the server read-only while an `Open` is in flight.** Releasing the lease could then produce two
 //!     writers. `Server::opening` holds that statement's deadline. Without a later reading, the lease is left to
-//!     expire (`Case::stays_closed`).
+//!     expire (`Context::stays_fenced`).
 
 use crate::core::eligibility::no_ops;
 use crate::model::facts::ServerFacts;

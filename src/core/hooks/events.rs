@@ -1,4 +1,4 @@
-//! Decides when hooks run and what they are passed. The decision table itself runs `pre_promote`, the only hook with a
+//! Decides when hooks run and what they are passed. The controller itself runs `pre_promote`, the only hook with a
 //! veto ([`crate::core::hooks::pre_promote`]).
 //!
 //! Hooks are derived from the current state rather than from transitions, so a late check finds the same event and no

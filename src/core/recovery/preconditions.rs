@@ -1,5 +1,5 @@
 //! Rejoin requests, clone state, preconditions and donor selection (`rejoin`, `rejoin.policy`). The rules are in
-//! [`crate::core::rebuilding`].
+//! `core::rebuilding`.
 //!
 //! `CLONE INSTANCE` drops all data before it copies. The hazards and their rules:
 //!
@@ -15,7 +15,7 @@
 //! - A failed clone (donor lost, mysqld killed) leaves a running server with accounts but no data or GTIDs. The state
 //!   file keeps it from replicating from scratch. The agent makes `ATTEMPTS` attempts, preferring another donor, and
 //!   then retries only occasionally.
-//! - A retry could drop a backup restored after a failed clone. If the server has data again ([`holds_other_data`]), an
+//! - A retry could drop a backup restored after a failed clone. If the server has data again (`holds_other_data`), an
 //!   operator must declare it complete or request a new clone.
 //! - An earlier clone could be mistaken for this one. The state file records the earlier clone's start time.
 //! - CLONE cannot start or drop tables under `super_read_only`, but without it administrators can write. It is off only
@@ -29,9 +29,9 @@
 //! - As a future primary, the server could reuse a discarded GTID, which a long-absent replica would skip. It therefore
 //!   gets a new `server_uuid` at the restart that ends the clone.
 //! - An automatic clone could discard the only copy of acknowledged writes. It starts only after the errant
-//!   transactions are scanned, and are either saved in full or known to be unacknowledged (`only_copy`).
-//! - The server's votes must not vouch for its old data. It gets a new incarnation ([`crate::model::high_water_mark`]) and is outside
-//!   the sync set.
+//!   transactions are scanned, and are either saved in full or known to be unacknowledged (`holds_only_copy`).
+//! - The server's votes must not vouch for its old data. It gets a new incarnation ([`crate::model::high_water_mark`])
+//!   and is outside the sync set.
 
 use super::errant;
 use crate::core::context::Context;

@@ -9,8 +9,8 @@
 //!
 //! # Race conditions, case by case
 //!
-//! 1. **systemd restarts mysqld** (`Restart=`). → It gets [`INITIAL_DELAY`] to do so. After that, we check the unit and wait
-//!    while it is busy. We stop once mysqld has been seen again.
+//! 1. **systemd restarts mysqld** (`Restart=`). → It gets [`INITIAL_DELAY`] to do so. After that, we check the unit and
+//!    wait while it is busy. We stop once mysqld has been seen again.
 //! 2. **An operator stops the unit at the same time.** → A stop is not a fence, even if `prestop` kills mysqld. If our
 //!    fence overlaps it, `prestop` has recorded the incarnation, which we leave down. Without `prestop`, a stop in
 //!    progress shows as a job or `deactivating`. A later stop, even during the restart delay, leaves the unit inactive
@@ -23,8 +23,8 @@
 //!    enough: systemd must also report the unit as failed.
 //! 5. **A fence begins during the start.** → The fence is independent, and uses its own connection and the process. If
 //!    it kills the new incarnation, the same backoff continues.
-//! 6. **`prestart` would wait in vain for a new primary.** → Without a primary, the start is delayed by [`DELAY_WITHOUT_PRIMARY`]. It
-//!    then proceeds, because the election may need this server.
+//! 6. **`prestart` would wait in vain for a new primary.** → Without a primary, the start is delayed by
+//!    [`DELAY_WITHOUT_PRIMARY`]. It then proceeds, because the election may need this server.
 //! 7. **The unit's start limit was reached.** → We run `reset-failed` first. Our backoff ([`crate::core::backoff`])
 //!    replaces that limit.
 //! 8. **The server must stay down**: manual fence, not a member, masked or unknown unit, a pause, or no ZooKeeper to

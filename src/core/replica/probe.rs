@@ -23,8 +23,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Interval between reachability checks.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Like [`check_primary`], but without a ZooKeeper session. If the dead host also ran the ZooKeeper leader, electing a new
-/// one can take the whole lease TTL.
+/// Like [`check_primary`], but without a ZooKeeper session. If the dead host also ran the ZooKeeper leader, electing a
+/// new one can take the whole lease TTL.
 ///
 /// The primary may instead be healthy and briefly unreachable during a full ZooKeeper outage. It then needs our
 /// acknowledgements, and no renewal will show that. So this rule requires a longer silence and two consecutive failed
@@ -205,7 +205,7 @@ fn ageing_lease<'a>(ctx: &Context<'a>, epochs: &Epochs) -> Option<&'a Versioned<
     if !holds || record.released || record.paused.is_some() || record.proof_ms == 0 || !ctx.healthy() {
         return None;
     }
-    // Do not stop replicating while the promotion policy forbids an election (`consent`).
+    // Do not stop replicating while the promotion policy forbids an election (`policy`).
     if policy::promotion_blocker(ctx, epochs).is_some() {
         return None;
     }

@@ -6,8 +6,8 @@
 //!
 //! **Not repaired.** Errors 1032 and 1062 mean that the data differs. Transactions are never skipped, so a restart
 //! would fail again. The same goes for purged binlogs. During a `pause`, stopped threads stay stopped. Otherwise a
-//! cleanly stopped applier is left alone for [`MANUAL_STOP_DELAY`], for an inspection or a backup's last step. That delay does
-//! not apply if an agent died while turning an old primary into a replica.
+//! cleanly stopped applier is left alone for [`MANUAL_STOP_DELAY`], for an inspection or a backup's last step. That
+//! delay does not apply if an agent died while turning an old primary into a replica.
 //!
 //! **Safety.** A repair uses `MysqlAction::Follow`, which never purges unapplied
 //! transactions. The exception is an unreadable relay log whose transactions the primary has.

@@ -146,8 +146,8 @@ pub(crate) fn await_handover(
 ///
 /// This is safe: this server has no vote outstanding (`docs/hazards.md#3-stale-votes`), the old primary is read-only
 /// with a final GTID set, and the target writes nothing before it holds `master`. If the target never claims the role,
-/// the switchover is undone or an election starts. Then [`change_if_needed`] changes the source, or the election stops the IO
-/// thread, as usual.
+/// the switchover is undone or an election starts. Then [`change_if_needed`] changes the source, or the election stops
+/// the IO thread, as usual.
 fn connect_to_target(
     ctx: &Context<'_>,
     replica: &mut Replica,

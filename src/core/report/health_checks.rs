@@ -2,7 +2,7 @@
 //!
 //! Each check uses the time of the request. A process that resumes after a stall has an old [`LoopSnapshot`], and must
 //! not report a writable server from it. Three inputs expire: the lease (at `until − fencing.budget`), the last probe
-//! ([`window`]), and the last control loop cycle ([`MAX_CYCLE_AGE`]).
+//! (`window`), and the last control loop cycle (`MAX_CYCLE_AGE`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
