@@ -66,7 +66,7 @@ fn truncated_file_is_cut_at_the_same_offset_or_not_at_all() {
                 assert!(at >= ENDS[1] && cut.at == ENDS[0] && cut.whole <= at, "{length}: {cut:?}");
                 assert!(ENDS[1..].contains(&cut.whole), "{length}: {cut:?}");
             }
-            Ok(Err(leave)) => assert!(at < ENDS[1] && leave.rule == "T3", "{length}: {leave:?}"),
+            Ok(Err(leave)) => assert!(at < ENDS[1] && leave.rule.id() == "T3", "{length}: {leave:?}"),
             // Too short for the header events.
             Err(fault) => assert!(at < 158, "{length}: {fault}"),
         }

@@ -32,6 +32,7 @@ use crate::model::action::{self, Op, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
+use crate::model::rule::RewindRule;
 use crate::model::snapshot::Node;
 use crate::mysql::executed;
 use crate::store::ExitRecord;
@@ -109,11 +110,11 @@ impl Report {
             NoRewindKind::Unknown => leave.why,
             _ => format!("nothing was changed: {}", leave.why),
         };
-        let (row, warnings) = (Some(leave.rule), Vec::new());
+        let (rule, warnings) = (Some(leave.rule.id()), Vec::new());
         Self {
             cut: false,
             dry_run,
-            rule: row,
+            rule,
             text,
             file: None,
             at: None,
@@ -158,7 +159,7 @@ impl Report {
 pub async fn prestart(config: &Config, dry_run: bool) -> Report {
     let start = Instant::now();
     if !config.rejoin.rewind {
-        return Report::left(NoRewind::nothing("L1", "rejoin.rewind is false"), dry_run);
+        return Report::left(NoRewind::nothing(RewindRule::Disabled, "rejoin.rewind is false"), dry_run);
     }
     work(config, dry_run, start).await
 }
@@ -166,7 +167,7 @@ pub async fn prestart(config: &Config, dry_run: bool) -> Report {
 /// A timeout cannot interrupt disk I/O. The worker keeps the lock until this process exits.
 fn timed_out() -> NoRewind {
     let why = "disk I/O timed out: the binlog may or may not have been truncated".to_owned();
-    NoRewind { rule: "X1", kind: NoRewindKind::Unknown, why }
+    NoRewind { rule: RewindRule::TimedOut, kind: NoRewindKind::Unknown, why }
 }
 
 async fn work(config: &Config, dry_run: bool, start: Instant) -> Report {
@@ -265,7 +266,7 @@ async fn settled(
     wrote: WriteConditions,
     end: Instant,
 ) -> Result<(Tree, Successor), NoRewind> {
-    let unreachable = |why: String| NoRewind { rule: "C1", kind: NoRewindKind::ZooKeeper, why };
+    let unreachable = |why: String| NoRewind { rule: RewindRule::NoZookeeper, kind: NoRewindKind::ZooKeeper, why };
     let mut tree = match timeout_at(end, session::open(config)).await {
         Ok(Ok(tree)) => tree,
         Ok(Err((_, why))) => return Err(unreachable(why)),
@@ -316,7 +317,9 @@ async fn settled(
 
 /// If there is no new primary yet, decides whether to wait for an imminent one (`successor::about_to`).
 async fn awaited(config: &Config, tree: &Tree, leave: NoRewind) -> NoRewind {
-    let own = crate::agent::run::node_config(config, "prestart", false).ok().filter(|_| leave.rule == "C3");
+    let own = crate::agent::run::node_config(config, "prestart", false)
+        .ok()
+        .filter(|_| leave.rule == RewindRule::NoSuccessor);
     let Some(own) = own else { return leave };
     let mut view = session::view(&own, &tree.now());
     // Agents clear the primary before they vote. The forecast needs the state before that.
@@ -334,7 +337,7 @@ async fn awaited(config: &Config, tree: &Tree, leave: NoRewind) -> NoRewind {
 /// Reads the new primary's executed set from its server.
 async fn read_executed(config: &Config, primary: &NewPrimary) -> Result<GtidSet, NoRewind> {
     let fault = |why: String| NoRewind {
-        rule: "C7",
+        rule: RewindRule::SuccessorUnreachable,
         kind: NoRewindKind::Mysql,
         why: format!("{} at {}: {why}", primary.name, primary.address),
     };
@@ -402,7 +405,7 @@ async fn while_progressing<T: Send + 'static>(
     match finished {
         Ok(done) => done,
         // The worker panicked on a broken invariant, before the truncation.
-        Err(error) => Err(NoRewind::refused("X2", format!("internal error: {error}"))),
+        Err(error) => Err(NoRewind::refused(RewindRule::InternalError, format!("internal error: {error}"))),
     }
 }
 

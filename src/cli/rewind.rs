@@ -20,6 +20,7 @@ use crate::host::datadir::{self, DatadirError, Stopped};
 use crate::host::rewind::save_rewound;
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
+use crate::model::rule::RewindRule;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::store;
 
@@ -84,14 +85,26 @@ pub fn find(state_dir: &Path) -> Result<StoppedBinlog, NoRewind> {
             );
             return Err(match store::member(state_dir).try_read() {
                 // The server is unmanaged.
-                Ok(None) => NoRewind::nothing("L2", text),
-                _ => NoRewind::refused("L2", text),
+                Ok(None) => NoRewind::nothing(RewindRule::NoStateFile, text),
+                _ => NoRewind::refused(RewindRule::NoStateFile, text),
             });
         }
-        Err(error) => return Err(NoRewind::refused("L2", format!("cannot read the agent's state file: {error}"))),
+        Err(error) => {
+            return Err(NoRewind::refused(
+                RewindRule::NoStateFile,
+                format!("cannot read the agent's state file: {error}"),
+            ));
+        }
     };
     let refused = |error: DatadirError| {
-        NoRewind::refused(if matches!(error, DatadirError::InUse { .. }) { "L3" } else { "L5" }, error.to_string())
+        NoRewind::refused(
+            if matches!(error, DatadirError::InUse { .. }) {
+                RewindRule::StillRunning
+            } else {
+                RewindRule::UnreadableDatadir
+            },
+            error.to_string(),
+        )
     };
     let stopped = stopped(&seen.files).map_err(refused)?;
     let file =
@@ -157,13 +170,13 @@ impl StoppedBinlog {
         let length = self.seek_to_start(&open.file)?;
         if length != open.length {
             return Err(NoRewind::refused(
-                "L5",
+                RewindRule::UnreadableDatadir,
                 format!("{} changed while it was being inspected", self.file.display()),
             ));
         }
         let too_late = || {
             NoRewind::refused(
-                "L14",
+                RewindRule::DiskStalled,
                 format!("the rewind of {} was cancelled because the disk stalled", self.file.display()),
             )
         };
@@ -184,15 +197,16 @@ impl StoppedBinlog {
         let copy = save_rewound(keep.state_dir, &name, &open.file, &cut, late).map_err(|error| match late() {
             true => too_late(),
             false => NoRewind::refused(
-                "L13",
+                RewindRule::CannotSave,
                 format!("cannot save the in-flight transactions in {}: {error}", keep.state_dir.display()),
             ),
         })?;
         if late() {
             return Err(too_late());
         }
-        datadir::cut(&open.file, cut.at, length)
-            .map_err(|error| NoRewind::refused("L15", format!("cannot truncate {}: {error}", self.file.display())))?;
+        datadir::cut(&open.file, cut.at, length).map_err(|error| {
+            NoRewind::refused(RewindRule::CannotTruncate, format!("cannot truncate {}: {error}", self.file.display()))
+        })?;
         Ok(Done { cut, copy: Some(copy) })
     }
 
@@ -203,7 +217,10 @@ impl StoppedBinlog {
     pub fn record_start(&self, state_dir: &Path) -> Result<(), NoRewind> {
         let file = StartedOn { path: self.file.display().to_string(), id: datadir::file_id(&self.file).ok() };
         store::started_on(state_dir).write(&file).map_err(|error| {
-            NoRewind::refused("L16", format!("cannot record this mysqld start in {}: {error}", state_dir.display()))
+            NoRewind::refused(
+                RewindRule::CannotRecordStart,
+                format!("cannot record this mysqld start in {}: {error}", state_dir.display()),
+            )
         })
     }
 
@@ -213,7 +230,7 @@ impl StoppedBinlog {
     }
 
     fn not_understood(&self, why: &dyn std::fmt::Display) -> NoRewind {
-        NoRewind::refused("T1", format!("cannot rewind {}: {why}", self.file.display()))
+        NoRewind::refused(RewindRule::UnreadableBinlog, format!("cannot rewind {}: {why}", self.file.display()))
     }
 }
 

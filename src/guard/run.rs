@@ -387,9 +387,9 @@ impl Guard {
         }
         self.notifier.status(verdict.says);
         let answer = answer.map(tracing::field::display);
-        match verdict.rule {
-            "G5" | "G8" | "G9" => warn!(event = "guard", rule = verdict.rule, answer, "{}", verdict.says),
-            _ => info!(event = "guard", rule = verdict.rule, answer, "{}", verdict.says),
+        match verdict.warns {
+            true => warn!(event = "guard", rule = verdict.rule, answer, "{}", verdict.says),
+            false => info!(event = "guard", rule = verdict.rule, answer, "{}", verdict.says),
         }
     }
 

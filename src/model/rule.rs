@@ -1,32 +1,32 @@
-//! Names the rule behind each decision. The ids appear in logs and in `agents/<name>`, and are never reused.
-//!
-//! They are only labels. Each role's `step` function defines which rules apply, and in what order.
+//! Names the rule behind each decision. The ids appear in logs and JSON output, and are never reused.
 
 macro_rules! rules {
-    ($($(#[$doc:meta])* $name:ident = $id:literal,)*) => {
-        /// A rule of the controller.
+    ($(#[$about:meta])* $rules:ident: $($(#[$doc:meta])* $name:ident = $id:literal,)*) => {
+        $(#[$about])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub enum Rule {
+        pub enum $rules {
             $($(#[$doc])* $name,)*
         }
 
-        impl Rule {
+        impl $rules {
             /// All rules.
-            pub const ALL: &[Rule] = &[$(Rule::$name,)*];
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             /// Returns the stable id, such as `R7`.
             #[must_use]
             pub fn id(self) -> &'static str {
                 match self {
-                    $(Rule::$name => $id,)*
+                    $(Self::$name => $id,)*
                 }
             }
         }
     };
 }
 
-// W0 and D0 are retired.
 rules! {
+    /// A rule of the controller. Each role's `step` function defines which rules apply, and in what order. The ids W0
+    /// and D0 are retired.
+    Rule:
     /// Unsupported server: exit without changes.
     UnsupportedServer = "S1",
     /// Duplicate `server_uuid`: exit without changes.
@@ -199,4 +199,85 @@ rules! {
     SteadyReplica = "F7",
     /// Roles are changing: wait.
     AwaitRoles = "F8",
+}
+
+rules! {
+    /// A reason for `prestart` not to rewind (`docs/rewind.md`).
+    RewindRule:
+    /// `rejoin.rewind` is false.
+    Disabled = "L1",
+    /// The agent has no usable record of this server.
+    NoStateFile = "L2",
+    /// mysqld is running.
+    StillRunning = "L3",
+    /// The state file describes another server or cluster.
+    OtherServer = "L4",
+    /// The data directory cannot be inspected, or changed meanwhile.
+    UnreadableDatadir = "L5",
+    /// The binlog was closed cleanly.
+    CleanShutdown = "L6",
+    /// The server was not seen writable since it last started.
+    NotWritable = "L7",
+    /// An earlier start may have committed the transactions.
+    InterruptedRecovery = "L8",
+    /// mysqld was restarted since the agent last saw it.
+    Restarted = "L9",
+    /// Commits may have returned without an acknowledgement.
+    NotLossless = "L10",
+    /// Commits were not synced to disk.
+    UnsyncedCommits = "L11",
+    /// Unmanaged replicas may have received the transactions.
+    UnmanagedReplicas = "L12",
+    /// The in-flight transactions cannot be saved.
+    CannotSave = "L13",
+    /// The rewind was cancelled because the disk stalled.
+    DiskStalled = "L14",
+    /// The binlog cannot be truncated.
+    CannotTruncate = "L15",
+    /// This start of mysqld cannot be recorded.
+    CannotRecordStart = "L16",
+    /// A shutdown may have released waiting commits.
+    KilledInShutdown = "L17",
+    /// The data directory is a fresh clone.
+    FreshClone = "L18",
+    /// ZooKeeper is unavailable.
+    NoZookeeper = "C1",
+    /// `topology` is unusable, or does not list this server.
+    NotInTopology = "C2",
+    /// No other server has been promoted.
+    NoSuccessor = "C3",
+    /// A later promotion was not proven lossless.
+    LossyPromotion = "C4",
+    /// A later epoch has no writable server, and may need this one.
+    NoWritableSuccessor = "C5",
+    /// The new primary cannot be queried.
+    SuccessorUnreachable = "C7",
+    /// Another server is being promoted.
+    PromotionInProgress = "C8",
+    /// Another server may have received the transactions.
+    UnknownReceiver = "C9",
+    /// The others are waiting for this server's lease to expire.
+    FailoverExpected = "C10",
+    /// A later primary has failed too, and another candidate exists.
+    SuccessorLost = "C11",
+    /// The binlog cannot be parsed.
+    UnreadableBinlog = "T1",
+    /// A missing transaction is in an earlier binlog file.
+    EarlierFile = "T2",
+    /// The new primary has every transaction.
+    NothingMissing = "T3",
+    /// The missing transactions are not the last ones.
+    NotASuffix = "T4",
+    /// A missing transaction was applied from another server.
+    AlreadyApplied = "T5",
+    /// MySQL might not roll a transaction back.
+    NotTransactional = "T6",
+    /// This MySQL version would not roll back an XA PREPARE.
+    XaPrepare = "T7",
+    /// Another server has received some of the transactions.
+    ReceivedElsewhere = "T8",
+    /// The disk did not respond in time.
+    TimedOut = "X1",
+    /// The inspection itself failed.
+    InternalError = "X2",
 }

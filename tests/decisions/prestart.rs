@@ -14,6 +14,7 @@ use mysql_ha_agent::core::recovery::successor::{
 use mysql_ha_agent::model::facts::ServerFiles;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::records::MemberState;
+use mysql_ha_agent::model::rule::RewindRule;
 use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Node};
 use support::world::{NOW, World, primary, uuid, vacant, voted};
 
@@ -87,7 +88,7 @@ fn local_conditions_rule_out_a_rewind() {
         let mut site = site(&seen);
         move_on(&mut site);
         let leave = on_this_host(&site).unwrap_err();
-        assert_eq!((leave.rule, leave.kind), (rule, kind), "{leave:?}");
+        assert_eq!((leave.rule.id(), leave.kind), (rule, kind), "{leave:?}");
     }
 }
 
@@ -97,7 +98,7 @@ fn only_the_binlog_of_the_last_start_counts_as_tried() {
     let noted = seen();
     let rule = |path: &str, then, now| {
         let on = StartedOn { path: path.into(), id: then };
-        on_this_host(&StoppedServer { id: now, started_on: Some(&on), ..site(&noted) }).map_err(|leave| leave.rule)
+        on_this_host(&StoppedServer { id: now, started_on: Some(&on), ..site(&noted) }).map_err(|leave| leave.rule.id())
     };
     let another = Some(FileId { born: 5, ..LOG });
     assert_eq!(rule("binlog.000006", Some(LOG), Some(LOG)), Ok(WROTE));
@@ -194,7 +195,7 @@ fn waits_only_while_roles_are_unsettled() {
     for (rule, change) in unsettled {
         let world = taken_over().with(change);
         let found = told(&world, true);
-        assert!(matches!(&found, TakeoverProgress::Unsettled(leave) if leave.rule == rule), "{rule}: {found:?}");
+        assert!(matches!(&found, TakeoverProgress::Unsettled(leave) if leave.rule.id() == rule), "{rule}: {found:?}");
     }
     let never: [(&str, Change); 7] = [
         ("C2", |world| world.view.snapshot.topology = Node::Absent),
@@ -212,7 +213,7 @@ fn waits_only_while_roles_are_unsettled() {
     for (rule, change) in never {
         let world = taken_over().with(change);
         assert!(
-            matches!(told(&world, true), TakeoverProgress::Never(leave) if leave.rule == rule),
+            matches!(told(&world, true), TakeoverProgress::Never(leave) if leave.rule.id() == rule),
             "{rule}: {:?}",
             told(&world, true)
         );
@@ -231,7 +232,7 @@ fn waits_only_while_roles_are_unsettled() {
     // Do not wait in `manual` mode, or if mysqld is expected back before a failover.
     let own = taken_over().with(|world| world.topology().epoch = 6);
     assert!(
-        matches!(told(&own, false), TakeoverProgress::Never(leave) if leave.rule == "C3" && leave.kind == NoRewindKind::Nothing)
+        matches!(told(&own, false), TakeoverProgress::Never(leave) if leave.rule.id() == "C3" && leave.kind == NoRewindKind::Nothing)
     );
 }
 
@@ -265,7 +266,7 @@ fn no_rewind_while_a_server_may_have_more() {
     ];
     for (number, change) in doubtful.into_iter().enumerate() {
         let found = told(&taken_over().with(change), true);
-        let right = matches!(&found, TakeoverProgress::Doubtful(primary, leave) if (primary.name.as_str(), leave.rule) == ("db1", "C9"));
+        let right = matches!(&found, TakeoverProgress::Doubtful(primary, leave) if (primary.name.as_str(), leave.rule.id()) == ("db1", "C9"));
         assert!(right, "{number}: {found:?}");
     }
 }
@@ -282,8 +283,8 @@ fn waits_for_a_leader_with_a_quorum() {
         WriteConditions { epoch, ..WROTE },
         may_move,
     ) {
-        TakeoverProgress::Unsettled(leave) => (leave.rule, true),
-        TakeoverProgress::Never(leave) => (leave.rule, false),
+        TakeoverProgress::Unsettled(leave) => (leave.rule.id(), true),
+        TakeoverProgress::Never(leave) => (leave.rule.id(), false),
         settled => panic!("{settled:?}"),
     };
     let told = |world, may_move| since(7, world, may_move);
@@ -352,7 +353,7 @@ fn binlog_contents_rule_out_a_rewind() {
         change(&mut tail);
         let world = taken_over().with(elsewhere);
         let leave = cut(&tail, &seen(), &executed(), &world.view.snapshot, (8, 0, 29)).unwrap_err();
-        assert_eq!((leave.rule, leave.kind == NoRewindKind::Nothing), (rule, rule == "T3"), "{leave:?}");
+        assert_eq!((leave.rule.id(), leave.kind == NoRewindKind::Nothing), (rule, rule == "T3"), "{leave:?}");
     }
 }
 
@@ -378,7 +379,7 @@ fn waits_until_the_new_primary_responds() {
         ("C4", None, None),
         ("L2", None, None),
     ] {
-        let leave = NoRewind::refused(rule, "why");
+        let leave = refused(rule);
         for (noted, bound) in [(ExitCause::Fenced, fenced), (ExitCause::by(&leave), died)] {
             let after = |ago| held(&leave, Down { ago, noted }, patience);
             assert_eq!(after(second), bound.map(|bound| bound - second), "{rule} {noted:?}");
@@ -392,7 +393,7 @@ fn waits_until_the_new_primary_responds() {
 fn server_about_to_be_replaced_is_not_started() {
     let rule = |ready| {
         let forecast = Forecast { ready, reason: "", text: "db2 would take over".into(), would_be_lost: None };
-        about_to(NoRewind::nothing("C3", "why"), &forecast).rule
+        about_to(NoRewind::nothing(RewindRule::NoSuccessor, "why"), &forecast).rule.id()
     };
     assert_eq!([rule(true), rule(false)], ["C10", "C3"]);
 }
@@ -400,12 +401,11 @@ fn server_about_to_be_replaced_is_not_started() {
 /// ZooKeeper returns 55 s after a power failure. The successor must still get its full time to catch up.
 #[test]
 fn waiting_for_zookeeper_does_not_use_up_the_time_for_a_takeover() {
-    let rule = |rule| NoRewind::refused(rule, "why");
     let noted = |leave: &NoRewind| Down { ago: Duration::from_secs(55), noted: ExitCause::by(leave) };
-    assert!(still_counts(&rule("C1"), noted(&rule("C1"))));
-    assert!(!still_counts(&rule("C8"), noted(&rule("C1"))), "the clock starts anew, once");
-    assert!(still_counts(&rule("C1"), noted(&rule("C8"))), "and not again when ZooKeeper is silent once more");
-    assert!(still_counts(&rule("C8"), Down { noted: ExitCause::Fenced, ..noted(&rule("C1")) }));
+    assert!(still_counts(&refused("C1"), noted(&refused("C1"))));
+    assert!(!still_counts(&refused("C8"), noted(&refused("C1"))), "the clock starts anew, once");
+    assert!(still_counts(&refused("C1"), noted(&refused("C8"))), "and not again when ZooKeeper is silent once more");
+    assert!(still_counts(&refused("C8"), Down { noted: ExitCause::Fenced, ..noted(&refused("C1")) }));
 }
 
 #[test]
@@ -425,4 +425,8 @@ fn files_are_located_from_server_variables() {
     assert_eq!((absolute.system.as_str(), absolute.temporary.as_str()), ("/x/ibdata1", "/y/ibtmp1"));
     assert_eq!(of(None, "/dev/sdb1:10Gnewraw", "ibtmp1:12M"), None);
     assert_eq!(ServerFiles::of("", "", "", None, "ibdata1", "ibtmp1"), None);
+}
+
+fn refused(id: &str) -> NoRewind {
+    NoRewind::refused(*RewindRule::ALL.iter().find(|rule| rule.id() == id).unwrap(), "why")
 }

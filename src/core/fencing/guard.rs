@@ -126,6 +126,8 @@ pub struct Verdict {
     pub rule: &'static str,
     /// The log message.
     pub says: &'static str,
+    /// Whether the guard cannot protect the server, which is logged as a warning.
+    pub warns: bool,
     /// The action to take.
     pub action: Action,
 }
@@ -194,7 +196,8 @@ impl GuardState {
 
 /// Evaluates the guard's rules in order. The first match decides.
 pub fn step(memory: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdict {
-    let verdict = |rule, says, action| Verdict { rule, says, action };
+    let verdict = |rule, says, action| Verdict { rule, says, warns: false, action };
+    let warning = |rule, says, action| Verdict { rule, says, warns: true, action };
     let until = inputs.lease.as_ref().and_then(|lease| lease.until);
     let ended =
         inputs.lease.as_ref().zip(until).map(|(lease, until)| LeaseId { until, instance: lease.instance.clone() });
@@ -216,7 +219,7 @@ pub fn step(memory: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdi
         // Another server is using the socket. Keep querying, because the managed one may return.
         (Marker::Of(ours), Some(uuid)) if ours != uuid => {
             let action = if inputs.answer.is_some() { Action::Rest(None) } else { Action::Ask };
-            return verdict(
+            return warning(
                 "G5",
                 "server_uuid has changed (normal after a clone): fencing is disabled until the server rejoins",
                 action,
@@ -237,11 +240,11 @@ pub fn step(memory: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdi
             verdict("G7", "the lease has expired and the server is not responding", fence(Some(lease)))
         }
         (Some(Answer::Unresponsive(_)), None) => {
-            verdict("G8", "the server is not responding, but was not seen writable without a lease", Action::Rest(None))
+            warning("G8", "the server is not responding, but was not seen writable without a lease", Action::Rest(None))
         }
         // With an unreadable marker, only a lease shows that the server is managed.
         (Some(Answer::Writable { .. }), None) if inputs.marker == Marker::Unknown && until.is_none() => {
-            verdict("G9", "cannot determine whether the server is managed", Action::Rest(None))
+            warning("G9", "cannot determine whether the server is managed", Action::Rest(None))
         }
         (Some(Answer::Writable { .. }), lease) => {
             verdict("G10", "the server was found writable without a valid lease", fence(lease))

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
 use crate::model::records::ServerRecord;
+use crate::model::rule::RewindRule;
 use crate::model::snapshot::ClusterSnapshot;
 
 /// `state_dir/server.json`: facts recorded while mysqld ran, for use when it is down.
@@ -166,8 +167,8 @@ pub const XA_SINCE: (u16, u16, u16) = (8, 0, 30);
 /// A decision not to rewind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NoRewind {
-    /// The id of the deciding rule.
-    pub rule: &'static str,
+    /// The deciding rule.
+    pub rule: RewindRule,
     /// The category.
     pub kind: NoRewindKind,
     /// A human-readable explanation.
@@ -192,13 +193,13 @@ pub enum NoRewindKind {
 impl NoRewind {
     /// Reports that there is nothing to roll back.
     #[must_use]
-    pub fn nothing(rule: &'static str, why: impl Into<String>) -> Self {
+    pub fn nothing(rule: RewindRule, why: impl Into<String>) -> Self {
         Self { rule, kind: NoRewindKind::Nothing, why: why.into() }
     }
 
     /// Reports that a rewind cannot be proven safe.
     #[must_use]
-    pub fn refused(rule: &'static str, why: impl Into<String>) -> Self {
+    pub fn refused(rule: RewindRule, why: impl Into<String>) -> Self {
         Self { rule, kind: NoRewindKind::Refused, why: why.into() }
     }
 }
@@ -244,60 +245,66 @@ pub fn on_this_host(site: &StoppedServer<'_>) -> Result<WriteConditions, NoRewin
     if seen.cluster != site.cluster || site.server_uuid != Some(&seen.server_uuid) {
         // The agent discards the UUID only after CLONE has dropped the data.
         if site.copied && seen.cluster == site.cluster {
-            return Err(NoRewind::nothing("L18", "the data directory is a fresh clone (rejoin --clone)"));
+            return Err(NoRewind::nothing(
+                RewindRule::FreshClone,
+                "the data directory is a fresh clone (rejoin --clone)",
+            ));
         }
         let text = format!(
             "the state file (server {}, cluster '{}') does not match this cluster or the data directory {}",
             seen.server_uuid, seen.cluster, seen.files.datadir
         );
-        return Err(NoRewind::refused("L4", text));
+        return Err(NoRewind::refused(RewindRule::OtherServer, text));
     }
     // A clean shutdown, crash recovery, or a rotation that hit a full disk clears the flag. In each case the
     // transactions are committed, or about to be.
     if !site.in_use {
         return Err(NoRewind::nothing(
-            "L6",
+            RewindRule::CleanShutdown,
             format!("{} was closed cleanly, so all its transactions are committed", site.file),
         ));
     }
     // A shutdown releases waiting commits, yet leaves the flag set if SIGKILL interrupts it.
     if seen.ending {
         let text = "mysqld was killed during shutdown, which may have released commits waiting for semi-sync";
-        return Err(NoRewind::refused("L17", text));
+        return Err(NoRewind::refused(RewindRule::KilledInShutdown, text));
     }
     let Some(wrote) = seen.wrote else {
         return Err(NoRewind::nothing(
-            "L7",
+            RewindRule::NotWritable,
             "the agent has no record that this server was writable since mysqld last started",
         ));
     };
     // An interrupted crash recovery leaves the flag set, but may have committed transactions.
     if site.tried() {
         return Err(NoRewind::refused(
-            "L8",
+            RewindRule::InterruptedRecovery,
             format!("an earlier mysqld start may already have committed the transactions in {}", site.file),
         ));
     }
     // Catches a start that bypassed `prestart`, and an incarnation that the agent never observed.
     if site.incarnation != Some(seen.incarnation) {
         let text = format!("mysqld was restarted since the agent last saw it ({} has changed)", seen.files.temporary);
-        return Err(NoRewind::refused("L9", text));
+        return Err(NoRewind::refused(RewindRule::Restarted, text));
     }
     if !wrote.lossless || !wrote.waited {
         let text = "commits may have returned without a semi-sync acknowledgement (durability was async or degraded, \
              or semi-sync was off)";
-        return Err(NoRewind::refused("L10", text));
+        return Err(NoRewind::refused(RewindRule::NotLossless, text));
     }
     // Without syncing, a host crash can leave files that are not a prefix of the acknowledged writes.
     if !seen.synced {
-        return Err(NoRewind::refused("L11", "sync_binlog or innodb_flush_log_at_trx_commit was not 1"));
+        return Err(NoRewind::refused(
+            RewindRule::UnsyncedCommits,
+            "sync_binlog or innodb_flush_log_at_trx_commit was not 1",
+        ));
     }
     if !seen.unmanaged_replicas.is_empty() {
         let text = format!(
             "unmanaged replicas were connected and may have received the in-flight commits: {}",
             seen.unmanaged_replicas.join(", ")
         );
-        return Err(NoRewind::refused("L12", text));
+        return Err(NoRewind::refused(RewindRule::UnmanagedReplicas, text));
     }
     Ok(wrote)
 }
@@ -333,26 +340,29 @@ pub fn cut(
     if !committed.is_empty() {
         // MySQL rotates the binlog only after everything in it is committed.
         return Err(NoRewind::refused(
-            "T2",
+            RewindRule::EarlierFile,
             format!("the new primary lacks {committed}, already committed in an earlier binlog file"),
         ));
     }
     let Some(first) = tail.transactions.first() else {
-        return Err(NoRewind::nothing("T3", "the new primary has every transaction in this server's binlog"));
+        return Err(NoRewind::nothing(
+            RewindRule::NothingMissing,
+            "the new primary has every transaction in this server's binlog",
+        ));
     };
     for transaction in &tail.transactions {
         let gtid = &transaction.gtid;
         // Acknowledgements follow binlog order, so the new primary cannot have got this from our file.
         if !transaction.missing {
             return Err(NoRewind::refused(
-                "T4",
+                RewindRule::NotASuffix,
                 format!("the new primary has {gtid} but lacks the earlier transaction {}", first.gtid),
             ));
         }
         // Replicated transactions commit without waiting for semi-sync.
         if !gtid.of_others(&seen.server_uuid).is_empty() {
             return Err(NoRewind::refused(
-                "T5",
+                RewindRule::AlreadyApplied,
                 format!("the new primary lacks {gtid}, which this server has applied and committed"),
             ));
         }
@@ -362,12 +372,15 @@ pub fn cut(
             Ending::XaPrepare => {
                 let (a, b, c) = version;
                 return Err(NoRewind::refused(
-                    "T7",
+                    RewindRule::XaPrepare,
                     format!("{gtid} is an XA PREPARE, which MySQL {a}.{b}.{c} would not roll back"),
                 ));
             }
             Ending::Other(what) => {
-                return Err(NoRewind::refused("T6", format!("{gtid} is {what}: MySQL might not roll it back")));
+                return Err(NoRewind::refused(
+                    RewindRule::NotTransactional,
+                    format!("{gtid} is {what}: MySQL might not roll it back"),
+                ));
             }
         }
     }
@@ -378,7 +391,10 @@ pub fn cut(
         server.is_some_and(|server| server.server_uuid != seen.server_uuid && received(server))
     });
     if let Some(holder) = holder {
-        return Err(NoRewind::refused("T8", format!("{} has received some of {gtids}", holder.record.name)));
+        return Err(NoRewind::refused(
+            RewindRule::ReceivedElsewhere,
+            format!("{} has received some of {gtids}", holder.record.name),
+        ));
     }
     let cut = Cut { at: first.at, head: tail.head, whole: tail.whole, count: tail.transactions.len(), gtids };
     // Checked in release builds too: only a suffix that the new primary lacks may be truncated.

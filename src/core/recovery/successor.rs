@@ -10,6 +10,7 @@ use crate::core::eligibility::candidates;
 use crate::core::quorum;
 use crate::core::readiness::Forecast;
 use crate::model::records::{Master, MemberState, ServerRecord, SourceRecord, Topology};
+use crate::model::rule::RewindRule;
 use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::Moment;
 
@@ -82,7 +83,7 @@ impl ExitCause {
     /// Classifies an exit that no fence caused.
     #[must_use]
     pub fn by(leave: &NoRewind) -> Self {
-        if leave.rule == "C1" { Self::Unasked } else { Self::Asked }
+        if leave.rule == RewindRule::NoZookeeper { Self::Unasked } else { Self::Asked }
     }
 }
 
@@ -126,11 +127,16 @@ pub struct TakeoverTimeouts {
 pub fn held(leave: &NoRewind, down: Down, patience: TakeoverTimeouts) -> Option<Duration> {
     let fenced = down.noted == ExitCause::Fenced;
     let bound = match leave.rule {
-        "C1" | "C7" | "C11" if fenced => HOLD,
-        "C5" if fenced => patience.catch_up,
-        "C1" | "C7" | "C8" | "C9" | "L14" | "X1" => patience.catch_up,
-        "C10" => patience.begin,
-        "C11" => patience.cooldown + patience.catch_up,
+        RewindRule::NoZookeeper | RewindRule::SuccessorUnreachable | RewindRule::SuccessorLost if fenced => HOLD,
+        RewindRule::NoWritableSuccessor if fenced => patience.catch_up,
+        RewindRule::NoZookeeper
+        | RewindRule::SuccessorUnreachable
+        | RewindRule::PromotionInProgress
+        | RewindRule::UnknownReceiver
+        | RewindRule::DiskStalled
+        | RewindRule::TimedOut => patience.catch_up,
+        RewindRule::FailoverExpected => patience.begin,
+        RewindRule::SuccessorLost => patience.cooldown + patience.catch_up,
         _ => return None,
     };
     bound.checked_sub(down.ago).filter(|left| !left.is_zero())
@@ -140,7 +146,7 @@ pub fn held(leave: &NoRewind, down: Down, patience: TakeoverTimeouts) -> Option<
 /// ZooKeeper, so the others are waiting for its lease to expire.
 #[must_use]
 pub fn about_to(leave: NoRewind, forecast: &Forecast) -> NoRewind {
-    if forecast.ready { NoRewind::refused("C10", forecast.text.clone()) } else { leave }
+    if forecast.ready { NoRewind::refused(RewindRule::FailoverExpected, forecast.text.clone()) } else { leave }
 }
 
 /// Determines from the ZooKeeper snapshot whether another server has replaced ours.
@@ -149,12 +155,17 @@ pub fn roles(snapshot: &ClusterSnapshot, ours: DownServer<'_>, may_move: MayMove
     let DownServer { name: me, seen, wrote, .. } = ours;
     let topology = match &snapshot.topology {
         Node::Present(topology) => topology,
-        _ => return TakeoverProgress::Never(NoRewind::refused("C2", "the topology znode is missing or unreadable")),
+        _ => {
+            return TakeoverProgress::Never(NoRewind::refused(
+                RewindRule::NotInTopology,
+                "the topology znode is missing or unreadable",
+            ));
+        }
     };
     let record = &topology.record;
     if record.members.get(me).is_none_or(|member| member.server_uuid != seen.server_uuid) {
         return TakeoverProgress::Never(NoRewind::refused(
-            "C2",
+            RewindRule::NotInTopology,
             format!("the topology has no member {me} with server_uuid {}", seen.server_uuid),
         ));
     }
@@ -164,8 +175,10 @@ pub fn roles(snapshot: &ClusterSnapshot, ours: DownServer<'_>, may_move: MayMove
             return TakeoverProgress::Unsettled(leave);
         }
         // No other server has been promoted. If none ever is, the local data is authoritative.
-        let leave =
-            NoRewind::nothing("C3", "no other server has been promoted, so this server keeps its in-flight commits");
+        let leave = NoRewind::nothing(
+            RewindRule::NoSuccessor,
+            "no other server has been promoted, so this server keeps its in-flight commits",
+        );
         let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
         return if may_move.0 && !paused { TakeoverProgress::Unsettled(leave) } else { TakeoverProgress::Never(leave) };
     }
@@ -175,7 +188,7 @@ pub fn roles(snapshot: &ClusterSnapshot, ours: DownServer<'_>, may_move: MayMove
              commits",
             wrote.epoch
         );
-        return TakeoverProgress::Never(NoRewind::refused("C4", text));
+        return TakeoverProgress::Never(NoRewind::refused(RewindRule::LossyPromotion, text));
     }
     let not_yet = |why: String| {
         // An attempt that ends between a claim and the first write must not let mysqld start. This was seen with a
@@ -183,9 +196,14 @@ pub fn roles(snapshot: &ClusterSnapshot, ours: DownServer<'_>, may_move: MayMove
         let taking = taking_over(snapshot, topology, me);
         let writer = snapshot.last_writer().filter(|writer| *writer != me && has_other_candidate(snapshot, me));
         let gone = writer.map(|writer| {
-            NoRewind::refused("C11", format!("{writer} was promoted after this server but is not writable now"))
+            NoRewind::refused(
+                RewindRule::SuccessorLost,
+                format!("{writer} was promoted after this server but is not writable now"),
+            )
         });
-        TakeoverProgress::Unsettled(taking.or(gone).unwrap_or_else(|| NoRewind::refused("C5", why)))
+        TakeoverProgress::Unsettled(
+            taking.or(gone).unwrap_or_else(|| NoRewind::refused(RewindRule::NoWritableSuccessor, why)),
+        )
     };
     let Some((name, member)) = other.and_then(|other| record.members.get_key_value(other)) else {
         return not_yet("no server is writable yet".to_owned());
@@ -205,7 +223,7 @@ pub fn roles(snapshot: &ClusterSnapshot, ours: DownServer<'_>, may_move: MayMove
             let text = format!(
                 "cannot determine whether {unknown} received the in-flight commits, whose GTIDs would be reused"
             );
-            TakeoverProgress::Doubtful(primary, NoRewind::refused("C9", text))
+            TakeoverProgress::Doubtful(primary, NoRewind::refused(RewindRule::UnknownReceiver, text))
         }
     }
 }
@@ -222,14 +240,17 @@ fn taking_over(snapshot: &ClusterSnapshot, topology: &Versioned<Topology>, me: &
     let holds = |master: &&Versioned<Master>| master.record.name != me && master.record.epoch == topology.record.epoch;
     if let Some(master) = snapshot.master.present().filter(holds) {
         let why = format!("{} is being promoted and is not writable yet", master.record.name);
-        return Some(NoRewind::refused("C8", why));
+        return Some(NoRewind::refused(RewindRule::PromotionInProgress, why));
     }
     let locks = snapshot.locks.iter().map(|(sequence, lock)| (*sequence, lock));
     let counted = quorum::counted(locks, topology.version);
     let (_, leader) = quorum::leader(&counted).filter(|(_, lock)| lock.record.name != me)?;
     quorum::quorum_missing(&counted, durability, topology.record.last_writer.as_deref()).is_none().then(|| {
         let name = &leader.record.name;
-        NoRewind::refused("C8", format!("{name} has won the election and is applying its relay log"))
+        NoRewind::refused(
+            RewindRule::PromotionInProgress,
+            format!("{name} has won the election and is applying its relay log"),
+        )
     })
 }
 

@@ -15,6 +15,7 @@ use mysql_ha_agent::cli::rewind::{Done, SaveOptions, StoppedBinlog, Successor, f
 use mysql_ha_agent::core::recovery::rewind::{LastSeen, NoRewind, Tail, WriteConditions};
 use mysql_ha_agent::host::datadir;
 use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::rule::RewindRule;
 use mysql_ha_agent::mysql::connect::Connection;
 use mysql_ha_agent::mysql::facts::{Reader, Reading};
 use mysql_ha_agent::store;
@@ -163,7 +164,7 @@ impl Bed {
         self.server.kill();
         let length = self.length();
         let leave = self.prestart(false).expect_err("it was cut");
-        assert!(leave.rule == row && leave.why.contains(part), "{leave:?}");
+        assert!(leave.rule.id() == row && leave.why.contains(part), "{leave:?}");
         assert_eq!(self.length(), length);
     }
 
@@ -172,11 +173,11 @@ impl Bed {
     fn doubted(&self, row: &str, executed: &GtidSet) {
         let (scene, length) = (self.scene().unwrap(), self.length());
         let open = scene.examine(self.state_dir.path(), "c").unwrap();
-        let doubt = Some(NoRewind::refused("C9", "why"));
+        let doubt = Some(NoRewind::refused(RewindRule::UnknownReceiver, "why"));
         let successor = Successor { executed: executed.clone(), doubt, ..Successor::default() };
         let keep = SaveOptions { state_dir: self.state_dir.path(), at: "now", dry_run: false };
         let leave = scene.rewind(&open, &successor, keep, &|| false).expect_err("it was cut");
-        assert_eq!((leave.rule, self.length()), (row, length), "{leave:?}");
+        assert_eq!((leave.rule.id(), self.length()), (row, length), "{leave:?}");
     }
 
     /// Kills mysqld and asserts that `count` transactions are rewound, but only within the deadline. The server must
@@ -187,7 +188,7 @@ impl Bed {
         self.doubted("T3", &self.before.union(&would.cut.gtids));
         let length = self.length();
         let late = self.decided(&self.scene().unwrap(), false, true).expect_err("it was cut");
-        assert_eq!((late.rule, self.length()), ("L14", length), "{late:?}");
+        assert_eq!((late.rule.id(), self.length()), ("L14", length), "{late:?}");
         self.doubted("C9", &self.before);
         let done = self.prestart(false).unwrap();
         assert_eq!((&would.cut, would.copy, done.cut.count), (&done.cut, None, count));
@@ -395,7 +396,7 @@ async fn interleaving_11_other_ddl_and_engines_are_not_rewound() {
         let leave = bed.decided(&scene, false, false).expect_err(statement);
         let it_is_this = leave.why.starts_with(&format!("{} is ", transaction.gtid));
         let why = "might not roll it back";
-        assert!(leave.rule == "T6" && it_is_this && leave.why.contains(why), "{statement}: {leave:?}");
+        assert!(leave.rule.id() == "T6" && it_is_this && leave.why.contains(why), "{statement}: {leave:?}");
         bed.before = bed.before.union(&transaction.gtid);
     }
     assert_eq!(bed.length(), length);
@@ -532,12 +533,12 @@ async fn interleaving_11_no_rewind_while_mysqld_runs() {
     for signal in ["CONT", "STOP"] {
         bed.server.signal(signal);
         let leave = bed.prestart(false).unwrap_err();
-        assert!(leave.rule == "L3" && leave.why.contains("mysqld is running"), "{leave:?}");
+        assert!(leave.rule.id() == "L3" && leave.why.contains("mysqld is running"), "{leave:?}");
     }
     bed.server.signal("CONT");
     bed.server.terminate().await;
     let leave = bed.prestart(false).unwrap_err();
-    assert!(leave.rule == "L6", "{leave:?}");
+    assert!(leave.rule.id() == "L6", "{leave:?}");
 }
 
 /// A clean shutdown returns OK to waiting clients, so their commits must be kept.
@@ -549,7 +550,7 @@ async fn interleaving_11_no_rewind_after_a_clean_shutdown() {
     bed.server.terminate().await;
     waits.await.unwrap().expect("it is answered");
     let leave = bed.prestart(false).unwrap_err();
-    assert!(leave.rule == "L6", "{leave:?}");
+    assert!(leave.rule.id() == "L6", "{leave:?}");
 }
 
 #[tokio::test]
@@ -578,7 +579,7 @@ async fn interleaving_11_no_rewind_after_a_failed_start() {
         let leave = died_while_it_recovered(ahead).await.prestart(false).unwrap_err();
         // A completed recovery clears the binlog's in-use flag (L6).
         let expected = if ahead { ["L8", "L6"] } else { ["L9", "L6"] };
-        assert!(expected.contains(&leave.rule), "{leave:?}");
+        assert!(expected.contains(&leave.rule.id()), "{leave:?}");
     }
 }
 
