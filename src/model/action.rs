@@ -188,7 +188,7 @@ pub enum MysqlAction {
         /// The member.
         member: String,
     },
-    /// Kill the dump threads of these replicas.
+    /// Kill the semi-sync dump threads of these replicas.
     DisconnectReplicas {
         /// See `DumpThread::replica`.
         replicas: BTreeSet<String>,

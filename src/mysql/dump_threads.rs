@@ -53,10 +53,10 @@ pub(super) async fn disconnect(
     replicas: &BTreeSet<String>,
 ) -> Result<ActionResult, ControlError> {
     let threads = parse(&conn.rows(QUERY, STATEMENT_TIMEOUT).await.doing("listing dump threads")?);
-    for thread in threads.iter().filter(|thread| replicas.contains(&thread.replica)) {
+    for thread in threads.iter().filter(|thread| thread.semi_sync && replicas.contains(&thread.replica)) {
         match conn.run(&format!("KILL {}", thread.connection), STATEMENT_TIMEOUT).await {
             Err(MysqlError::Server { code: code::NO_SUCH_THREAD, .. }) => {}
-            result => result.doing("disconnecting an unmanaged replica")?,
+            result => result.doing("disconnecting a semi-sync replica")?,
         }
     }
     Ok(ActionResult::Done)

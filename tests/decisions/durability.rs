@@ -7,7 +7,7 @@ use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::core::durability::counters::Counters;
 use mysql_ha_agent::core::durability::state::AckCountChange;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
-use mysql_ha_agent::model::facts::SemiSyncReplica;
+use mysql_ha_agent::model::facts::{DumpThread, SemiSyncReplica};
 use mysql_ha_agent::model::records::{Durability, DurabilityMode, MemberState, Mode};
 use mysql_ha_agent::model::server::{Failure, Heartbeat};
 use mysql_ha_agent::model::snapshot::Node;
@@ -318,7 +318,16 @@ fn sync_set(case: Add<'_>) {
     );
     case("P11", "primary", "", "confirmed, no heartbeat sent since has been acknowledged", confirmed(0));
     case("D4", "primary", "Members", "confirmed, and a heartbeat sent since has been acknowledged", confirmed(1));
-    case("P11", "primary", "", "the same, and its agent is gone again", {
+    let still_listed = |semi_sync| {
+        let thread = DumpThread { connection: 1, replica: uuid("db3"), client: "db3".into(), semi_sync };
+        confirmed(1).with(|w| w.facts().dump_threads.push(thread))
+    };
+    case("D4", "primary", "DisconnectReplicas", "its old semi-sync dump thread remains", still_listed(true));
+    case("P11", "primary", "", "that thread was just killed", {
+        still_listed(true).with(|w| w.view.server.done = Some((MysqlKind::DisconnectReplicas, w.now)))
+    });
+    case("D4", "primary", "Members", "only its asynchronous dump thread remains", still_listed(false));
+    case("P11", "primary", "", "confirmed and acknowledged, but its agent is gone again", {
         confirmed(1).with(|w| w.view.snapshot.agents.retain(|name, _| name != "db3"))
     });
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use support::test_bed::{LIMIT, TestBed, lossless, renewed};
+use support::test_bed::{LIMIT, TestBed, at_rest, lossless, renewed};
 use support::{Cluster, ClusterOptions, Direction, Host, Kind, ask, run, wait_for};
 
 const ACK_COUNT: &str = "SELECT @@global.rpl_semi_sync_source_wait_for_replica_count";
@@ -69,5 +69,26 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
         scene.failed_over_from("db1").await;
         db4.kill(Kind::Mysqld);
         scene.end().await;
+    });
+}
+
+/// The dump thread of its last semi-sync connection stays for a while, especially on an idle primary.
+#[test]
+#[ignore = "needs servers"]
+fn a_member_that_leaves_the_sync_set_is_not_taken_for_unmanaged() {
+    run("retired", async |stage| {
+        let cluster = Cluster::start(&stage, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
+        cluster.start_agents();
+        at_rest(&cluster, "db1").await;
+        for name in ["db3", "db4"] {
+            let errant =
+                ["SET GLOBAL super_read_only=0", "INSERT INTO app.t (id) VALUES (1)", "SET GLOBAL super_read_only=1"];
+            cluster.host(name).execute(&errant).await;
+            let left = |topology: &serde_json::Value| !topology["durability"]["sync"].to_string().contains(name);
+            cluster.wait_for_topology("the diverged member leaves the sync set", LIMIT, left).await;
+            renewed(&cluster, 2).await;
+        }
+        let log = std::fs::read_to_string(cluster.host("db1").log(Kind::Agent)).unwrap();
+        assert!(!log.contains("unmanaged semi-sync replica"), "{log}");
     });
 }

@@ -16,6 +16,8 @@
 //!   removal waits until a heartbeat *sent after* the confirmation is acknowledged. The members that acknowledge it
 //!   have everything before it, and the smaller quorum includes one of them. The heartbeat's watermark becomes the
 //!   floor.
+//! - The dump thread of r's last semi-sync connection outlives it, and would count as an unmanaged replica. The raised
+//!   ack count would block commits. → The primary kills that thread, and removes r only once it is gone.
 //! - A member without an agent cannot confirm. → It stays in S, unless it has a dedicated replication account and is
 //!   evicted ([`crate::core::durability::eviction`]).
 //! - A member's host crashes, loses acknowledged transactions, and votes without them
@@ -40,7 +42,10 @@ use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::problems;
 use crate::core::topology;
-use crate::model::action::{Op, Path};
+use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
+use crate::model::facts::ack_senders;
+use crate::model::reason::Reason;
+use crate::model::records::Role;
 
 /// Marks a member as `retiring` if enough others remain, and unmarks it if it recovers. A member retires if it has not
 /// acknowledged for a lease TTL, lacks filtered data, or is in our zone ([`crate::core::durability::zones`]).
@@ -123,6 +128,10 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         _ => ctx.now,
     };
     state.confirmed = Some((name.clone(), since));
+    let uuid = topology.record.members.get(name)?.server_uuid.to_ascii_lowercase();
+    if ack_senders(&ctx.facts()?.dump_threads).contains(&uuid) {
+        return end_old_connection(ctx, name, uuid);
+    }
     let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
     // The heartbeat counts only if semi-sync was enforced throughout (`docs/hazards.md#9-semi-sync-fallback`).
     if durability.degraded || !ctx.facts()?.semi_sync.waits_for(durability.ack_count()) {
@@ -133,6 +142,16 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     next.floor = watermark.clone();
     let checks = vec![Op::Check(Path::Agent(name.clone()), seen.version)];
     Some(record_durability(topology, next, checks, format!("{name} has left the sync set")))
+}
+
+/// Kills the dump thread of a member's last semi-sync connection, at most once per heartbeat interval.
+fn end_old_connection(ctx: &Context<'_>, name: &str, uuid: String) -> Option<Outcome> {
+    let recently = ctx.now - ctx.view.own.heartbeat_interval;
+    ctx.view.server.result_since(MysqlKind::DisconnectReplicas, recently).is_none().then(|| {
+        let text = format!("{name} has disabled semi-sync; closing its old connection");
+        let action = MysqlAction::DisconnectReplicas { replicas: [uuid].into() };
+        Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action)
+    })
 }
 
 /// Records a sync set member's new incarnation, which may have lost acknowledged writes. The member must first receive
