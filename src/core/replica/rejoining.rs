@@ -43,7 +43,7 @@ pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<O
         return Some(clone::waiting(text).mysql(MysqlAction::StopIo).urgent());
     }
     if !preconditions::published_stopped(ctx) {
-        return Some(clone::waiting("preparing to clone: recording in ZooKeeper that semi-sync is off").urgent());
+        return Some(clone::waiting("preparing to clone: recording that this replica no longer acknowledges").urgent());
     }
     if preconditions::counted_on(ctx, topology) {
         return Some(clone::waiting(
