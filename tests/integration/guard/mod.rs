@@ -208,7 +208,7 @@ async fn a_hanging_server_is_killed_only_after_a_lease() {
     // Shorten the lease only now. A server that still responded at expiry would be made read-only instead.
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
-    guard.says("Dead").await;
+    guard.says(r#"server="down""#).await;
     assert!(now() >= until - BUDGET);
     mysqld.exited().await;
     // Reap the process. A new mysqld would treat the zombie as the owner of the socket lock.
