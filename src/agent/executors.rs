@@ -9,14 +9,16 @@ use tokio::sync::mpsc;
 use tracing::{debug, info, warn};
 
 use super::rejoin::{persist_clone_done, persist_clone_start};
-use super::shared::{Busy, BusyGuard, Shared, now};
+use super::shared::{BusyFlag, BusyGuard, Shared, now};
 use super::watcher::ServerHandle;
+use crate::core::dispatcher::Prerequisite;
+use crate::core::execution::{Execution, ReadBack};
 use crate::host::datadir;
 use crate::host::presence::StopFile;
-use crate::model::action::{MysqlAction, MysqlKind, Purpose, Write};
+use crate::model::action::{ActionId, MysqlAction, MysqlKind, Write};
 use crate::model::rejoin::CloneRecord;
-use crate::model::server::{Failure, LockedFor, Server};
-use crate::model::time::{Moment, in_ms};
+use crate::model::server::Server;
+use crate::model::time::in_ms;
 use crate::mysql::control::{ActionResult, ControlError};
 use crate::store::Persisted;
 use crate::zookeeper::lease_keeper::LeaseKeeper;
@@ -47,7 +49,7 @@ const LOGGED_AT_INFO: [MysqlKind; 6] = [
 #[derive(Debug, Clone)]
 pub struct ZookeeperExecutor {
     /// Allows one write at a time.
-    pub busy: Busy,
+    pub busy: BusyFlag,
     /// Commits writes, holding the lease mutex for those that affect the lease.
     pub keeper: Arc<LeaseKeeper>,
     /// Reads the result back.
@@ -66,11 +68,9 @@ fn pause_after(refused: u32) -> Duration {
 }
 
 impl ZookeeperExecutor {
-    /// Starts a write unless one is in progress. Returns whether it started.
-    pub fn start(&self, write: Write) -> bool {
-        let Some(taken) = self.busy.take() else { return false };
-        tokio::spawn(self.clone().run(write, taken));
-        true
+    /// Starts a write. The executor must be idle.
+    pub fn start(&self, write: Write) {
+        tokio::spawn(self.clone().run(write, self.busy.take()));
     }
 
     async fn run(self, write: Write, taken: BusyGuard) {
@@ -123,21 +123,21 @@ impl ZookeeperExecutor {
 }
 
 /// Writes queued incident and history records in the background, with limited retries.
-pub async fn write_archive_records(writer: Writer, mut notes: mpsc::Receiver<Write>) {
-    while let Some(note) = notes.recv().await {
+pub async fn write_archive_records(writer: Writer, mut records: mpsc::Receiver<Write>) {
+    while let Some(record) = records.recv().await {
         for attempt in 1..=ARCHIVE_ATTEMPTS {
-            match writer.commit(&note).await {
+            match writer.commit(&record).await {
                 Outcome::Done { .. } => break,
                 Outcome::Rejected { why, .. } => {
                     info!(
-                        event = "note_refused", %why, purpose = note.purpose.name(),
+                        event = "note_refused", %why, purpose = record.purpose.name(),
                         "ZooKeeper rejected an incident or history record"
                     );
                     break;
                 }
                 Outcome::Unknown { why } | Outcome::NotDone { why } if attempt == ARCHIVE_ATTEMPTS => {
                     warn!(
-                        event = "note_dropped", %why, purpose = note.purpose.name(),
+                        event = "note_dropped", %why, purpose = record.purpose.name(),
                         "giving up on writing an incident or history record"
                     );
                 }
@@ -158,17 +158,11 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long one attempt to enable writes waits for the `opened` state to be persisted.
 const PERSIST_OPENED: Duration = Duration::from_secs(1);
 
-/// Returns whether `write` is an incident or history record.
-#[must_use]
-pub fn is_archive_record(write: &Write) -> bool {
-    matches!(write.purpose, Purpose::Incident | Purpose::History)
-}
-
 /// Executes actions on MySQL.
 #[derive(Debug, Clone)]
 pub struct MysqlExecutor {
     /// Allows one action at a time.
-    pub busy: Busy,
+    pub busy: BusyFlag,
     /// The executor and its connections.
     pub handle: Arc<tokio::sync::Mutex<ServerHandle>>,
     /// Receives the results.
@@ -192,101 +186,54 @@ impl MysqlExecutor {
         }
     }
 
-    /// Starts an action, unless one is under way.
-    pub fn start(&self, action: MysqlAction) {
-        if let Some(taken) = self.busy.take() {
-            let opening = self.shared.server.inspect(|server| server.opening);
-            // Record immediately, so that no step relies on state that the action is about to undo.
-            self.shared.server.update(|server| server.action_begins(&action));
-            tokio::spawn(self.clone().run(action, taken, opening));
-        }
+    /// Starts an action, which runs once `after` is durable. The executor must be idle.
+    pub fn start(&self, id: ActionId, action: MysqlAction, after: Option<Prerequisite>) {
+        let taken = self.busy.take();
+        let execution = self.shared.server.update(|server| Execution::start(server, id, action, now()));
+        tokio::spawn(self.clone().run(execution, after, taken));
     }
 
-    /// `opening` is the previous value of `Server::opening`: an earlier action may still enable
-    /// writes.
-    async fn run(self, action: MysqlAction, taken: BusyGuard, opening: Option<Moment>) {
-        let kind = action.kind();
-        let started = now();
+    async fn run(self, execution: Execution, after: Option<Prerequisite>, taken: BusyGuard) {
+        let (action, started) = (execution.action(), now());
         let mut handle = self.handle.lock().await;
-        if kind == MysqlKind::Close {
-            // Record the fence first: the statement can take effect after a timeout or an agent crash.
-            self.shared.server.update(|server| server.fence_begins(started));
-        }
         handle.control().no_ops = self.shared.server.inspect(|server| server.no_ops.clone());
-        let result = match self.persist_before_action(&mut handle, &action).await {
-            Ok(true) => handle.control().execute(&action).await,
+        let result = match self.prepare(&mut handle, action, after).await {
+            Ok(true) => handle.control().execute(action).await,
             // The clone has already started. Its result is polled from the server.
             Ok(false) => return drop(taken),
             Err(error) => Err(error),
         };
-        if kind != MysqlKind::WaitApplied {
-            self.log_result(&action, now().since(started), &result);
+        if action.kind() != MysqlKind::WaitApplied {
+            self.log_result(action, now().since(started), &result);
         }
-        if let Ok(done @ (ActionResult::Done | ActionResult::Closed { .. })) = &result {
-            self.shared.server.update(|server| {
-                anticipate(server, &action, done);
-                match kind {
-                    MysqlKind::Close => server.closed_for_switchover(),
-                    MysqlKind::Open => server.lift_fence(started),
-                    _ => {}
-                }
-            });
+        if let Ok(result) = &result {
+            self.shared.server.update(|server| execution.confirm(server, result, now()));
         }
-        let result = match (&action, result) {
+        let result = match (action, result) {
             (MysqlAction::ForgetCopied { operation }, Ok(done)) => {
-                let noted = persist_clone_done(&self.state_dir, &self.shared.server, operation).await;
-                noted.map(|()| done).map_err(ControlError::NotInForce)
+                let persisted = persist_clone_done(&self.state_dir, &self.shared.server, operation).await;
+                persisted.map(|()| done).map_err(ControlError::NotInForce)
             }
             (_, result) => result,
         };
         // Only for the incarnation that dropped the data. A restarted mysqld has already read its UUID, which would
         // then change at some later restart.
-        let same = |copy: &CloneRecord| handle.is_alive() && copy.incarnation == handle.incarnation();
+        let same = |clone: &CloneRecord| handle.is_alive() && clone.incarnation == handle.incarnation();
         if matches!(result, Ok(ActionResult::Cloning { dropped: true }))
             && self.shared.server.inspect(|server| server.clone_record.as_ref().is_some_and(same))
         {
             self.forget_uuid().await;
         }
-        let asked = now();
+        let sent = now();
         let facts = handle.facts().await;
         drop(handle);
-        let fence_report = self.shared.guard_fence_report(facts.as_ref()).await;
-        self.shared.server.update(|server| {
-            server.action_returns(asked);
-            match &result {
-                Ok(done) => {
-                    let extra = match done {
-                        ActionResult::Diverged { extra } => Some(extra.clone()),
-                        _ => None,
-                    };
-                    server.action_succeeds(&action, extra, started, now());
-                    if let ActionResult::Locked { members } = done {
-                        server.locked = Some(LockedFor { members: members.clone(), begun: started });
-                    }
-                }
-                Err(error) => {
-                    if kind == MysqlKind::Open && !error.may_still_act() {
-                        server.opening = opening;
-                    }
-                    let touched = error.touched();
-                    server.action_fails(Failure { kind, why: error.to_string(), at: now(), touched });
-                }
-            }
-            if let Some(facts) = facts {
-                // Lift the fence together with the reading that shows the new source. A step in between would see an
-                // unfenced former primary without a source, and fence it. Keep the fence after `FollowTarget`: an
-                // undone switchover or an election needs what `Close` recorded.
-                if kind == MysqlKind::Follow && matches!(result, Ok(ActionResult::Done)) {
-                    server.lift_fence(started);
-                }
-                server.take_reading(facts, asked, fence_report.as_ref(), now());
-            }
-        });
+        let read = ReadBack { sent, fence_report: self.shared.guard_fence_report(facts.as_ref()).await, facts };
+        self.shared
+            .server
+            .update(|server| execution.finish(server, result.map_err(|error| (&error).into()), read, now()));
         drop(taken);
     }
-}
 
-impl MysqlExecutor {
     /// Logs an action's result. The decision's log line already gave the reason.
     fn log_result(&self, action: &MysqlAction, took: Duration, result: &Result<ActionResult, ControlError>) {
         let (kind, peer, ms) = (action.kind(), action.peer(), in_ms(took));
@@ -334,61 +281,35 @@ impl MysqlExecutor {
         self.stop_file.read().await.is_some_and(|stopped| stopped.keeps_closed(incarnation, now()))
     }
 
-    /// Persists and checks the state files that `action` depends on. Returns whether to execute it.
-    async fn persist_before_action(
+    /// Makes `after` durable. Returns whether to execute the action.
+    async fn prepare(
         &self,
         handle: &mut ServerHandle,
         action: &MysqlAction,
+        after: Option<Prerequisite>,
     ) -> Result<bool, ControlError> {
-        match action.kind() {
-            MysqlKind::Clone => {}
-            MysqlKind::Open if !self.opened_file.recoverable_within(PERSIST_OPENED).await => {
+        match after {
+            Some(Prerequisite::OpenedIncarnation) if !self.opened_file.recoverable_within(PERSIST_OPENED).await => {
                 let why = "cannot persist the `opened` state in state_dir or run_dir; hint: make state_dir writable";
-                return Err(ControlError::NotInForce(why.to_owned()));
+                Err(ControlError::NotInForce(why.to_owned()))
             }
-            MysqlKind::Open if self.is_being_stopped(&handle.incarnation()).await => {
-                return Err(ControlError::BeingStopped);
+            Some(Prerequisite::CloneRecord) => {
+                let previous = handle.control().last_clone().await?;
+                persist_clone_start(&self.state_dir, &self.shared.server, action, handle.incarnation(), previous)
+                    .await
+                    .map_err(ControlError::NotInForce)
             }
-            _ => return Ok(true),
+            _ if action.kind() == MysqlKind::Open && self.is_being_stopped(&handle.incarnation()).await => {
+                Err(ControlError::BeingStopped)
+            }
+            _ => Ok(true),
         }
-        let before = handle.control().last_clone().await?;
-        let incarnation = handle.incarnation();
-        persist_clone_start(&self.state_dir, &self.shared.server, action, incarnation, before)
-            .await
-            .map_err(ControlError::NotInForce)
     }
 }
 
 /// Returns whether an action on another host failed again. It is retried at least every second, and `status` reports
 /// it.
 fn fails_again(server: &Server, kind: MysqlKind) -> bool {
-    let of_another = matches!(kind, MysqlKind::FenceRemote | MysqlKind::Reach);
-    of_another && server.failure_of(kind).is_some()
-}
-
-/// Applies what an action has verified to the view, ahead of the full reading. Clients are waiting for the next step
-/// (claim or publication), which runs on the ZooKeeper executor.
-///
-/// Never report a stopped IO thread here without the final received set: the vote would be incomplete.
-fn anticipate(server: &mut Server, action: &MysqlAction, done: &ActionResult) {
-    let Some((facts, at)) = &mut server.facts else { return };
-    match action {
-        MysqlAction::Close { .. } => {
-            if let ActionResult::Closed { executed } = done {
-                facts.read_only = true;
-                facts.super_read_only = true;
-                facts.executed = executed.clone();
-                *at = now();
-            }
-        }
-        MysqlAction::WaitApplied { set, .. } => facts.executed = facts.executed.union(set),
-        MysqlAction::Open { .. } => {
-            facts.read_only = false;
-            facts.super_read_only = false;
-            facts.offline_mode = false;
-            // Keep an earlier probe from overwriting this.
-            *at = now();
-        }
-        _ => {}
-    }
+    let remote = matches!(kind, MysqlKind::FenceRemote | MysqlKind::Reach);
+    remote && server.failure_of(kind).is_some()
 }

@@ -30,6 +30,7 @@
 mod acl;
 pub mod auth_cache;
 pub mod control_loop;
+mod decision_log;
 pub mod disk_space;
 pub mod diverged;
 pub mod events;

@@ -6,8 +6,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::shared::{ServerCell, ServerWriters};
+use super::shared::{ServerCell, ServerWriters, now};
 use crate::config::Config;
+use crate::core::dispatcher::Persist;
+use crate::core::local_state::DurableState;
 use crate::core::policy::OpenedEpoch;
 use crate::model::filtered::FilteredData;
 use crate::model::high_water_mark::HighWaterMark;
@@ -22,11 +24,11 @@ use crate::store::{self, InBoot, Member, Persisted, StateFile};
 pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     let fence = store::fenced(config).read();
     // The time serves as a loss count that `topology` cannot contain yet.
-    let unknown_holdings = HighWaterMark::unknown(jiff::Timestamp::now().as_millisecond().unsigned_abs());
+    let unknown_high_water = HighWaterMark::unknown(jiff::Timestamp::now().as_millisecond().unsigned_abs());
     let high_water =
-        read_or(store::high_water(config), unknown_holdings, "not counting its vote until it has caught up");
+        read_or(store::high_water(config), unknown_high_water, "not counting its vote until it has caught up");
     let filtered = read_or(store::filtered(config), FilteredData::unknown(), "treating its data as filtered");
-    let copy =
+    let clone_record =
         read_or(store::clone_state(&config.state_dir), CloneRecord::unknown(), "treating its data as incomplete");
     let termination = store::ended(config).read().filter(|end| end.is_from(boot_id));
     let marker = store::manual_fence(&config.state_dir);
@@ -44,7 +46,7 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
         server.filtered = filtered;
         server.termination = termination;
         server.manually_fenced = manually_fenced;
-        server.clone_record = copy;
+        server.clone_record = clone_record;
     });
     cell
 }
@@ -59,26 +61,26 @@ fn read_or<T>(file: StateFile<T>, worst_case: T, effect: &str) -> Option<T> {
 
 /// Polling interval for the manual fence marker. `fence` makes the server read-only itself. Within this time the agent
 /// learns that it must keep it so and release the lease.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Polls the manual fence marker. This is a separate task, so that a stalled `state_dir` cannot block decisions. They
 /// use the last known value meanwhile.
 pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
     let marker = store::manual_fence(&state_dir).path().to_owned();
-    let mut complained = false;
+    let mut warned = false;
     loop {
         match tokio::fs::try_exists(&marker).await {
-            Ok(there) => {
-                complained = false;
+            Ok(exists) => {
+                warned = false;
                 // Compare with the view, so that each poll corrects a wrong value. Update only on a difference, because
                 // an update clones the view twice.
-                if server.is_manually_fenced() != there {
-                    info!(event = "fence_marker", fenced = there, "the manual fence was set or cleared");
-                    server.update(|server| server.manually_fenced = there);
+                if server.is_manually_fenced() != exists {
+                    info!(event = "fence_marker", fenced = exists, "the manual fence was set or cleared");
+                    server.update(|server| server.manually_fenced = exists);
                 }
             }
-            Err(error) if !complained => {
-                complained = true;
+            Err(error) if !warned => {
+                warned = true;
                 warn!(
                     event = "marker_unreadable", %error, marker = %marker.display(),
                     "cannot check for a manual fence; keeping the last known state"
@@ -86,20 +88,8 @@ pub async fn watch_fence_marker(state_dir: PathBuf, server: ServerCell) {
             }
             Err(_) => {}
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Starts the only writer of the managed-server marker. Must run within tokio.
-#[must_use]
-pub fn member_writer(config: &Config) -> Persisted<Member> {
-    Persisted::start_with_warning(store::member(&config.state_dir), |error| {
-        warn!(
-            event = "not_marked", %error,
-            "cannot mark this server as managed, retrying; until then, neither the guard nor an agent \
-             started without ZooKeeper will fence it; hint: make state_dir writable"
-        );
-    })
 }
 
 /// Interval for persisting the GTID high-water mark. If the agent is killed, the loss of newer GTIDs goes unnoticed.
@@ -109,18 +99,65 @@ const HIGH_WATER_INTERVAL: Duration = Duration::from_secs(10);
 pub async fn persist_high_water_mark(server: ServerCell) {
     loop {
         sleep(HIGH_WATER_INTERVAL).await;
-        server.persist_holdings();
+        server.persist_high_water();
     }
 }
 
 /// Reads the persisted epoch. A timestamp from another boot is meaningless and is replaced by the later `now`.
-#[must_use]
 pub fn opened_epoch(file: &StateFile<InBoot<OpenedEpoch>>, boot_id: &str, now: Moment) -> Option<OpenedEpoch> {
     let stored = file.read()?;
     Some(if stored.boot_id == boot_id { stored.value } else { OpenedEpoch { at: now, ..stored.value } })
 }
 
-/// Persists the epoch for the next process.
-pub fn persist_opened_epoch(writer: &Persisted<InBoot<OpenedEpoch>>, boot_id: &str, opened: &OpenedEpoch) {
-    writer.set(Some(InBoot { boot_id: boot_id.to_owned(), value: opened.clone() }));
+/// The only writers of the controller's state files.
+#[derive(Debug)]
+pub struct ControllerFiles {
+    /// Shared with the MySQL executor, which waits for it before it enables writes.
+    pub opened: Persisted<String>,
+    epoch: Persisted<InBoot<OpenedEpoch>>,
+    unmanaged: Persisted<String>,
+    member: Persisted<Member>,
+    cluster: String,
+    boot_id: String,
+}
+
+impl ControllerFiles {
+    /// Reads the files and starts their writers. Must run within tokio.
+    pub fn open(config: &Config, boot_id: &str) -> (Self, DurableState) {
+        let (opened, epoch, unmanaged) =
+            (store::opened(config), store::epoch(config), store::unmanaged_replicas(config));
+        let state = DurableState {
+            opened_incarnation: opened.read(),
+            opened_epoch: opened_epoch(&epoch, boot_id, now()),
+            unmanaged: unmanaged.read(),
+        };
+        let member = Persisted::start_with_warning(store::member(&config.state_dir), |error| {
+            warn!(
+                event = "not_marked", %error,
+                "cannot mark this server as managed, retrying; until then, neither the guard nor an agent \
+                 started without ZooKeeper will fence it; hint: make state_dir writable"
+            );
+        });
+        let files = Self {
+            opened: Persisted::start(opened),
+            epoch: Persisted::start(epoch),
+            unmanaged: Persisted::start(unmanaged),
+            member,
+            cluster: config.cluster.clone(),
+            boot_id: boot_id.to_owned(),
+        };
+        (files, state)
+    }
+
+    /// Submits a change without blocking.
+    pub fn write(&self, change: Persist) {
+        match change {
+            Persist::OpenedIncarnation(incarnation) => self.opened.set(incarnation),
+            Persist::OpenedEpoch(value) => self.epoch.set(Some(InBoot { boot_id: self.boot_id.clone(), value })),
+            Persist::Unmanaged(replicas) => self.unmanaged.set(replicas),
+            Persist::Managed(server_uuid) => {
+                self.member.set(Some(Member { cluster: self.cluster.clone(), server_uuid, adopted: true }));
+            }
+        }
+    }
 }

@@ -20,20 +20,19 @@ use super::http;
 use super::last_seen::LastSeenRecorder;
 use super::login::watch_login;
 use super::no_ops::watch_no_ops;
-use super::persistence::{member_writer, opened_epoch, persist_high_water_mark, restore_server, watch_fence_marker};
+use super::persistence::{ControllerFiles, persist_high_water_mark, restore_server, watch_fence_marker};
 use super::rejoin::RejoinWatcher;
 use super::renewal::{RenewalTask, mirror, watch_guard};
-use super::shared::{Busy, Deadline, GuardFile, Shared, now};
+use super::shared::{BusyFlag, Deadline, GuardFile, Shared, now};
 use super::unit::UnitWatcher;
 use super::watcher::{ServerHandle, Watcher};
 use crate::config::Config;
 use crate::config::sections::{Hooks, Readers};
-use crate::core::controller::Controller;
-use crate::core::local_state::DurableState;
+use crate::core::dispatcher::Dispatcher;
 use crate::host::clock;
 use crate::host::exit::{Exit, ExitMessage};
 use crate::host::lease_file::{self, LeaseFile};
-use crate::host::notify::{self, Notifier};
+use crate::host::notify;
 use crate::host::presence::{self, StopFile};
 use crate::host::process::is_dying;
 use crate::host::systemctl::Systemctl;
@@ -45,7 +44,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::node_config::{NodeConfig, Policy};
 use crate::model::records::{Mode, Role};
 use crate::model::view::LocalLease;
-use crate::store::{self, ExitRecord, Persisted, StateDir, StoreError};
+use crate::store::{self, ExitRecord, StateDir, StoreError};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::registration::Registration;
 use crate::zookeeper::session::{self, Auth, SessionHandle};
@@ -330,11 +329,10 @@ impl Startup {
         }
         let handle = ServerHandle::new(&config, &boot_id, mysqld.clone(), viewer.view());
         tokio::spawn(Watcher::new(&config, &shared, mysqld.clone(), watermarks).run());
-        let opened_file = store::opened(&config);
-        let opened_incarnation = opened_file.read();
+        let (files, persisted) = ControllerFiles::open(&config, &boot_id);
         let mysql = MysqlExecutor {
-            opened_file: Persisted::start(opened_file),
-            busy: Busy::default(),
+            opened_file: files.opened.clone(),
+            busy: BusyFlag::default(),
             handle,
             shared: shared.clone(),
             state_dir: Arc::new(config.state_dir.clone()),
@@ -356,38 +354,24 @@ impl Startup {
             watch_unit(&config, &mysql, mysqld, started).await;
         }
         tokio::spawn(mysql.clone().keep_open());
-        let epoch_file = store::epoch(&config);
-        let unmanaged_file = store::unmanaged_replicas(&config);
-        let controller = Controller::restore(DurableState {
-            opened_incarnation,
-            opened_epoch: opened_epoch(&epoch_file, &boot_id, now()),
-            unmanaged: unmanaged_file.read(),
-        });
         let control_loop = ControlLoop {
             shared: shared.clone(),
             snapshot: viewer.view(),
-            held,
-            inherited,
+            dispatcher: Dispatcher::restore(persisted, inherited),
+            files,
+            lease: held,
             deadline,
             acknowledged,
             decisions,
             snapshots,
-            zookeeper: ZookeeperExecutor { busy: Busy::default(), keeper, viewer, writer, refused: Arc::default() },
+            zookeeper: ZookeeperExecutor { busy: BusyFlag::default(), keeper, viewer, writer, refused: Arc::default() },
             mysql,
-            notes,
+            archive: notes,
             starts,
             fence: orders,
             hooks,
             rejoined,
-            hurry,
-            notifier: Notifier::default(),
-            controller,
-            epoch_file: Persisted::start(epoch_file),
-            unmanaged_file: Persisted::start(unmanaged_file),
-            marker: member_writer(&config),
-            logged: Vec::new(),
-            unlogged: false,
-            reported: Default::default(),
+            renew: hurry,
         };
         tokio::spawn(async move {
             let refusal = control_loop.run().await;

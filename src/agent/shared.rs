@@ -118,7 +118,7 @@ impl ServerCell {
     }
 
     /// Persists the GTID high-water mark.
-    pub fn persist_holdings(&self) {
+    pub fn persist_high_water(&self) {
         let high_water = self.inspect(|server| server.high_water.clone());
         // Without a reading, keep an unreadable file: the next process must distrust the data too.
         if let Some(writers) = self.writers.as_ref().filter(|_| high_water.is_known()) {
@@ -128,7 +128,7 @@ impl ServerCell {
 
     /// Waits briefly for the state files to be written. Call before exiting.
     pub async fn settle(&self) {
-        self.persist_holdings();
+        self.persist_high_water();
         if let Some(writers) = &self.writers {
             writers.fence.settle().await;
             writers.termination.settle().await;
@@ -138,10 +138,11 @@ impl ServerCell {
     }
 
     /// Applies `edit`, and wakes subscribers only if the state changed.
-    pub fn update(&self, edit: impl FnOnce(&mut Server)) {
+    pub fn update<T>(&self, edit: impl FnOnce(&mut Server) -> T) -> T {
+        let mut output = None;
         self.sender.send_if_modified(|server| {
             let before = server.clone();
-            edit(server);
+            output = Some(edit(server));
             // Queue the update here, so that changes are persisted in order (case 11 in `core::fencing::tracking`).
             if let Some(writers) = self.writers.as_ref().filter(|_| fence_state(server) != fence_state(&before)) {
                 writers.fence.set(fence_state(server));
@@ -162,15 +163,16 @@ impl ServerCell {
                 }
             }
             if server.filtered != before.filtered {
-                persist_left_out(server.filtered.as_ref(), self.writers.as_ref());
+                persist_filtered(server.filtered.as_ref(), self.writers.as_ref());
             }
             *server != before
         });
+        output.expect("send_if_modified calls its closure")
     }
 }
 
 /// Persists immediately, because the filter may be gone by the time the agent restarts.
-fn persist_left_out(filtered: Option<&FilteredData>, writers: Option<&ServerWriters>) {
+fn persist_filtered(filtered: Option<&FilteredData>, writers: Option<&ServerWriters>) {
     match filtered {
         Some(FilteredData { filters, .. }) => warn!(
             event = "left_out",
@@ -248,15 +250,15 @@ impl GuardFile {
 
     /// Returns the guard's last fence report.
     async fn fence_report(&self) -> Option<FenceReport> {
-        self.told().await?.fence_report
+        self.report().await?.fence_report
     }
 
     /// Returns the mysqld that the guard killed, if any.
     pub async fn killed(&self) -> Option<Killed> {
-        self.told().await?.killed
+        self.report().await?.killed
     }
 
-    async fn told(&self) -> Option<GuardReport> {
+    async fn report(&self) -> Option<GuardReport> {
         let path = self.path.clone();
         let line = self.reading.lock().await.run(move || presence::line(&path)).await.flatten()?;
         Some(GuardReport::parse(&line, &self.boot_id))
@@ -272,18 +274,23 @@ impl Shared {
     }
 }
 
-/// An executor's busy flag. An action that arrives while it is set is dropped, and the next step repeats it.
+/// Set while an executor runs an action. Only the control loop sets it.
 #[derive(Debug, Clone, Default)]
-pub struct Busy {
+pub struct BusyFlag {
     flag: Arc<AtomicBool>,
     freed: Arc<Notify>,
 }
 
-impl Busy {
-    /// Claims the executor, or returns `None` if it is busy.
-    #[must_use]
-    pub fn take(&self) -> Option<BusyGuard> {
-        (!self.flag.swap(true, Ordering::AcqRel)).then(|| BusyGuard(self.clone()))
+impl BusyFlag {
+    /// Returns whether an action is running.
+    pub fn is_set(&self) -> bool {
+        self.flag.load(Ordering::Acquire)
+    }
+
+    /// Claims the idle executor.
+    pub fn take(&self) -> BusyGuard {
+        assert!(!self.flag.swap(true, Ordering::AcqRel), "invariant: an executor runs one action at a time");
+        BusyGuard(self.clone())
     }
 
     /// Waits until the executor is released.
@@ -294,7 +301,7 @@ impl Busy {
 
 /// A claim on an executor. Released on drop, including after a panic or cancellation.
 #[derive(Debug)]
-pub struct BusyGuard(Busy);
+pub struct BusyGuard(BusyFlag);
 
 impl Drop for BusyGuard {
     fn drop(&mut self) {

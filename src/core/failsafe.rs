@@ -216,7 +216,7 @@ fn record_io_stopped(ctx: &Context<'_>, frozen: &mut Frozen) {
         // A restarted server or thread needs a new stop.
         frozen.thawed = frozen.thawed.max(Some(ctx.now));
     }
-    let stopped = ctx.view.server.done.filter(|(kind, _)| *kind == MysqlKind::StopIo).map(|(_, at)| at);
+    let stopped = ctx.view.server.succeeded_at(MysqlKind::StopIo);
     if let Some(stopped) =
         stopped.filter(|stopped| !ctx.reading_is_stale() && frozen.thawed.is_none_or(|at| at < *stopped))
     {

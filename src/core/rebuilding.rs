@@ -71,7 +71,7 @@ fn phase_before_start<'a>(ctx: &Context<'a>, last: Option<&Attempt>, copy: &Clon
     }
     let Some(seen) = ctx.view.server.cloning.as_ref().filter(|_| ctx.healthy()) else { return Phase::Unknown };
     let asked = last.filter(|asked| asked.number == copy.attempt && asked.operation == copy.operation);
-    match asked.map(|asked| (asked, ctx.view.server.result_since(MysqlKind::Clone, asked.asked))) {
+    match asked.map(|asked| (asked, ctx.view.server.result_of(MysqlKind::Clone, asked.asked))) {
         Some((_, Some(Err(failure)))) => Phase::Broken(failure.why.clone()),
         // The clone started after the last probe. A restarted mysqld would report it.
         Some((asked, Some(Ok(_))))

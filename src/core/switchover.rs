@@ -337,7 +337,7 @@ pub(super) fn drain_clients(ctx: &Context<'_>, state: &mut Switchover) -> Option
         Some(Outcome::wait(Role::Primary, Reason::Switchover, text).urgent())
     };
     let since = *switch.preparing.get_or_insert(ctx.now);
-    match ctx.view.server.result_since(MysqlKind::LookBeforeClose, since) {
+    match ctx.view.server.result_of(MysqlKind::LookBeforeClose, since) {
         // Once `closing` is set the check has passed, even if a later action replaced its result.
         None if !topology.record.closing => {
             return says("checking for blocking sessions").map(|outcome| outcome.mysql(MysqlAction::LookBeforeClose));

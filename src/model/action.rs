@@ -209,6 +209,53 @@ pub enum MysqlAction {
     },
 }
 
+/// Identifies one execution of a MySQL action by the time of the step that started it. A step starts at most one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ActionId(pub Moment);
+
+/// The result of a MySQL action.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ActionResult {
+    /// The action succeeded.
+    Done,
+    /// The server is read-only.
+    Closed {
+        /// Its final GTID set as the primary.
+        executed: GtidSet,
+    },
+    /// The action is incomplete and should be repeated.
+    NotYet {
+        /// The transactions that are still missing.
+        missing: GtidSet,
+    },
+    /// The clone has started or ended. The server reports its outcome.
+    Cloning {
+        /// Whether it has begun to drop the local data.
+        dropped: bool,
+    },
+    /// The result of `FindLocked`.
+    Locked {
+        /// The members for which accounts are locked here.
+        members: BTreeSet<String>,
+    },
+    /// `Follow` or `Compare` found errant transactions and left replication unchanged.
+    Diverged {
+        /// The transactions that the primary lacks.
+        extra: GtidSet,
+    },
+}
+
+/// Why a MySQL action failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ActionError {
+    /// The error message.
+    pub why: String,
+    /// Whether the action may have changed or blocked anything before it failed.
+    pub touched: bool,
+    /// Whether a statement went unanswered, and may still take effect.
+    pub may_still_act: bool,
+}
+
 /// The variant of a MySQL action, without its arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[allow(missing_docs)] // each is documented at its action

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::action::{MysqlAction, MysqlKind};
+use super::action::{ActionId, MysqlAction, MysqlKind};
 use super::facts::ServerFacts;
 use super::filtered::FilteredData;
 use super::gtid::GtidSet;
@@ -68,8 +68,8 @@ pub struct Server {
     pub unacknowledged: Option<Moment>,
     /// The `fence` subcommand has left its marker in `state_dir`.
     pub manually_fenced: bool,
-    /// The last action on MySQL that succeeded, and when.
-    pub done: Option<(MysqlKind, Moment)>,
+    /// The last action on MySQL that succeeded.
+    pub success: Option<Success>,
     /// When the agent last enabled writes.
     pub opened: Option<Moment>,
     /// Until when a pending statement that enables writes may take effect. `None` once it has been answered.
@@ -83,7 +83,7 @@ pub struct Server {
     pub remote_failure: Option<Failure>,
     /// The last successful remote fence: the UUID of the server proven read-only, and when the action *started*.
     pub fenced_remote: Option<(String, Moment)>,
-    /// The last local change to a member's accounts ([`Server::action_succeeds`]). Cleared when another starts.
+    /// The last local change to a member's accounts. Cleared when another starts.
     pub accounts: Option<AccountChange>,
     /// The members whose accounts are locked locally, from the last `MysqlAction::FindLocked`.
     pub locked: Option<LockedFor>,
@@ -93,7 +93,7 @@ pub struct Server {
     pub rejoin: Option<RejoinRequest>,
     /// A clone that has started. While it is set, the local data must not be relied on.
     pub clone_record: Option<CloneRecord>,
-    /// The server's clone status. Read only while `copy` is set.
+    /// The server's clone status. Read only while `clone_record` is set.
     pub cloning: Option<CloneProgress>,
     /// The result of the last `rejoin` request.
     pub rejoined: Option<RejoinResult>,
@@ -117,20 +117,6 @@ impl Server {
         }
     }
 
-    /// Records the start of an action. Whatever it enables may be in effect from now on. An eviction or readmission
-    /// discards the previous account change, so that a member being readmitted never counts as evicted.
-    pub fn action_begins(&mut self, action: &MysqlAction) {
-        if matches!(action.kind(), MysqlKind::ShutOut | MysqlKind::LetIn) {
-            self.accounts = None;
-        }
-        if action.enables() {
-            self.enabling = Enabling::UnderWay;
-        }
-        if let MysqlAction::Open { not_after, .. } = action {
-            self.opening = Some(*not_after);
-        }
-    }
-
     /// Returns when a local action last failed. A failed remote fence says nothing about this server.
     #[must_use]
     pub fn failed_at(&self) -> Option<Moment> {
@@ -148,63 +134,31 @@ impl Server {
     #[must_use]
     pub fn returned_at(&self) -> Option<Moment> {
         let remote = self.remote_failure.as_ref().map(|failure| failure.at);
-        self.done.map(|(_, at)| at).max(self.failed_at()).max(remote)
+        self.success.map(|success| success.at).max(self.failed_at()).max(remote)
     }
 
-    /// Returns the result of an action requested at `since`: its time of success, or its failure. `None` means that no
-    /// result is recorded. A busy executor may have dropped the action.
+    /// Returns when the last successful action returned, if it was of this kind.
     #[must_use]
-    pub fn result_since(&self, kind: MysqlKind, since: Moment) -> Option<Result<Moment, &Failure>> {
+    pub fn succeeded_at(&self, kind: MysqlKind) -> Option<Moment> {
+        self.success.filter(|success| success.kind == kind).map(|success| success.at)
+    }
+
+    /// Returns the result of an action that a rule first requested at `requested`: its time of success, or its failure.
+    /// A busy executor drops requests, so the action may have been started by a later step. One that was already
+    /// running does not count.
+    #[must_use]
+    pub fn result_of(&self, kind: MysqlKind, requested: Moment) -> Option<Result<Moment, &Failure>> {
+        let first = ActionId(requested);
         // A success clears the previous failure, so if both are set the failure is newer.
-        let failed = self.failure_of(kind).filter(|failure| failure.at >= since).map(Err);
-        let done = || self.done.filter(|(done, at)| *done == kind && *at >= since).map(|(_, at)| Ok(at));
-        failed.or_else(done)
+        let failure = self.failure_of(kind).filter(|failure| failure.id >= first);
+        let success = self.success.filter(|success| success.kind == kind && success.id >= first);
+        failure.map(Err).or(success.map(|success| Ok(success.at)))
     }
 
-    /// Records that an action has returned or was abandoned.
-    pub fn action_returns(&mut self, now: Moment) {
-        if self.enabling == Enabling::UnderWay {
-            self.enabling = Enabling::Returned(now);
-        }
-    }
-
-    /// Records a failed action.
-    pub fn action_fails(&mut self, failure: Failure) {
-        let last = if failure.kind == MysqlKind::FenceRemote { &mut self.remote_failure } else { &mut self.failure };
-        *last = Some(failure);
-    }
-
-    /// Records a successful action that started at `begun`. `extra` holds any errant GTIDs that it found instead of
-    /// making its change.
-    pub fn action_succeeds(&mut self, action: &MysqlAction, extra: Option<GtidSet>, begun: Moment, now: Moment) {
-        let kind = action.kind();
-        (self.failure, self.remote_failure) = (None, None);
-        self.done = Some((kind, now));
-        match kind {
-            MysqlKind::Open => (self.opened, self.opening) = (Some(now), None),
-            MysqlKind::StartApplier => self.applier_started = Some(now),
-            _ => {}
-        }
-        if matches!(kind, MysqlKind::ShutOut | MysqlKind::LetIn) {
-            self.accounts = Some(AccountChange { action: action.clone(), begun, ended: now });
-        }
-        if let (MysqlAction::LetIn { member }, Some(locked)) = (action, &mut self.locked) {
-            locked.members.remove(member);
-        }
-        if let MysqlAction::FenceRemote { server_uuid, .. } = action {
-            self.fenced_remote = Some((server_uuid.clone(), begun));
-        }
-        if let MysqlAction::GiveHeartbeats { set, .. } = action {
-            self.errant = self.errant.subtract(set);
-            self.given = self.given.union(set);
-        }
-        match (extra, kind) {
-            (Some(extra), _) => self.errant = extra.subtract(&self.no_ops),
-            // A writable server's data is authoritative. GTIDs found errant against an earlier, unfinished promotion
-            // would otherwise exclude it from the next election (found by simulation, seed 505313).
-            (None, MysqlKind::Follow | MysqlKind::FollowTarget | MysqlKind::Open) => self.errant = GtidSet::new(),
-            (None, _) => {}
-        }
+    /// Returns whether an action of this kind has returned since `since`, whenever it started.
+    #[must_use]
+    pub fn returned_since(&self, kind: MysqlKind, since: Moment) -> bool {
+        self.succeeded_at(kind).max(self.failure_of(kind).map(|failure| failure.at)) >= Some(since)
     }
 }
 
@@ -282,9 +236,22 @@ pub struct Heartbeat {
     pub ack_senders: BTreeSet<String>,
 }
 
+/// An action on MySQL that succeeded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Success {
+    /// The execution.
+    pub id: ActionId,
+    /// Its kind.
+    pub kind: MysqlKind,
+    /// When it returned.
+    pub at: Moment,
+}
+
 /// An action on MySQL that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
+    /// The execution.
+    pub id: ActionId,
     /// Its kind.
     pub kind: MysqlKind,
     /// The error message.
@@ -341,7 +308,7 @@ pub struct DiskSpace {
 }
 
 impl Server {
-    /// Records that incarnation `life` is running, and forgets the termination of any other.
+    /// Records that `incarnation` is running, and forgets the termination of any other.
     pub fn found_incarnation(&mut self, incarnation: &str) {
         if self.termination.as_ref().is_some_and(|end| end.incarnation != incarnation) {
             (self.termination, self.unit, self.start) = (None, None, Start::None);

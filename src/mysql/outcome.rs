@@ -1,44 +1,13 @@
 //! The results and errors of MySQL actions.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::model::action::ActionError;
+pub use crate::model::action::ActionResult;
 use crate::model::gtid::GtidSet;
 
 use super::connect::BadAddress;
 use super::error::MysqlError;
-
-/// The result of an action.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ActionResult {
-    /// The action succeeded.
-    Done,
-    /// The server is read-only.
-    Closed {
-        /// Its final GTID set as the primary.
-        executed: GtidSet,
-    },
-    /// The action is incomplete and should be repeated.
-    NotYet {
-        /// The transactions that are still missing.
-        missing: GtidSet,
-    },
-    /// The clone has started or ended. The server reports its outcome.
-    Cloning {
-        /// Whether it has begun to drop the local data.
-        dropped: bool,
-    },
-    /// The result of `FindLocked`.
-    Locked {
-        /// The members for which accounts are locked here.
-        members: BTreeSet<String>,
-    },
-    /// `Follow` or `Compare` found errant transactions and left replication unchanged.
-    Diverged {
-        /// The transactions that the primary lacks.
-        extra: GtidSet,
-    },
-}
 
 /// Why an action failed. Nothing needs undoing.
 #[derive(Debug, thiserror::Error)]
@@ -105,17 +74,14 @@ pub enum ControlError {
     NotInForce(String),
 }
 
-impl ControlError {
-    /// Returns whether the action may have changed or blocked anything before it failed.
-    #[must_use]
-    pub fn touched(&self) -> bool {
-        !matches!(self, Self::Blocked { .. } | Self::BeingStopped)
-    }
-
-    /// Whether a statement may still take effect on the server.
-    #[must_use]
-    pub fn may_still_act(&self) -> bool {
-        matches!(self, Self::Fault { fault: MysqlError::Timeout { .. } | MysqlError::Lost { .. }, .. })
+impl From<&ControlError> for ActionError {
+    fn from(error: &ControlError) -> Self {
+        use MysqlError::{Lost, Timeout};
+        Self {
+            why: error.to_string(),
+            touched: !matches!(error, ControlError::Blocked { .. } | ControlError::BeingStopped),
+            may_still_act: matches!(error, ControlError::Fault { fault: Timeout { .. } | Lost { .. }, .. }),
+        }
     }
 }
 

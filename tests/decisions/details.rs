@@ -7,11 +7,11 @@ use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Pu
 use mysql_ha_agent::model::facts::SemiSyncReplica;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Progress, Topology};
-use mysql_ha_agent::model::server::{Failure, Heartbeat};
+use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{
-    NOW, VERSION, World, asked, beat_at, gtids, led_away, names, primary, promoted, replica, request, seen, switch,
-    vacant, voted, write,
+    NOW, VERSION, World, asked, beat_at, failure, gtids, led_away, names, primary, promoted, replica, request, seen,
+    switch, vacant, voted, write,
 };
 
 use super::durability::settled;
@@ -178,8 +178,7 @@ fn interleaving_09_semi_sync_timeout_is_repaired_and_proves_nothing() {
         w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(1)));
         weak(w);
         // A recent failed repair lets the later rules run.
-        w.view.server.failure =
-            Some(Failure { kind: MysqlKind::AwaitAcknowledgements, why: "no".into(), at: NOW, touched: true });
+        w.view.server.failure = failure(MysqlKind::AwaitAcknowledgements, "no", NOW, true);
     });
     assert_eq!(removing.step().rule, "P11");
 }
@@ -324,20 +323,21 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     });
     assert_eq!(limit, Some(Duration::from_secs(1)));
     // If disabling writes fails, heartbeats and client writes continue. The final result names the blocker.
-    world.view.server.failure =
-        Some(Failure { kind: MysqlKind::Close, why: "a lock of app".into(), at: world.now, touched: true });
+    world.view.server.failure = failure(MysqlKind::Close, "a lock of app", world.now, true);
     assert!(world.step().heartbeat_write);
     let mut closed_at = Vec::new();
     for _ in 0..150 {
         world.now = world.now + Duration::from_millis(100);
         let (decision, at) = (world.step(), world.now);
         match names(&decision).join(" ").as_str() {
-            "LookBeforeClose" => world.view.server.action_succeeds(&MysqlAction::LookBeforeClose, None, at, at),
+            "LookBeforeClose" => {
+                let running = world.start(MysqlAction::LookBeforeClose, at);
+                world.succeed(running, at);
+            }
             "Members" => world.topology().closing = next_topology(&decision).closing,
             "Close" => {
                 closed_at.push(at.since(NOW).as_secs());
-                world.view.server.failure =
-                    Some(Failure { kind: MysqlKind::Close, why: "a lock".into(), at, touched: true });
+                world.view.server.failure = failure(MysqlKind::Close, "a lock", at, true);
             }
             _ => {}
         }
@@ -369,8 +369,7 @@ fn failed_switchover_enables_writes_again() {
         w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
         w.facts().super_read_only = true;
         w.view.server.fence_begun = Some(NOW - Duration::from_secs(1));
-        w.view.server.failure =
-            Some(Failure { kind: MysqlKind::Close, why: "two-phase commits".into(), at: NOW, touched: true });
+        w.view.server.failure = failure(MysqlKind::Close, "two-phase commits", NOW, true);
     });
     assert_eq!(world.step().rule, "W2");
     let undone = world.step();

@@ -9,10 +9,11 @@ use mysql_ha_agent::core::durability::state::AckCountChange;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::{DumpThread, SemiSyncReplica};
 use mysql_ha_agent::model::records::{Durability, DurabilityMode, MemberState, Mode};
-use mysql_ha_agent::model::server::{Failure, Heartbeat};
+use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::model::snapshot::Node;
 use support::world::{
-    NOW, T, VERSION, World, beat_at, gtids, names, primary, promoted, replica, unadopted, uuid, vacant, voted, write,
+    NOW, T, VERSION, World, beat_at, failure, gtids, names, primary, promoted, replica, success, unadopted, uuid,
+    vacant, voted, write,
 };
 
 use super::scenarios::Add;
@@ -28,7 +29,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 pub(crate) fn settled(w: &mut World, count: u32) {
     let asked = NOW - Duration::from_secs(1);
     w.primary_state().sync.setting = Some(AckCountChange { count, asked, since: None });
-    w.view.server.done = Some((MysqlKind::AwaitAcknowledgements, asked));
+    w.view.server.success = success(MysqlKind::AwaitAcknowledgements, asked);
     let source = w.facts().semi_sync.source.as_mut().unwrap();
     (source.on, source.count) = (count > 0, count.max(1));
 }
@@ -44,7 +45,7 @@ fn durability_settings(case: Add<'_>) {
     case("P11", "primary", "", "the same, set, and no reading since", {
         wants(2).with(|w| {
             settled(w, 2);
-            w.view.server.done = Some((MysqlKind::AwaitAcknowledgements, NOW));
+            w.view.server.success = success(MysqlKind::AwaitAcknowledgements, NOW);
         })
     });
     case(
@@ -232,8 +233,8 @@ fn sync_set(case: Add<'_>) {
         "the same beside an old primary that cannot be fenced, which is tried every second",
         {
             degraded_since().with(|w| {
-                let (kind, why) = (MysqlKind::FenceRemote, "no answer".into());
-                w.view.server.remote_failure = Some(Failure { kind, why, at: w.now, touched: true });
+                let (kind, why) = (MysqlKind::FenceRemote, "no answer");
+                w.view.server.remote_failure = failure(kind, why, w.now, true);
             })
         },
     );
@@ -250,7 +251,7 @@ fn sync_set(case: Add<'_>) {
         unacknowledged(2).with(|w| {
             w.view.own.degrade.times = None;
             w.step();
-            w.view.server.done = Some((MysqlKind::CommitMarker, w.now));
+            w.view.server.success = success(MysqlKind::CommitMarker, w.now);
             w.step();
             w.now = w.now + Duration::from_secs(2);
         })
@@ -267,7 +268,7 @@ fn sync_set(case: Add<'_>) {
     case("P11", "primary", "", "the same, and the marker is committed", {
         came_back().with(|w| {
             w.step();
-            w.view.server.done = Some((MysqlKind::CommitMarker, w.now));
+            w.view.server.success = success(MysqlKind::CommitMarker, w.now);
         })
     });
 
@@ -324,7 +325,7 @@ fn sync_set(case: Add<'_>) {
     };
     case("D4", "primary", "DisconnectReplicas", "its old semi-sync dump thread remains", still_listed(true));
     case("P11", "primary", "", "that thread was just killed", {
-        still_listed(true).with(|w| w.view.server.done = Some((MysqlKind::DisconnectReplicas, w.now)))
+        still_listed(true).with(|w| w.view.server.success = success(MysqlKind::DisconnectReplicas, w.now))
     });
     case("D4", "primary", "Members", "only its asynchronous dump thread remains", still_listed(false));
     case("P11", "primary", "", "confirmed and acknowledged, but its agent is gone again", {
@@ -487,7 +488,7 @@ fn lives(case: Add<'_>) {
     case("R14", "fetching", "", "whose vote promised more is gone: the fetch may be under way still", fetches());
     case("R14", "mysql_down", "Claim", "it has come back, and what it brought has been read", {
         fetches().with(|w| {
-            w.view.server.done = Some((MysqlKind::Fetch, w.now));
+            w.view.server.success = success(MysqlKind::Fetch, w.now);
             w.view.server.facts.as_mut().unwrap().1 = w.now;
         })
     });

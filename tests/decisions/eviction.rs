@@ -7,11 +7,11 @@ use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::core::durability::eviction::Eviction;
 use mysql_ha_agent::model::action::{MysqlAction, MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::records::{DurabilityMode, MemberState, Pause, Topology};
-use mysql_ha_agent::model::server::{AccountChange, Failure, LockedFor};
+use mysql_ha_agent::model::server::{AccountChange, LockedFor};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
-    NOW, T, VERSION, World, account, address, beat_at, gtids, primary, replica, seen, uuid, voted, write,
+    NOW, T, VERSION, World, account, address, beat_at, failure, gtids, primary, replica, seen, uuid, voted, write,
 };
 
 use super::scenarios::Add;
@@ -95,8 +95,7 @@ fn done(beat: u64) -> World {
 }
 
 fn failed(w: &mut World, age: Duration) {
-    w.view.server.failure =
-        Some(Failure { kind: MysqlKind::ShutOut, why: "denied".into(), at: NOW - age, touched: true });
+    w.view.server.failure = failure(MysqlKind::ShutOut, "denied", NOW - age, true);
 }
 
 fn eviction(case: Add<'_>) {
@@ -139,8 +138,11 @@ fn eviction(case: Add<'_>) {
         recorded().with(move |w| {
             w.local().unfenced = Some("db3".into());
             for (kind, age) in kinds.into_iter().zip([900, 400]) {
-                let why = "no answer".into();
-                w.view.server.action_fails(Failure { kind, why, at: NOW - ms(age), touched: true });
+                let why = "no answer";
+                let server = &mut w.view.server;
+                let last =
+                    if kind == MysqlKind::FenceRemote { &mut server.remote_failure } else { &mut server.failure };
+                *last = failure(kind, why, NOW - ms(age), true);
             }
         })
     };
@@ -305,8 +307,7 @@ fn used_as_recorded(case: Add<'_>) {
     case("F7", "following", "Follow", "the file names another account, and both are recorded", both());
     case("F7", "following", "", "the same, and it was not let in by it", {
         both().with(|w| {
-            w.view.server.failure =
-                Some(Failure { kind: MysqlKind::Follow, why: "denied".into(), at: NOW - ms(60_000), touched: true });
+            w.view.server.failure = failure(MysqlKind::Follow, "denied", NOW - ms(60_000), true);
         })
     });
 }
@@ -381,6 +382,7 @@ fn status_reports_evicted_and_unevictable_members() {
 fn readmitted_member_is_no_longer_locked() {
     let mut w = found(&["db3", "db4"]);
     let readmit = MysqlAction::LetIn { member: "db3".into() };
-    w.view.server.action_succeeds(&readmit, None, NOW - ms(2), NOW - ms(1));
+    let running = w.start(readmit, NOW - ms(2));
+    w.succeed(running, NOW - ms(1));
     assert_eq!(w.view.server.locked.unwrap().members, one("db4"), "else it would be recorded once more");
 }

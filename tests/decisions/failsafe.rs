@@ -11,8 +11,8 @@ use mysql_ha_agent::model::server::{Failure, Heartbeat};
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
 use support::world::{
-    NOW, T, VERSION, World, beat_at, gtids, master, names, primary, promoted, replica, request, seen, uuid, vacant,
-    voted, write,
+    NOW, T, VERSION, World, beat_at, failure, gtids, master, names, primary, promoted, replica, request, seen, success,
+    uuid, vacant, voted, write,
 };
 
 use super::scenarios::Add;
@@ -77,7 +77,7 @@ fn cut_off() -> World {
 }
 
 fn failed(kind: MysqlKind, at: Moment) -> Option<Failure> {
-    Some(Failure { kind, why: "no answer".into(), at, touched: true })
+    failure(kind, "no answer", at, true)
 }
 
 /// The received set last grew at `at`.
@@ -224,7 +224,7 @@ fn the_others(case: Add<'_>) {
             w.now = NOW + ms(500);
             match silent {
                 true => w.view.server.failure = failed(MysqlKind::Reach, w.now),
-                false => w.view.server.done = Some((MysqlKind::Reach, w.now)),
+                false => w.view.server.success = success(MysqlKind::Reach, w.now),
             }
             w.local().receiver.growth = growth.map(|age| grew(w.now - ms(age))).unwrap_or_default();
         })
@@ -299,7 +299,7 @@ fn the_others(case: Add<'_>) {
     let back = stopped.with(over).with(|w| {
         w.step();
         w.now = w.now + ms(100);
-        w.view.server.done = Some((MysqlKind::Reach, w.now));
+        w.view.server.success = success(MysqlKind::Reach, w.now);
     });
     case("F11", "following", "Follow", "it answers again: follows, ZooKeeper or not", back);
     case("F11", "frozen_early", "", "frozen in a session it waits for one", frozen.clone().with(blind));
@@ -431,7 +431,7 @@ fn frozen_since(readings: &[Reading]) -> Option<Moment> {
         world.now = NOW + ms(*at);
         world.view.server.facts.as_mut().unwrap().1 = world.now;
         world.channel().io = *io;
-        world.view.server.done = done.map(|(kind, at)| (kind, NOW + ms(at)));
+        world.view.server.success = done.and_then(|(kind, at)| success(kind, NOW + ms(at)));
         world.step();
     }
     world.local().receiver.frozen.since.as_ref().map(|(since, _)| *since)
@@ -465,7 +465,7 @@ fn new_incarnation_needs_its_own_io_thread_stop() {
     let mut world = cut_off().with(|w| {
         w.channel().io = IoThread::No;
         w.local().receiver.frozen = Frozen { since: Some((NOW - T, "db2/1".into())), thawed: None };
-        w.view.server.done = Some((MysqlKind::StopIo, NOW - T));
+        w.view.server.success = success(MysqlKind::StopIo, NOW - T);
     });
     world.step();
     assert_eq!(world.local().receiver.frozen.since.as_ref().map(|(since, _)| *since), Some(NOW - T));

@@ -273,9 +273,9 @@ fn interleaving_02_lease_is_not_released_while_writes_are_being_enabled() {
         });
         assert!(releases(&world, rule), "{rule}");
         let open = MysqlAction::Open { not_after: NOW + Duration::from_secs(8), acknowledgements: 1 };
-        world.view.server.action_begins(&open);
+        let running = world.start(open, NOW);
         assert!(!releases(&world, rule), "{rule}: it may open the server yet");
-        world.view.server.action_succeeds(&open, None, NOW, NOW);
+        world.succeed(running, NOW);
         assert!(releases(&world, rule), "{rule}: it has come back, and the server is closed");
     }
 }

@@ -5,6 +5,7 @@
 mod bootstrap;
 mod details;
 mod detector;
+mod dispatcher;
 mod durability;
 mod eligibility;
 mod eviction;

@@ -9,11 +9,12 @@ use mysql_ha_agent::core::report::status::status;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{HistoryRecord, Lease, MemberState, Mode, Pause, Phases, Progress};
-use mysql_ha_agent::model::server::{Failure, Health, Process};
+use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Wall;
 use support::world::{
-    NOW, T, VERSION, World, gtids, names, primary, promoted, replica, request, seen, unadopted, vacant, voted, write,
+    NOW, T, VERSION, World, failure, gtids, names, primary, promoted, replica, request, seen, success, unadopted,
+    vacant, voted, write,
 };
 
 use super::scenarios::Add;
@@ -264,7 +265,7 @@ fn pauses(case: Add<'_>) {
             past_pause(w);
             told(w, "db2", false);
             w.step();
-            w.view.server.done = Some((MysqlKind::FenceRemote, NOW));
+            w.view.server.success = success(MysqlKind::FenceRemote, NOW);
         })
     });
     case("R14", "promoted_by_hand", "Claim", "proven read-only and proven again later", {
@@ -273,15 +274,14 @@ fn pauses(case: Add<'_>) {
             told(w, "db2", false);
             w.step();
             w.now = NOW + OPEN_WITHIN;
-            w.view.server.done = Some((MysqlKind::FenceRemote, w.now));
+            w.view.server.success = success(MysqlKind::FenceRemote, w.now);
         })
     });
     case("O8", "paused", "", "it cannot be reached: not promoted", {
         voted().with(|w| {
             past_pause(w);
             told(w, "db2", false);
-            w.view.server.remote_failure =
-                Some(Failure { kind: MysqlKind::FenceRemote, why: "no route".into(), at: NOW, touched: false });
+            w.view.server.remote_failure = failure(MysqlKind::FenceRemote, "no route", NOW, false);
         })
     });
 }

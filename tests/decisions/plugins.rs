@@ -4,8 +4,7 @@ use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::model::action::{Action, MysqlAction, MysqlKind};
 use mysql_ha_agent::model::facts::{SemiSync, SemiSyncReplica};
 use mysql_ha_agent::model::records::{DurabilityMode, Ineligibility, IneligibleKind};
-use mysql_ha_agent::model::server::Failure;
-use support::world::{World, names, primary, replica};
+use support::world::{World, failure, names, primary, replica};
 
 use super::eligibility::later;
 
@@ -24,8 +23,8 @@ fn without() -> World {
 
 /// Fails the load. `touched` is false if another session's lock prevented the attempt.
 fn fails(world: &mut World, touched: bool) {
-    let why = "no such library".into();
-    world.view.server.failure = Some(Failure { kind: MysqlKind::LoadSemiSync, why, at: world.now, touched });
+    let why = "no such library";
+    world.view.server.failure = failure(MysqlKind::LoadSemiSync, why, world.now, touched);
 }
 
 #[test]

@@ -12,10 +12,10 @@ use mysql_ha_agent::model::records::{DurabilityMode, Handover, RejoinProgress};
 use mysql_ha_agent::model::rejoin::{
     ATTEMPTS, CloneProgress, CloneRecord, CloneState, CloneStatus, Policy, RejoinRequest,
 };
-use mysql_ha_agent::model::server::{Examined, Failure, Health, Process, Verdict};
+use mysql_ha_agent::model::server::{Examined, Health, Process, Verdict};
 use mysql_ha_agent::model::snapshot::Node;
 use mysql_ha_agent::model::time::Wall;
-use support::world::{NOW, World, address, gtids, names, primary, replica, uuid, vacant};
+use support::world::{NOW, World, address, failure, gtids, names, primary, replica, success, uuid, vacant};
 
 use super::scenarios::Add;
 
@@ -34,7 +34,7 @@ fn rejoin_fails_with_a_reason_if_the_primary_refuses_the_login() {
         }
     };
     later(&mut world, 2);
-    world.view.server.done = Some((MysqlKind::Follow, world.now));
+    world.view.server.success = success(MysqlKind::Follow, world.now);
     (world.channel().io, world.channel().io_error) = (IoThread::Connecting, locked.into());
     let decision = world.step();
     assert_eq!(decision.rule, "C3");
@@ -246,7 +246,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "following",
         "Rejoined",
         "follows",
-        asked(false).with(|world| world.view.server.done = Some((MysqlKind::Follow, NOW))),
+        asked(false).with(|world| world.view.server.success = success(MysqlKind::Follow, NOW)),
     );
     case(
         "C3",
@@ -254,7 +254,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "Rejoined",
         "not without a copy",
         asked(false).with(|world| {
-            world.view.server.done = Some((MysqlKind::Follow, NOW));
+            world.view.server.success = success(MysqlKind::Follow, NOW);
             apart(world, false);
         }),
     );
@@ -271,7 +271,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "",
         "asked for, and not known yet what its own transactions are",
         asked(false).with(|world| {
-            world.view.server.done = Some((MysqlKind::Follow, NOW));
+            world.view.server.success = success(MysqlKind::Follow, NOW);
             world.view.server.errant = gtids(3);
         }),
     );
@@ -559,7 +559,7 @@ fn restored_backup_is_not_discarded_automatically() {
 fn clone_unknown_to_a_restarted_mysqld_is_not_awaited() {
     let mut world = ready();
     assert!(from(&world.step()).is_some());
-    world.view.server.done = Some((MysqlKind::Clone, NOW));
+    world.view.server.success = success(MysqlKind::Clone, NOW);
     world.view.server.clone_record = Some(CloneRecord { before: None, ..copy(1) });
     let silent = |incarnation: &str| {
         Some(CloneProgress { incarnation: incarnation.into(), said: CloneStatus::default(), grew: NOW })
@@ -591,7 +591,7 @@ fn starting_clone_is_not_interrupted() {
     );
     // The action failed and left the data intact.
     let why = "access denied".to_owned();
-    world.view.server.failure = Some(Failure { kind: MysqlKind::Clone, why, at: world.now, touched: true });
+    world.view.server.failure = failure(MysqlKind::Clone, why, world.now, true);
     assert_eq!(world.step().rule, "S4", "not read-only after it has come back");
     world.facts().super_read_only = true;
     let mut earlier = seen(CloneState::None);
@@ -705,14 +705,13 @@ fn errant_heartbeats_are_published_before_they_are_reconciled() {
 fn failed_heartbeat_reconciliation_is_retried() {
     let mut world = returned().with(|world| apart(world, true));
     assert_eq!(names(&world.step()), ["GiveHeartbeats", "Incident"]);
-    let failure = Failure { kind: MysqlKind::GiveHeartbeats, why: "no answer".into(), at: NOW, touched: true };
-    world.view.server.failure = Some(failure);
+    world.view.server.failure = failure(MysqlKind::GiveHeartbeats, "no answer", NOW, true);
     let rests = world.step();
     assert_eq!((rests.rule, names(&rests)), ("F16", Vec::new()));
     assert!(rests.outcome.detail.contains("no answer"), "{}", rests.outcome.detail);
     let mut asked = world.clone();
     asked.view.server.rejoin = Some(request(false));
-    asked.view.server.done = Some((MysqlKind::Follow, NOW));
+    asked.view.server.success = success(MysqlKind::Follow, NOW);
     assert_eq!(asked.step().rule, "C3");
     // Retry soon: with two servers, the primary's commits are waiting for this one.
     world.now = NOW + SECOND;

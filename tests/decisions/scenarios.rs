@@ -5,17 +5,17 @@ use std::time::Duration;
 use mysql_ha_agent::core::adoption::Unadopted;
 use mysql_ha_agent::core::controller::State;
 use mysql_ha_agent::core::switchover::FailedAttempt;
-use mysql_ha_agent::model::action::{MysqlAction, MysqlKind};
+use mysql_ha_agent::model::action::MysqlKind;
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{MemberState, Progress};
-use mysql_ha_agent::model::server::{Failure, Health, Process};
+use mysql_ha_agent::model::server::{Health, Process};
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::model::view::LocalLease;
 use support::world::{
-    NOW, T, VERSION, World, asked, gtids, handed_over, led_away, master, primary, promoted, replica, request, seen,
-    switch, unadopted, uuid, vacant, voted,
+    NOW, T, VERSION, World, asked, failure, gtids, handed_over, led_away, master, primary, promoted, replica, request,
+    seen, success, switch, unadopted, uuid, vacant, voted,
 };
 
 /// A state and its expected decision.
@@ -363,7 +363,7 @@ fn holder(case: Add<'_>) {
         "opening",
         "Open",
         "fenced over the network",
-        fencing().with(|w| w.view.server.done = Some((MysqlKind::FenceRemote, NOW))),
+        fencing().with(|w| w.view.server.success = success(MysqlKind::FenceRemote, NOW)),
     );
     case(
         "P7",
@@ -438,8 +438,8 @@ fn holder(case: Add<'_>) {
         world.step();
         world.now = NOW + Duration::from_secs(seconds);
         world.held().until = world.now + Duration::from_secs(3);
-        let (kind, why, at) = (MysqlKind::Open, "no plugin".into(), world.now - Duration::from_millis(100));
-        world.view.server.failure = Some(Failure { kind, why, at, touched: true });
+        let (kind, why, at) = (MysqlKind::Open, "no plugin", world.now - Duration::from_millis(100));
+        world.view.server.failure = failure(kind, why, at, true);
         world
     };
     case("P7", "opening", "Open", "it has failed for a moment", fails(4));
@@ -478,12 +478,8 @@ fn holder(case: Add<'_>) {
         unfenced().with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
-            w.view.server.remote_failure = Some(Failure {
-                kind: MysqlKind::FenceRemote,
-                why: "no answer".into(),
-                at: NOW - Duration::from_millis(500),
-                touched: true,
-            });
+            w.view.server.remote_failure =
+                failure(MysqlKind::FenceRemote, "no answer", NOW - Duration::from_millis(500), true);
         })
     });
     case("P11", "primary", "", "the old primary's agent is back and says it is read-only", unfenced());
@@ -637,8 +633,8 @@ fn planned_switch(case: Add<'_>) {
             w.local().switchover.switch.as_mut().unwrap().preparing = Some(NOW);
             let kind = MysqlKind::LookBeforeClose;
             match came {
-                Ok(()) => w.view.server.action_succeeds(&MysqlAction::LookBeforeClose, None, NOW, NOW),
-                Err(why) => w.view.server.failure = Some(Failure { kind, why: why.into(), at: NOW, touched: false }),
+                Ok(()) => w.view.server.success = success(MysqlKind::LookBeforeClose, NOW),
+                Err(why) => w.view.server.failure = failure(kind, why, NOW, false),
             }
         })
     };
@@ -654,8 +650,8 @@ fn planned_switch(case: Add<'_>) {
     let failed = |touched| {
         asked().with(read_since).with(|w| {
             w.local().switchover.switch = Some(switch(Some(NOW - Duration::from_secs(1))));
-            let why = "a long statement".into();
-            w.view.server.failure = Some(Failure { kind: MysqlKind::Close, why, at: NOW, touched });
+            let why = "a long statement";
+            w.view.server.failure = failure(MysqlKind::Close, why, NOW, touched);
         })
     };
     case("W2", "switchover", "", "read-only did not come: writes go on for a while", failed(true));
@@ -1071,21 +1067,21 @@ fn election(case: Add<'_>) {
         voted().with(passing).with(|w| {
             w.step();
             w.view.server.applier_started = Some(NOW);
-            w.view.server.done = Some((MysqlKind::WaitApplied, NOW));
+            w.view.server.success = success(MysqlKind::WaitApplied, NOW);
         })
     });
     case("R11", "applier_broken", "Withdraw", "the same, and it was started again in vain", {
         voted().with(passing).with(|w| {
             w.step();
             let why = "lock wait timeout".to_owned();
-            w.view.server.failure = Some(Failure { kind: MysqlKind::StartApplier, why, at: NOW, touched: true });
+            w.view.server.failure = failure(MysqlKind::StartApplier, why, NOW, true);
         })
     });
     let unfetched = |world: World| {
         world.with(|w| {
             w.step();
             let why = "the source purged required binary logs".to_owned();
-            w.view.server.failure = Some(Failure { kind: MysqlKind::Fetch, why, at: NOW, touched: true });
+            w.view.server.failure = failure(MysqlKind::Fetch, why, NOW, true);
         })
     };
     case(
@@ -1192,7 +1188,7 @@ fn followers(case: Add<'_>) {
     case("F7", "following", "", "the same, and compared a moment ago", {
         manual().with(|w| {
             w.step();
-            w.view.server.done = Some((MysqlKind::Compare, NOW));
+            w.view.server.success = success(MysqlKind::Compare, NOW);
         })
     });
     case("F7", "following", "", "has received what the primary has in its commit still", {
@@ -1269,7 +1265,7 @@ fn followers(case: Add<'_>) {
         "repointing",
         "Follow",
         "the same, and the clients have been ended",
-        given(true).with(|w| w.view.server.done = Some((MysqlKind::EndClientConnections, NOW))),
+        given(true).with(|w| w.view.server.success = success(MysqlKind::EndClientConnections, NOW)),
     );
     let unsaid = |age| {
         given(false).with(|w| {
@@ -1298,7 +1294,7 @@ fn followers(case: Add<'_>) {
         "following",
         "",
         "the same, prepared",
-        named().with(|w| w.view.server.done = Some((MysqlKind::FlushBinaryLog, NOW))),
+        named().with(|w| w.view.server.success = success(MysqlKind::FlushBinaryLog, NOW)),
     );
     case("F7", "following", "", "steady", replica());
     case(

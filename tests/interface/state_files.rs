@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
-use mysql_ha_agent::agent::persistence::{opened_epoch, persist_opened_epoch, restore_server};
+use mysql_ha_agent::agent::persistence::{opened_epoch, restore_server};
 use mysql_ha_agent::agent::renewal::mirror;
 use mysql_ha_agent::config::{self, Config};
 use mysql_ha_agent::core::policy::OpenedEpoch;
@@ -119,7 +119,7 @@ async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
     assert_eq!(opened_epoch(&file, "boot", Moment(9)), None);
     let opened = OpenedEpoch { epoch: 7, primary: "db 1".into(), at: Moment(5), failover: true };
     let writer = Persisted::start(file.clone());
-    persist_opened_epoch(&writer, "boot", &opened);
+    writer.set(Some(InBoot { boot_id: "boot".into(), value: opened.clone() }));
     assert!(writer.recoverable_within(Duration::from_secs(60)).await);
     assert_eq!(opened_epoch(&file, "boot", Moment(9)), Some(opened.clone()));
     assert_eq!(opened_epoch(&file, "later", Moment(9)), Some(OpenedEpoch { at: Moment(9), ..opened }));

@@ -1,14 +1,16 @@
 //! Simulates the I/O layer of `src/agent` around the real decision core.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use mysql_ha_agent::core::controller::Controller;
 use mysql_ha_agent::core::decision::Decision;
+use mysql_ha_agent::core::dispatcher::{Busy, Command, Dispatcher, Prerequisite};
+use mysql_ha_agent::core::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::fencing::guard::Lease;
 use mysql_ha_agent::core::health::detector::{Config, FailureDetector, Next, Outcome};
 use mysql_ha_agent::core::lease::{Keeper, Schedule, writable_until};
 use mysql_ha_agent::core::report::agent_record::agent_record;
-use mysql_ha_agent::model::action::{Action, MysqlAction, Path, Purpose, Record, Write};
+use mysql_ha_agent::model::action::{ActionId, MysqlAction, Path, Record, Write};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::node_config::{NodeConfig, Policy};
 use mysql_ha_agent::model::server::{Heartbeat, Process, Server};
@@ -17,6 +19,7 @@ use mysql_ha_agent::model::time::{Moment, Wall};
 use mysql_ha_agent::model::view::{LocalLease, View};
 
 use super::client::Call;
+use super::disk::StateFiles;
 use super::ensemble::GRANTED;
 use super::fence::Fencing;
 use super::lease::{QueuedRenewal, Running};
@@ -31,12 +34,11 @@ pub(crate) const BUDGET: u64 = 500;
 const PROBE: u64 = 200;
 const PROBE_RETRY: u64 = 100;
 const PROBE_LIMIT: u64 = 300;
-/// Milliseconds between steps when idle.
-const REST: u64 = 200;
 
 /// A MySQL action in progress.
 pub(crate) struct Doing {
-    pub(crate) action: MysqlAction,
+    pub(crate) execution: Execution,
+    pub(crate) after: Option<Prerequisite>,
     pub(crate) ready: u64,
     pub(crate) started: u64,
     /// The action's first statement has taken effect.
@@ -56,7 +58,9 @@ pub(crate) struct Agent {
     /// When the agent last started or resumed.
     pub(crate) since_work: u64,
     pub(crate) own: NodeConfig,
-    pub(crate) controller: Controller,
+    pub(crate) dispatcher: Dispatcher,
+    /// What the state files should contain.
+    pub(crate) files: StateFiles,
     detector: FailureDetector,
     pub(crate) server: Server,
     pub(crate) snapshot: ClusterSnapshot,
@@ -72,7 +76,6 @@ pub(crate) struct Agent {
     pub(crate) queued_renewal: Option<QueuedRenewal>,
     /// The lease as the core and the fencing task see it.
     pub(crate) held: Option<LocalLease>,
-    pub(crate) inherited: Option<LocalLease>,
     pub(crate) calls: Vec<Call>,
     /// A ZooKeeper write that is waiting for the lease mutex or is in flight.
     pub(crate) executor: Option<Write>,
@@ -83,7 +86,7 @@ pub(crate) struct Agent {
     probe: Option<Waiting>,
     next_probe: u64,
     pub(crate) watermark: GtidSet,
-    pub(crate) decision: Option<Decision>,
+    pub(crate) decision: Option<Arc<Decision>>,
     pub(crate) dirty: bool,
     next_step: u64,
     pub(crate) fencing: Option<Fencing>,
@@ -132,7 +135,8 @@ impl Agent {
             frozen: false,
             since_work: now,
             own,
-            controller: Controller::default(),
+            dispatcher: Dispatcher::default(),
+            files: StateFiles::default(),
             detector: FailureDetector::new(Config {
                 retries: 2,
                 recover_after: 2,
@@ -152,7 +156,6 @@ impl Agent {
             schedule: Schedule::new(ms(RENEW), Moment(0)),
             queued_renewal: None,
             held: None,
-            inherited: None,
             calls: vec![],
             executor: None,
             executor_sent: false,
@@ -219,75 +222,60 @@ impl World {
     fn decide(&mut self, i: usize) {
         let (t, now) = (self.t, self.now(i));
         let agent = &mut self.agents[i];
-        let urgent = agent.decision.as_ref().is_some_and(|decision| decision.outcome.urgent);
-        if !(agent.dirty || urgent || t >= agent.next_step) {
+        if !agent.dirty && t < agent.next_step {
             return;
         }
         agent.dirty = false;
-        agent.next_step = t + REST;
-        if agent.held.is_some() {
-            agent.inherited = None;
-        }
         agent.server.manually_fenced = self.hosts[i].manually_fenced;
+        let busy = Busy { mysql: agent.doing.is_some(), zookeeper: agent.executor.is_some() };
         // Move these out and back. Cloning them took a third of the simulation's time.
         let view = View {
             own: agent.own.clone(),
             snapshot: std::mem::take(&mut agent.snapshot),
             server: std::mem::take(&mut agent.server),
-            held: agent.held.clone().or_else(|| agent.inherited.clone()),
+            held: agent.dispatcher.lease(agent.held.clone()),
             wall: Wall::default(),
         };
-        let decision = agent.controller.step(&view, now);
-        let managed =
-            view.snapshot.topology.record().is_some_and(|topology| topology.members.contains_key(&view.own.name));
-        self.hosts[i].managed |= managed;
-        let last = agent.decision.as_ref();
-        let changed =
-            last.is_none_or(|last| last.rule != decision.rule || last.outcome.reason != decision.outcome.reason);
-        if decision.needs_renewal(last, view.held.as_ref()) {
+        let step = agent.dispatcher.step(&view, busy, now);
+        (agent.snapshot, agent.server) = (view.snapshot, view.server);
+        agent.next_step = t + u64::try_from(step.next_in.as_millis()).unwrap();
+        if step.renew {
             agent.schedule.request();
         }
-        (agent.snapshot, agent.server) = (view.snapshot, view.server);
-        let (row, outcome) = (decision.rule, decision.outcome.clone());
-        agent.decision = Some(decision);
-        if changed {
-            self.say(i, format!("{row} {} {}", outcome.reason, outcome.detail));
+        step.persist.into_iter().for_each(|change| agent.files.apply(change));
+        let Decision { rule, outcome, .. } = &*step.decision;
+        let last = agent.decision.replace(step.decision.clone());
+        if last.is_none_or(|last| last.rule != *rule || last.outcome.reason != outcome.reason) {
+            self.say(i, format!("{rule} {} {}", outcome.reason, outcome.detail));
         }
-        for action in outcome.actions {
-            self.dispatch(i, action);
+        for command in step.commands {
+            self.execute(i, command);
         }
     }
 
-    fn dispatch(&mut self, i: usize, action: Action) {
-        let (t, now) = (self.t, self.now(i));
-        let takes = self.chance.between(10, 60);
+    fn execute(&mut self, i: usize, command: Command) {
         let agent = &mut self.agents[i];
-        match action {
-            Action::Refuse(why) => panic!("agent {i} refuses: {why}"),
+        match command {
+            Command::Exit(why) => panic!("agent {i} refuses: {why}"),
             // The simulated operator never requests a rejoin.
-            Action::Rejoined(ended) => panic!("agent {i} ends a rejoin: {ended:?}"),
+            Command::FinishRejoin(ended) => panic!("agent {i} ends a rejoin: {ended:?}"),
             // No `hooks.pre_promote` here.
-            Action::AskHook(occasion) => panic!("agent {i} asks a hook for {occasion}"),
+            Command::RunHook(occasion) => panic!("agent {i} asks a hook for {occasion}"),
             // `mysql.service_unit` is not set. The simulation restarts mysqld itself.
-            Action::StartUnit => panic!("agent {i} starts a unit"),
-            Action::Fence(reason) => self.start_fence(i, reason),
-            Action::Mysql(action) if agent.doing.is_none() => {
-                if matches!(action, MysqlAction::Close { .. }) {
-                    agent.server.fence_begins(now);
-                }
-                agent.server.action_begins(&action);
-                agent.doing = Some(Doing { action, ready: t + takes, started: t, half_way: false });
-            }
-            Action::Mysql(_) => {}
-            Action::Write(write) if matches!(write.purpose, Purpose::Incident | Purpose::History) => {
-                agent.notes.push(write);
-            }
-            Action::Write(write) if agent.executor.is_none() => {
-                agent.executor = Some(write);
-                agent.executor_sent = false;
-            }
-            Action::Write(_) => {}
+            Command::StartUnit => panic!("agent {i} starts a unit"),
+            Command::Fence(reason) => self.start_fence(i, reason),
+            Command::Mysql { id, action, after } => self.start_action(i, id, action, after),
+            Command::Archive(write) => agent.notes.push(write),
+            Command::Write(write) => (agent.executor, agent.executor_sent) = (Some(write), false),
         }
+    }
+
+    pub(crate) fn start_action(&mut self, i: usize, id: ActionId, action: MysqlAction, after: Option<Prerequisite>) {
+        let (started, now) = (self.t, self.now(i));
+        let ready = started + self.chance.between(10, 60);
+        let agent = &mut self.agents[i];
+        let execution = Execution::start(&mut agent.server, id, action, now);
+        agent.doing = Some(Doing { execution, after, ready, started, half_way: false });
     }
 
     fn watch_server(&mut self, i: usize) {
@@ -356,9 +344,7 @@ impl World {
     }
 
     fn probed(&mut self, i: usize, outcome: Outcome) {
-        if self.servers[i].answers() {
-            self.read_facts(i);
-        }
+        self.read_facts(i);
         self.observed(i, outcome);
         let pause = match self.agents[i].detector.next() {
             Next::Interval => PROBE,
@@ -380,25 +366,39 @@ impl World {
     }
 
     pub(crate) fn read_facts(&mut self, i: usize) {
+        if let ReadBack { sent, facts: Some(facts), fence_report } = self.read_back(i) {
+            self.agents[i].server.take_reading(facts, sent, fence_report.as_ref(), sent);
+        }
+    }
+
+    pub(crate) fn read_back(&mut self, i: usize) -> ReadBack {
+        let sent = self.now(i);
+        if !self.servers[i].answers() {
+            return ReadBack { sent, facts: None, fence_report: None };
+        }
         let facts = self.servers[i].facts(self.hosts[i].boot, self.t);
-        let now = self.now(i);
+        self.agents[i].dirty = true;
         let server = &mut self.agents[i].server;
         // In simulated time two readings can share a timestamp. The later one must win.
         if let Some((_, at)) = &mut server.facts {
-            *at = (*at).min(now - std::time::Duration::from_nanos(1));
+            *at = (*at).min(sent - Duration::from_nanos(1));
         }
         let fence_report =
             self.hosts[i].told.fence_report.clone().filter(|_| facts.super_read_only && server.fenced.is_none());
-        server.take_reading(facts, now, fence_report.as_ref(), now);
-        self.hosts[i].fenced = self.agents[i].server.fenced;
-        self.agents[i].dirty = true;
+        ReadBack { sent, facts: Some(facts), fence_report }
     }
 
     /// Returns the record that the agent publishes about its server.
     pub(crate) fn observation(&self, i: usize) -> Record {
         let agent = &self.agents[i];
         let now = self.now(i);
-        Record::Agent(Box::new(agent_record(&agent.own, &agent.server, agent.decision.as_ref(), Wall::default(), now)))
+        Record::Agent(Box::new(agent_record(
+            &agent.own,
+            &agent.server,
+            agent.decision.as_deref(),
+            Wall::default(),
+            now,
+        )))
     }
 
     pub(crate) fn own_node(&self, i: usize) -> Path {

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use mysql_ha_agent::model::action::{MysqlAction, MysqlKind};
+use mysql_ha_agent::core::dispatcher::Prerequisite;
+use mysql_ha_agent::model::action::{ActionError, ActionResult, MysqlAction, MysqlKind};
 use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::server::Failure;
 
+use super::disk::StateFiles;
 use super::mysqld::{Replication, address, uuid};
 use super::world::World;
 
 /// The statement timeout, in milliseconds.
 const STEP: u64 = 1000;
+const UNANSWERED: &str = "the local server did not answer in time";
 
 /// The result of polling an action.
 enum Done {
@@ -31,48 +33,39 @@ impl World {
         if self.t < doing.ready {
             return;
         }
-        let (action, started) = (doing.action.clone(), doing.started);
+        let (action, started) = (doing.execution.action().clone(), doing.started);
+        let opened = |files: &StateFiles| files.controller.opened_incarnation.clone();
+        let unpersisted = doing.after == Some(Prerequisite::OpenedIncarnation)
+            && opened(&self.hosts[i].disk.read()) != opened(&self.agents[i].files);
         let done = match (self.servers[i].up, self.servers[i].frozen) {
+            _ if unpersisted && self.t - started < STEP => Done::NotYet,
+            _ if unpersisted => Done::Failed("cannot persist the `opened` state".into()),
             (false, _) => Done::Failed("connection refused".into()),
             (true, true) if self.t - started < STEP => Done::NotYet,
-            (true, true) => Done::Failed("no answer in time".into()),
+            (true, true) => Done::Failed(UNANSWERED.into()),
             _ => self.look(i, &action, started),
         };
-        let kind = action.kind();
-        let now = self.now(i);
-        let begun = now - std::time::Duration::from_millis(self.t - started);
-        let server = &mut self.agents[i].server;
-        if !matches!(done, Done::NotYet) {
-            server.action_returns(now);
-        }
-        let why = match done {
-            Done::NotYet => return,
-            Done::Failed(why) => {
-                server.action_fails(Failure { kind, why: why.clone(), at: now, touched: true });
-                Some(why)
+        let executed = || self.servers[i].executed.gtids();
+        let result = match (done, &action) {
+            (Done::NotYet, _) => return,
+            (Done::Failed(why), _) => Err(ActionError { touched: true, may_still_act: why == UNANSWERED, why }),
+            (Done::Diverged(extra), _) => Ok(ActionResult::Diverged { extra }),
+            (Done::Yes, MysqlAction::Close { .. }) => Ok(ActionResult::Closed { executed: executed() }),
+            (Done::Yes, MysqlAction::WaitApplied { set, .. }) if !executed().contains(set) => {
+                Ok(ActionResult::NotYet { missing: set.subtract(&executed()) })
             }
-            Done::Yes | Done::Diverged(_) => {
-                let extra = match done {
-                    Done::Diverged(extra) => Some(extra),
-                    _ => None,
-                };
-                server.action_succeeds(&action, extra, begun, now);
-                match kind {
-                    MysqlKind::Close => server.closed_for_switchover(),
-                    MysqlKind::Open | MysqlKind::Follow => server.lift_fence(now),
-                    _ => {}
-                }
-                self.hosts[i].fenced = server.fenced;
-                None
-            }
+            (Done::Yes, _) => Ok(ActionResult::Done),
         };
-        if kind != MysqlKind::WaitApplied {
-            self.say(i, format!("mysql {kind:?}: {}", why.as_deref().unwrap_or("done")));
+        if action.kind() != MysqlKind::WaitApplied {
+            let text = result.as_ref().map_or_else(|error| error.why.as_str(), |_| "done");
+            self.say(i, format!("mysql {:?}: {text}", action.kind()));
         }
-        if self.servers[i].answers() {
-            self.read_facts(i);
+        let (execution, now) = (self.agents[i].doing.take().unwrap().execution, self.now(i));
+        if let Ok(result) = &result {
+            execution.confirm(&mut self.agents[i].server, result, now);
         }
-        self.agents[i].doing = None;
+        let read = self.read_back(i);
+        execution.finish(&mut self.agents[i].server, result, read, now);
         self.agents[i].dirty = true;
     }
 

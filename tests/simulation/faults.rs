@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::controller::Controller;
+use mysql_ha_agent::core::dispatcher::Dispatcher;
 use mysql_ha_agent::core::fencing::tracking::GuardReport;
 use mysql_ha_agent::model::view::LocalLease;
 
@@ -46,6 +46,7 @@ impl World {
             self.next_other_fault = self.t + self.more.between(1_000, 8_000);
             self.other_fault();
         }
+        self.inject_disk_fault();
         self.power_fails();
     }
 
@@ -56,6 +57,7 @@ impl World {
         for host in &mut self.hosts {
             host.back.hurry(soon);
             host.manually_fenced = false;
+            host.disk.fault = None;
         }
         self.apart = self.apart.map(|(a, b, _)| (a, b, soon));
         self.servers.iter_mut().for_each(|server| (server.slow, server.stalled) = (false, false));
@@ -219,7 +221,7 @@ impl World {
         self.guards[i].alive = false;
         let host = &mut self.hosts[i];
         host.up = false;
-        (host.lease_file, host.told) = (None, GuardReport::default());
+        (host.lease_file, host.disk.journal, host.told) = (None, None, GuardReport::default());
         host.back.host = Some(until);
         (host.back.agent, host.back.guard, host.back.mysqld) = (None, None, None);
         if let Some(power) = &mut self.power {
@@ -284,16 +286,16 @@ impl World {
         let now = self.now(i);
         let host = &self.hosts[i];
         let mut agent = Agent::new(i, host.instances, host.boot, &self.plan, self.t);
-        agent.own.managed = host.managed;
-        agent.server.fenced = host.fenced;
-        if host.fence_begun && host.fenced.is_none() {
+        agent.files = host.disk.read();
+        agent.own.managed = agent.files.managed;
+        agent.server.fenced = agent.files.fenced;
+        if agent.files.fence_begun && agent.files.fenced.is_none() {
             agent.server.fence_begins(now);
         }
-        // The real agent persists this in `state_dir`, like the fence reason.
-        agent.controller = Controller::restore(self.agents[i].controller.persisted());
         let until = host.lease_file.as_ref().and_then(|lease| lease.until).filter(|until| *until > now);
-        agent.inherited =
+        let inherited =
             until.map(|until| LocalLease { epoch: 0, until, opened: true, inherited: true, proof: Duration::ZERO });
+        agent.dispatcher = Dispatcher::restore(agent.files.controller.clone(), inherited);
         self.agents[i] = agent;
         self.read_file(i);
     }

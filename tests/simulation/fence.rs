@@ -106,7 +106,6 @@ impl World {
 
     fn fenced(&mut self, i: usize, reason: Reason) {
         let now = self.now(i);
-        self.hosts[i].fenced = Some(reason);
         let agent = &mut self.agents[i];
         agent.last_fence = Some(self.t);
         agent.server.fence_returned(reason, now);

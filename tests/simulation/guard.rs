@@ -132,7 +132,7 @@ impl World {
     /// Returns the guard's decision, or `None` while a query is pending.
     fn verdict(&mut self, i: usize) -> Option<Verdict> {
         let now = self.now(i);
-        let marker = if self.hosts[i].managed { Marker::Of(uuid(i)) } else { Marker::Absent };
+        let marker = if self.hosts[i].disk.state_dir.managed { Marker::Of(uuid(i)) } else { Marker::Absent };
         let mut inputs = GuardInputs {
             lease: self.hosts[i].lease_file.clone(),
             marker: Marker::Unknown,

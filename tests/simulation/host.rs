@@ -2,8 +2,9 @@
 
 use mysql_ha_agent::core::fencing::guard;
 use mysql_ha_agent::core::fencing::tracking::GuardReport;
-use mysql_ha_agent::model::reason::Reason;
 use support::rng::Rng;
+
+use super::disk::Disk;
 
 /// The time at which each failed component recovers.
 #[derive(Default)]
@@ -45,11 +46,7 @@ pub(crate) struct Host {
     /// The clock's initial value. `rate` is its drift in parts per million.
     pub(crate) offset: u64,
     pub(crate) rate: i64,
-    /// Persisted in `state_dir`: whether the server is managed, and why it was fenced.
-    pub(crate) managed: bool,
-    pub(crate) fenced: Option<Reason>,
-    /// Persisted in `state_dir`: a fence has begun.
-    pub(crate) fence_begun: bool,
+    pub(crate) disk: Disk,
     /// The marker left by the `fence` subcommand.
     pub(crate) manually_fenced: bool,
     /// The lease file in `/run`. `None` if it has not been written since boot.
@@ -73,9 +70,7 @@ impl Host {
             offset: chance.between(1, 1_000_000),
             // Two clocks differ by less than the 2 % that a lease allows for.
             rate: i64::try_from(chance.between(0, 18_000)).unwrap() - 9_000,
-            managed: false,
-            fenced: None,
-            fence_begun: false,
+            disk: Disk::default(),
             manually_fenced: false,
             lease_file: None,
             told: GuardReport::default(),

@@ -108,7 +108,7 @@ impl World {
     fn lease_until(&self, i: usize) -> Option<mysql_ha_agent::model::time::Moment> {
         let agent = &self.agents[i];
         if agent.works() {
-            return agent.deadline().or(agent.inherited.as_ref().map(|held| held.until));
+            return agent.deadline().or(agent.dispatcher.inherited().map(|held| held.until));
         }
         self.hosts[i].lease_file.as_ref()?.until
     }

@@ -15,6 +15,7 @@
 
 mod agent;
 mod client;
+mod disk;
 mod ensemble;
 mod executor;
 mod faults;

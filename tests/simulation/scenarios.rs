@@ -7,6 +7,7 @@ use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, Progress};
 use mysql_ha_agent::model::server::Health;
 
+use super::disk::DiskFault;
 use super::plan::Plan;
 use super::script::run;
 use super::world::World;
@@ -71,6 +72,32 @@ fn dropped_source_change_is_repeated_at_once() {
         w.occupy_executor(replica, 0);
         w.run_for(400);
         assert_eq!(w.source(replica), Some(winner));
+    });
+}
+
+#[test]
+fn writes_are_not_enabled_until_that_is_persisted() {
+    run(lossless, |w| {
+        w.crash_mysqld(DB1);
+        let winner = w.run_until_claim_is_sent();
+        w.hosts[winner].disk.fault = Some((DiskFault::StateAndRunDir, u64::MAX));
+        w.run_until("the other replica is the primary", |w| {
+            assert!(w.servers[winner].super_read_only);
+            w.primary() == Some(other_replica(winner))
+        });
+    });
+}
+
+#[test]
+fn failover_and_agent_restart_work_with_a_full_state_dir() {
+    run(lossless, |w| {
+        w.hosts.iter_mut().for_each(|host| host.disk.fault = Some((DiskFault::StateDir, u64::MAX)));
+        w.crash_mysqld(DB1);
+        w.run_until("a replica is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+        let primary = w.primary().unwrap();
+        w.crash_agent(primary);
+        w.restart_agent(primary);
+        w.assert_for(5_000, "it stays the primary", |w| w.epoch() == 2 && !w.servers[primary].super_read_only);
     });
 }
 

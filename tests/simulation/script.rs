@@ -2,10 +2,9 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-use mysql_ha_agent::model::action::{MysqlAction, Path, Purpose, Record, Write};
+use mysql_ha_agent::model::action::{ActionId, MysqlAction, Path, Purpose, Record, Write};
 use mysql_ha_agent::model::records::Progress;
 
-use super::agent::Doing;
 use super::plan::Plan;
 use super::world::{World, host_of};
 
@@ -155,8 +154,10 @@ impl World {
 
     /// Keeps the MySQL executor busy for the next `ms` milliseconds, so that it drops new actions.
     pub(crate) fn occupy_executor(&mut self, i: usize, ms: u64) {
-        let harmless = Doing { action: MysqlAction::FlushBinaryLog, ready: 0, started: self.t, half_way: false };
-        self.agents[i].doing.get_or_insert(harmless).ready = self.t + ms;
+        if self.agents[i].doing.is_none() {
+            self.start_action(i, ActionId(self.now(i)), MysqlAction::FlushBinaryLog, None);
+        }
+        self.agents[i].doing.as_mut().unwrap().ready = self.t + ms;
     }
 }
 

@@ -10,6 +10,7 @@ use mysql_ha_agent::model::time::Moment;
 use support::rng::Rng;
 
 use super::agent::Agent;
+use super::disk::DiskFaults;
 use super::ensemble::Zookeeper;
 use super::files::Files;
 use super::guard::Guard;
@@ -52,6 +53,7 @@ pub(crate) struct World {
     pub(crate) more: Rng,
     pub(crate) plan: Plan,
     pub(crate) files: Files,
+    pub(crate) disk_faults: DiskFaults,
     pub(crate) zk: Zookeeper,
     pub(crate) outages: Outages,
     pub(crate) zones: ZoneFailures,
@@ -122,6 +124,7 @@ impl World {
         let mut world = Self {
             t: 0,
             files: Files::new(seed, &plan),
+            disk_faults: DiskFaults::new(seed, &plan),
             zk: Zookeeper::default(),
             outages: Outages::new(seed, story == FaultScenario::Calm, plan.hosts),
             zones: ZoneFailures::new(seed, story == FaultScenario::Rooms),
@@ -232,9 +235,7 @@ impl World {
         for i in 0..self.plan.hosts {
             if self.agents[i].works() && self.hosts[i].up {
                 self.agent(i);
-                // Persist the fence state.
-                let server = &self.agents[i].server;
-                (self.hosts[i].fenced, self.hosts[i].fence_begun) = (server.fenced, server.fence_begun.is_some());
+                self.write_state_files(i);
             } else {
                 // Requests sent before the agent stopped still arrive.
                 self.land(i);

@@ -6,11 +6,12 @@ use std::time::Duration;
 use mysql_ha_agent::core::controller::{Controller, State};
 use mysql_ha_agent::core::decision::Decision;
 use mysql_ha_agent::core::election::state::{Claim, Election};
+use mysql_ha_agent::core::execution::{Execution, ReadBack};
 use mysql_ha_agent::core::local_state::{DurableState, LocalState};
 use mysql_ha_agent::core::policy::OpenedEpoch;
 use mysql_ha_agent::core::primary::Primary;
 use mysql_ha_agent::core::switchover::ActiveSwitchover;
-use mysql_ha_agent::model::action::{Action, Write};
+use mysql_ha_agent::model::action::{Action, ActionId, ActionResult, MysqlAction, MysqlKind, Write};
 use mysql_ha_agent::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::node_config::{NodeConfig, Policy};
@@ -19,7 +20,7 @@ use mysql_ha_agent::model::records::{
     AgentRecord, Durability, DurabilityMode, DurabilitySettings, Handover, Lease, Master, Member, MemberState, Mode,
     Progress, Role, ServerRecord, SourceRecord, SwitchoverRequest, Topology, Vote,
 };
-use mysql_ha_agent::model::server::{Health, Heartbeat, Process, Server};
+use mysql_ha_agent::model::server::{Failure, Health, Heartbeat, Process, Server, Success};
 use mysql_ha_agent::model::snapshot::{ClusterSnapshot, Node, Session, Versioned};
 use mysql_ha_agent::model::time::{Moment, Wall};
 use mysql_ha_agent::model::view::{LocalLease, View};
@@ -415,7 +416,28 @@ fn agent(name: &str) -> AgentRecord {
     }
 }
 
+/// An action that was requested and succeeded at `at`.
+pub fn success(kind: MysqlKind, at: Moment) -> Option<Success> {
+    Some(Success { id: ActionId(at), kind, at })
+}
+
+/// An action that was requested and failed at `at`.
+pub fn failure(kind: MysqlKind, why: impl Into<String>, at: Moment, touched: bool) -> Option<Failure> {
+    Some(Failure { id: ActionId(at), kind, why: why.into(), at, touched })
+}
+
 impl World {
+    /// Records that `action` starts at `at`.
+    pub fn start(&mut self, action: MysqlAction, at: Moment) -> Execution {
+        Execution::start(&mut self.view.server, ActionId(at), action, at)
+    }
+
+    /// Records that an action succeeds at `at`, without a new reading.
+    pub fn succeed(&mut self, execution: Execution, at: Moment) {
+        let read = ReadBack { sent: at, facts: None, fence_report: None };
+        execution.finish(&mut self.view.server, Ok(ActionResult::Done), read, at);
+    }
+
     pub fn with(mut self, change: impl FnOnce(&mut Self)) -> Self {
         change(&mut self);
         self

@@ -30,10 +30,7 @@ pub(super) fn enforced_since(
         0 => source.is_none_or(|source| !source.on),
         _ => facts.semi_sync.waits_for_exactly(count),
     };
-    let of = |(kind, at): (MysqlKind, Moment)| {
-        (kind == MysqlKind::AwaitAcknowledgements && at >= setting.asked).then_some(at)
-    };
-    let came_back = ctx.view.server.done.and_then(of);
+    let came_back = ctx.view.server.result_of(MysqlKind::AwaitAcknowledgements, setting.asked).and_then(Result::ok);
     let read_since = came_back.is_some_and(|at| *read > at);
     setting.since = setting.since.or(read_since.then_some(*read)).filter(|_| as_asked);
     match setting.since {

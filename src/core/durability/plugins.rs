@@ -68,7 +68,7 @@ pub(crate) fn load(
     // Repeat until it completes, since a busy executor drops actions. Refresh a timestamp too old for `is_loading`.
     let asked = loading.asked.filter(|asked| ctx.now.since(*asked) < LOAD_TIMEOUT).unwrap_or(ctx.now);
     loading.asked = Some(asked);
-    if let Some(came) = ctx.view.server.result_since(MysqlKind::LoadSemiSync, asked) {
+    if let Some(came) = ctx.view.server.result_of(MysqlKind::LoadSemiSync, asked) {
         loading.asked = None;
         if came.is_err_and(|failure| !failure.touched) {
             loading.backoff = Backoff::new(ctx.now, INITIAL_DELAY);
@@ -83,5 +83,5 @@ pub(crate) fn load(
 /// Returns true if loading may be in progress, with `super_read_only` disabled.
 pub(crate) fn is_loading(ctx: &Context<'_>, state: Option<&Loading>) -> bool {
     let Some(asked) = state.and_then(|loading| loading.asked) else { return false };
-    ctx.now.since(asked) < LOAD_TIMEOUT && ctx.view.server.result_since(MysqlKind::LoadSemiSync, asked).is_none()
+    ctx.now.since(asked) < LOAD_TIMEOUT && ctx.view.server.result_of(MysqlKind::LoadSemiSync, asked).is_none()
 }

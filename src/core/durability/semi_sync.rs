@@ -103,7 +103,7 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
         *marker = Marker { at: ctx.now, sent: false, before: marker.before + 1 };
     }
     let asked = *marker;
-    if ctx.view.server.result_since(MysqlKind::CommitMarker, asked.at).is_some() {
+    if ctx.view.server.result_of(MysqlKind::CommitMarker, asked.at).is_some() {
         // One marker covers every member that was acknowledging when it was requested.
         let sent = Marker { at: ctx.now, sent: true, ..asked };
         let served = |name: &&String| state.marked.get(*name).is_some_and(|marker| marker.at <= asked.at);

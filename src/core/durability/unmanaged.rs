@@ -165,7 +165,7 @@ pub(crate) fn disconnect_stalled(ctx: &Context<'_>, tracker: &mut Tracker) -> Op
         return None;
     }
     let since = *tracker.disconnecting.get_or_insert(ctx.now);
-    let returned = ctx.view.server.result_since(MysqlKind::DisconnectReplicas, since).is_some();
+    let returned = ctx.view.server.result_of(MysqlKind::DisconnectReplicas, since).is_some();
     (!returned && ctx.now.since(since) <= ctx.view.own.heartbeat_interval).then(|| {
         let action = MysqlAction::DisconnectReplicas { replicas: tracker.replicas.keys().cloned().collect() };
         let text = "commits wait only for unmanaged semi-sync replicas; disconnecting them";

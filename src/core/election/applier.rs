@@ -22,11 +22,10 @@ pub(super) fn should_restart(ctx: &Context<'_>, channel: &Channel, led: Option<M
     !has_data_conflict(channel) && !started_since(ctx, recent)
 }
 
-/// Returns true if an applier start was attempted since `since`. `result_since` alone covers only the last action.
+/// Returns true if an applier start was attempted since `since`. `returned_since` alone covers only the last action.
 fn started_since(ctx: &Context<'_>, since: Moment) -> bool {
     let server = &ctx.view.server;
-    server.applier_started.is_some_and(|at| at >= since)
-        || server.result_since(MysqlKind::StartApplier, since).is_some()
+    server.applier_started.is_some_and(|at| at >= since) || server.returned_since(MysqlKind::StartApplier, since)
 }
 
 /// Returns true if the applier has stalled, for example on a report's metadata lock or a backup's read lock.

@@ -193,7 +193,7 @@ fn cannot_fetch(
     if ctx.facts()?.received().contains(&all) {
         return None;
     }
-    let failure = ctx.view.server.result_since(MysqlKind::Fetch, election.led?)?.err()?;
+    let failure = ctx.view.server.result_of(MysqlKind::Fetch, election.led?)?.err()?;
     let whole = rivals(ctx, counted).any(|vote| vote.received.contains(&all));
     if !whole && (has_yielded(ctx, election, counted) || rivals(ctx, counted).next().is_none()) {
         return None;

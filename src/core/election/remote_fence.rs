@@ -36,7 +36,7 @@ pub(super) fn paused_primary(ctx: &Context<'_>, election: &mut Election) -> Opti
         return None;
     }
     let started = *election.proving.get_or_insert(ctx.now);
-    let came = ctx.view.server.result_since(MysqlKind::FenceRemote, started);
+    let came = ctx.view.server.result_of(MysqlKind::FenceRemote, started);
     election.proven = match came {
         Some(Ok(at)) => at >= started + OPEN_WITHIN,
         Some(Err(_)) => request.record.force,
@@ -74,7 +74,7 @@ pub(super) fn before_voting(ctx: &Context<'_>, election: &mut Election, cause: R
     let old = ctx.last_writer().filter(|old| *old != ctx.me() && *old == lease.record.name)?;
     let member = ctx.topology()?.record.members.get(old)?;
     let asked = *election.closing.get_or_insert(ctx.now);
-    let answered = ctx.view.server.result_since(MysqlKind::FenceRemote, asked).is_some();
+    let answered = ctx.view.server.result_of(MysqlKind::FenceRemote, asked).is_some();
     // Repeat the request until it completes or times out.
     if !receives || answered || ctx.now >= asked + FENCE_TIMEOUT * 3 / 2 {
         return None;

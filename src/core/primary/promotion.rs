@@ -249,7 +249,7 @@ fn enable_writes(
     if promotion.reached < Stage::Opened {
         promotion.heartbeat = newest_heartbeat(ctx);
     }
-    let failed = ctx.view.server.result_since(MysqlKind::Open, promotion.last).and_then(Result::err);
+    let failed = ctx.view.server.result_of(MysqlKind::Open, promotion.last).and_then(Result::err);
     let text = match failed {
         Some(failure) if now >= promotion.last + ENABLE_WRITES_TIMEOUT => {
             if candidates::other_eligible(ctx, &topology.record).is_some() {

@@ -45,7 +45,7 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     // operator's change. So assume a fence just after enabling writes, and during or just after the failsafe.
     let recent = |at: Option<Moment>| at.is_some_and(|at| ctx.now.since(at) < LATE_FENCE);
     // A write-enable overtaken by a remote fence counts as failed, but has already cleared `offline_mode`.
-    let tried = server.result_since(MysqlKind::Open, ctx.now - LATE_FENCE).is_some();
+    let tried = server.returned_since(MysqlKind::Open, ctx.now - LATE_FENCE);
     let late = tried || recent(server.opened) || recent(local.failsafe.resumed) || local.failsafe.entered_at.is_some();
     // The fence from [`release_for_promotion`] must not undo the operator's setting. The promotion request may expire
     // before the lease is released.

@@ -72,7 +72,7 @@ pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, primary: &Master
     let retry_due = |known: &Comparison| known.ended.is_some_and(|ended| ctx.now.since(ended) > COMPARE_INTERVAL);
     let known = replica.compared.take().filter(|known| known.extra == extra && !retry_due(known));
     let mut known = known.unwrap_or_else(|| Comparison { extra: extra.clone(), asked: ctx.now, ended: None });
-    let came = || ctx.view.server.result_since(MysqlKind::Compare, known.asked);
+    let came = || ctx.view.server.result_of(MysqlKind::Compare, known.asked);
     known.ended = known.ended.or_else(|| Some(came()?.unwrap_or_else(|failure| failure.at)));
     let ended = replica.compared.insert(known).ended;
     let text = format!("checking whether {} also has {extra}", primary.name);

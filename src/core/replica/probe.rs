@@ -119,7 +119,7 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
     let rests_until = |at: Moment, missed| {
         if ctx.now < at + PROBE_INTERVAL { ProbeState::Rests } else { ProbeState::Again { missed } }
     };
-    let failed = match ctx.view.server.result_since(MysqlKind::Reach, early.asked) {
+    let failed = match ctx.view.server.result_of(MysqlKind::Reach, early.asked) {
         None => return Some(ProbeState::AsksStill),
         Some(Ok(at)) => return Some(rests_until(at, 0)),
         Some(Err(failure)) => failure.at,
@@ -147,7 +147,7 @@ fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalStat
     if stays {
         return Some(stopped_early(name));
     }
-    match ctx.view.server.result_since(MysqlKind::Reach, early.asked) {
+    match ctx.view.server.result_of(MysqlKind::Reach, early.asked) {
         Some(Ok(_)) => resume(ctx, replica, local),
         Some(Err(failure)) if ctx.now < failure.at + PROBE_INTERVAL => Some(stopped_early(name)),
         Some(Err(_)) => {

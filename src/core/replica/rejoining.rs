@@ -108,7 +108,7 @@ pub(super) fn on_request(
             ),
         );
     }
-    let came = ctx.view.server.result_since(MysqlKind::Follow, asked);
+    let came = ctx.view.server.result_of(MysqlKind::Follow, asked);
     if let Some(Ok(_)) = came {
         if !errant.is_empty() {
             let (errant, name) = (describe_errant(errant), &primary.name);

@@ -37,7 +37,7 @@ pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
 /// actions.
 pub(super) fn disconnect_clients(ctx: &Context<'_>, switchover: &mut Switchover) -> Option<Outcome> {
     let asked = switchover.demoted_at.filter(|_| ctx.healthy())?;
-    if ctx.view.server.result_since(MysqlKind::EndClientConnections, asked).is_some() {
+    if ctx.view.server.result_of(MysqlKind::EndClientConnections, asked).is_some() {
         switchover.demoted_at = None;
         return None;
     }
@@ -118,6 +118,6 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, primary: &Master) ->
 /// writable shortens the outage.
 fn is_switchover_target(ctx: &Context<'_>) -> bool {
     let Some(request) = ctx.view.snapshot.switchover.present() else { return false };
-    let prepared = ctx.view.server.result_since(MysqlKind::FlushBinaryLog, request.first_seen).is_some();
+    let prepared = ctx.view.server.result_of(MysqlKind::FlushBinaryLog, request.first_seen).is_some();
     request.record.progress == Progress::Requested && request.record.to == ctx.me() && !prepared
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_agent::host::clock;
+use mysql_ha_agent::model::action::ActionError;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::time::Moment;
@@ -399,7 +400,7 @@ async fn disabling_writes_times_out_and_leaves_the_server_writable() {
             error => break error,
         }
     };
-    assert!(matches!(&error, ControlError::NotClosed { .. }) && error.touched(), "{error}");
+    assert!(matches!(&error, ControlError::NotClosed { .. }) && ActionError::from(&error).touched, "{error}");
     assert!(error.to_string().contains("app"), "{error}");
     // The statement must not take effect later. A busy server needs a moment to end it after `KILL`, and shows the
     // variables as set until then.
@@ -429,7 +430,10 @@ async fn disabling_writes_is_not_attempted_while_a_lock_is_held() {
         let session = format!("SELECT 1 FROM performance_schema.processlist WHERE ID = {}", lock.id());
         server.until(&format!("EXISTS ({session} AND TIME >= 2)")).await;
         let error = act(&server, MysqlAction::Close { limit: LONG }).await.unwrap_err();
-        assert!(matches!(&error, ControlError::Blocked { .. }) && !error.touched(), "{statement}: {error}");
+        assert!(
+            matches!(&error, ControlError::Blocked { .. }) && !ActionError::from(&error).touched,
+            "{statement}: {error}"
+        );
         let named = format!("session {} of {}", lock.id(), target.user());
         assert!(error.to_string().contains(&named), "{statement}: {error}");
         assert_eq!(server.value("CONCAT(@@global.read_only, @@global.super_read_only)").await, "00");

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mysql_ha_agent::model::action::ActionError;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::connect::Connection;
 use mysql_ha_agent::mysql::control::{ActionResult, ControlError};
@@ -44,7 +45,7 @@ async fn unfinished_xa_transaction_prevents_a_switchover() {
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     branch(&server, "a", 1).await.run("XA PREPARE 'a'", LONG).await.unwrap();
     let error = act(&server, MysqlAction::Close { limit: Duration::from_millis(300) }).await.unwrap_err();
-    assert!(error.to_string().contains("XA transactions") && error.touched(), "{error}");
+    assert!(error.to_string().contains("XA transactions") && ActionError::from(&error).touched, "{error}");
     server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
     // Once the branch has been prepared for two seconds, the precheck fails without changing anything.
     let error = loop {

@@ -1,0 +1,44 @@
+//! How decisions become commands, and how results find their way back.
+
+use std::time::Duration;
+
+use mysql_ha_agent::core::dispatcher::{Busy, Command, Dispatcher, Persist};
+use mysql_ha_agent::model::action::{ActionId, MysqlAction, MysqlKind};
+use mysql_ha_agent::model::records::Mode;
+use support::world::{NOW, primary, replica};
+
+#[test]
+fn result_of_an_action_that_was_already_running_does_not_answer_a_later_request() {
+    let ms = Duration::from_millis;
+    let mut world = replica();
+    let running = world.start(MysqlAction::LookBeforeClose, NOW);
+    world.succeed(running, NOW + ms(20));
+    let server = &world.view.server;
+    assert_eq!(server.result_of(MysqlKind::LookBeforeClose, NOW), Some(Ok(NOW + ms(20))));
+    assert_eq!(server.result_of(MysqlKind::LookBeforeClose, NOW + ms(10)), None);
+    assert!(server.returned_since(MysqlKind::LookBeforeClose, NOW + ms(10)));
+}
+
+#[test]
+fn action_for_a_busy_executor_is_dropped_and_repeated() {
+    let world = replica().with(|w| w.facts().channel = None);
+    let mut dispatcher = Dispatcher::default();
+    assert_eq!(dispatcher.step(&world.view, Busy { mysql: true, zookeeper: false }, NOW).commands, []);
+    let later = NOW + Duration::from_millis(5);
+    let commands = dispatcher.step(&world.view, Busy::default(), later).commands;
+    assert!(
+        matches!(commands[..], [Command::Mysql { id, action: MysqlAction::Follow { .. }, .. }] if id == ActionId(later)),
+        "{commands:?}"
+    );
+}
+
+#[test]
+fn state_is_persisted_when_it_changes_and_never_in_observe_mode() {
+    let opened = |persist: &[Persist]| persist.iter().any(|change| matches!(change, Persist::OpenedIncarnation(_)));
+    let mut world = primary();
+    let mut dispatcher = Dispatcher::default();
+    assert!(opened(&dispatcher.step(&world.view, Busy::default(), NOW).persist));
+    assert!(!opened(&dispatcher.step(&world.view, Busy::default(), NOW).persist));
+    world.view.own.mode = Mode::Observe;
+    assert_eq!(Dispatcher::default().step(&world.view, Busy::default(), NOW).persist, []);
+}

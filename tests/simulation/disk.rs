@@ -1,0 +1,93 @@
+//! Simulates the agent's state files, and disks that refuse to write them.
+
+use mysql_ha_agent::core::dispatcher::Persist;
+use mysql_ha_agent::core::local_state::DurableState;
+use mysql_ha_agent::model::reason::Reason;
+use support::rng::Rng;
+
+use super::plan::{Plan, below};
+use super::world::World;
+
+/// The content of the state files.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct StateFiles {
+    pub(crate) controller: DurableState,
+    pub(crate) fenced: Option<Reason>,
+    pub(crate) fence_begun: bool,
+    pub(crate) managed: bool,
+}
+
+impl StateFiles {
+    pub(crate) fn apply(&mut self, change: Persist) {
+        match change {
+            Persist::OpenedIncarnation(incarnation) => self.controller.opened_incarnation = incarnation,
+            Persist::OpenedEpoch(epoch) => self.controller.opened_epoch = Some(epoch),
+            Persist::Unmanaged(replicas) => self.controller.unmanaged = replicas,
+            Persist::Managed(_) => self.managed = true,
+        }
+    }
+}
+
+/// Which directories refuse writes. The lease file is preallocated, and works in both cases.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DiskFault {
+    StateDir,
+    StateAndRunDir,
+}
+
+#[derive(Default)]
+pub(crate) struct Disk {
+    pub(crate) state_dir: StateFiles,
+    /// Updates that wait in `run_dir` for `state_dir`. A reboot loses them.
+    pub(crate) journal: Option<StateFiles>,
+    /// The current fault, and when it ends.
+    pub(crate) fault: Option<(DiskFault, u64)>,
+}
+
+impl Disk {
+    /// Returns what a restarted agent reads. The managed-server marker has no journal.
+    pub(crate) fn read(&self) -> StateFiles {
+        StateFiles { managed: self.state_dir.managed, ..self.journal.as_ref().unwrap_or(&self.state_dir).clone() }
+    }
+}
+
+/// The schedule of disk faults. It has a separate generator, so that runs without them are unaffected.
+pub(crate) struct DiskFaults {
+    rng: Rng,
+    next: Option<u64>,
+}
+
+impl DiskFaults {
+    pub(crate) fn new(seed: u64, plan: &Plan) -> Self {
+        let mut rng = Rng::new(seed ^ 0xD15C);
+        let next = (plan.more_faults && rng.percent(30)).then(|| rng.between(4_000, 12_000));
+        Self { rng, next }
+    }
+}
+
+impl World {
+    pub(crate) fn inject_disk_fault(&mut self) {
+        let DiskFaults { rng, next } = &mut self.disk_faults;
+        if next.is_none_or(|next| self.t < next) {
+            return;
+        }
+        *next = Some(self.t + rng.between(1_000, 8_000));
+        let i = below(rng, self.plan.hosts);
+        let fault = if rng.percent(50) { DiskFault::StateDir } else { DiskFault::StateAndRunDir };
+        self.hosts[i].disk.fault = Some((fault, self.t + rng.between(500, 10_000)));
+        self.say(i, format!("--- disk fault: {fault:?}"));
+    }
+
+    /// Runs one tick of the agent's file writers, which retry until they succeed.
+    pub(crate) fn write_state_files(&mut self, i: usize) {
+        let (agent, disk) = (&mut self.agents[i], &mut self.hosts[i].disk);
+        (agent.files.fenced, agent.files.fence_begun) = (agent.server.fenced, agent.server.fence_begun.is_some());
+        match disk.fault.filter(|(_, until)| self.t < *until) {
+            None if disk.journal.is_some() || disk.state_dir != agent.files => {
+                (disk.state_dir, disk.journal) = (agent.files.clone(), None);
+            }
+            Some((DiskFault::StateDir, _)) => disk.journal = Some(agent.files.clone()),
+            None | Some((DiskFault::StateAndRunDir, _)) => {}
+        }
+    }
+}
